@@ -1,3 +1,29 @@
-"""A load balancer that owns its replicas: it starts them, spreads requests over them and keeps them alive."""
+"""A load balancer that owns its replicas: it starts them, spreads requests over them and keeps them alive.
+
+The modules, in reading order:
+
+- `app`: builds the whole from the settings, runs it, tears it down. Only it knows every part.
+- `settings`: every option, once: type, default, limits, help.
+- `option_types`: the types of options.
+- `configuration`: its own options, and its services with their addresses; what differs between two. Pure.
+- `active`: from one takeover to the next: a keeper for each service, the webhook, changes of the services.
+- `keeper`: keeps one service while this load balancer is active: fleet, admin application, announcer.
+- `directory`: the services as this process serves them, in every role: their snapshots, and their counts.
+- `publication`: the current snapshot, the news of the next, and pauses, from the fleet or a follower.
+- `listening`: the port for clients, opened first: during the start their connections wait in the kernel.
+- `serving`: serves clients on the port, by one lane or the other, until told to stop.
+- `inner_server`: serves the admin application behind the lane, and what standbys ask for.
+- `shutdown`: the end that signals ask for, and the limits that it sets to work that is under way.
+- `tls`: the certificates and keys in use, and their renewal.
+- `hostnames`: the one spelling of a host's name, and whether a certificate is for it.
+- `errors`: errors that users may see, as types.
+- `answers`: the answers that are made of them.
+- `tasks`: background tasks that cannot end unnoticed: resumed, done once, or ended together.
+- `backoff`: how long pauses between failures are.
+- `surroundings`: wall time, chance and secrets, which all others get from outside, also in a simulator.
+- `open_files`: the limit of open files: ours is raised, and that of replicas is not.
+- `private_files`: writes files with secrets, in one step.
+- `bundled`: runs `server` and `analysis`. The wheel has them in here, as a user may have such packages.
+"""
 
 __version__ = "1.0.0"

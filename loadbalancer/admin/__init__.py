@@ -1,1 +1,24 @@
-"""The load balancer's own endpoints: HTTP in, fleet calls out."""
+"""The load balancer's own endpoints: HTTP in, fleet calls out.
+
+The modules, in reading order:
+
+- `guard`: lets in only requests with the token or a session, if there is a token.
+- `session`: signed cookies, and the bound on guessing.
+- `cross_site`: refuses changes by pages of other sites.
+- `services`: `/lb/services`, and the paths below it.
+- `applying`: `PUT /lb/services`.
+- `application`: `/rep`, `/add`, `/rm` and `/lb/…` of one service.
+- `changes`: the model of what `/add` and `/rm` take, and its sentences.
+- `deployments`: the same for `/lb/deploy`, and its routes.
+- `pausing`: the same for `/lb/pause` and `/lb/resume`.
+- `repeats`: a change that is asked for again is done once.
+- `output`: `/lb/logs`.
+- `events`: `/lb/events`.
+- `ring`: `/lb/ring`.
+- `recorder`: the traffic, once a second.
+- `page`: the files of `/lb/`, which are in the folder of the same name.
+- `queries`: reads queries into models.
+- `schemas`: the shapes of answers.
+- `responses`: makes answers.
+- `openapi`: `/lb/openapi.json`.
+"""

@@ -1,1 +1,32 @@
-"""The data path: the lanes carry requests to upstreams, and share the rules in this package."""
+"""The data path: the lanes carry requests to upstreams, and share the rules in this package.
+
+The modules, in reading order:
+
+- `accepting`: accepts clients, on either lane.
+- `proxy_protocol`: HAProxy's header.
+- `validation`: tells an authority from clients.
+- `without_tls`: `http://` on a port for HTTPS.
+- `plain_port`: sends clients to `https://`, and shows authorities their proofs.
+- `limits`: the bounds on clients and their requests.
+- `request`: the head of a request, as all lanes share it.
+- `hosts`: which host a request with HTTP/2 may be for.
+- `admin_paths`: the paths that the load balancer answers itself.
+- `service`: what belongs to one service, and the table that finds it.
+- `private_paths`: paths that no client reaches.
+- `max_forwards`: requests that end here.
+- `router`: a replica, another, or waiting for one.
+- `route`: the attempts of one request.
+- `retry`: who may be sent again.
+- `sticky`: the cookie that keeps a client on its replica.
+- `slots`: the queue with `--max-concurrency`.
+- `fair_queue`: the order in it.
+- `headers`: which headers pass.
+- `prefix`: what the replicas of a service do not get of a path.
+- `forwarding`: who a request comes from, and which proxies are believed.
+- `ids`: the id of a request, and its place in a trace.
+- `logins`: logins that belong to a connection.
+- `delivery`: whether a client has received everything.
+- `accounting`: counts requests and answers.
+- `records`: what the access log and the traces are made of.
+- `recording`: switches both on.
+"""

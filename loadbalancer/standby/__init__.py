@@ -26,4 +26,14 @@ and replicas that refuse connections leave it. A successor finds the replicas in
 **Admin paths.** The active one answers them, and the others pass them on (`relay`), all but `/lb/health`
 and `/lb/metrics`. Each listens on a port of its own for this, where a request has to show a key that is
 part of the claim. A change whose load balancer is lost on the way is not sent again: the answer is 502.
+
+The modules, in reading order:
+
+- `election`: who is active. Pure.
+- `roles`: plays the role.
+- `messages`: what load balancers tell each other.
+- `peers`: what the active one tells the others.
+- `link`: their side of it.
+- `relay`: passes requests for admin paths on.
+- `own_admin`: the paths that each answers itself.
 """

@@ -1,1 +1,18 @@
-"""Telemetry: metrics, logs and events of the load balancer."""
+"""Telemetry: metrics, logs and events of the load balancer.
+
+The modules, in reading order:
+
+- `logs`: the log of the load balancer.
+- `log_stream`: writes it, and never fails.
+- `record`: the record of one request.
+- `access_log`: its line in the access log.
+- `log_file`: writes that log.
+- `whole_lines`: the thread and the file of both logs.
+- `spans`: the spans of a trace.
+- `span_exporter`: sends them.
+- `metrics`: `/lb/metrics`.
+- `tallies`: connections, bytes, retries, lags.
+- `rates`: those of the last minutes. Pure.
+- `events`: the stream of events.
+- `webhook`: sends them to a URL.
+"""

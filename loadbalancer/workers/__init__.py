@@ -23,4 +23,21 @@ follows:
 - The control plane may be dead. If replicas are containers, workers go on with the last rotation until
   the workers of its successor serve, for a minute at most (`succession`). Replicas that are processes end
   with it, and so do the workers.
+
+In the control plane:
+
+- `supervisor`: keeps the workers running.
+- `handle`: on one worker process.
+- `leases`: the upstreams that a worker may use, and its counts of them.
+- `sharing`: which worker accepts from which socket.
+
+In a worker process:
+
+- `worker`: serves clients.
+- `follower`: its picture of the fleet.
+
+In both:
+
+- `messages`: what they tell each other.
+- `succession`: how workers whose control plane was killed find its successor.
 """

@@ -13,6 +13,7 @@ from loadbalancer.settings import Settings, environment_name, option_name
 from tests.harness import LoadBalancer
 
 ROOT = Path(__file__).parent.parent.parent
+ROOMS = sorted(str(file.parent.relative_to(ROOT)) for file in ROOT.glob("loadbalancer/**/__init__.py"))
 
 
 def test_the_page_of_options_lists_each_with_its_default() -> None:
@@ -37,9 +38,15 @@ def test_the_architecture_names_every_dependency_and_every_room() -> None:
     project = (ROOT / "pyproject.toml").read_text()
     for dependency in re.findall(r'^    "([a-z-]+)>=', project, re.MULTILINE):
         assert re.search(rf"\b{dependency}\b", text), dependency
-    for module in (ROOT / "loadbalancer").rglob("*.py"):
-        if not module.name.startswith("__"):
-            assert re.search(rf"\b{module.stem}\b", text), module
+    for room in ROOMS:
+        assert f"| `{room}/` |" in text
+
+
+@pytest.mark.parametrize("room", ROOMS)
+def test_a_room_lists_its_modules_and_no_others(room: str) -> None:
+    listed = re.findall(r"^- `(\w+)`: ", (ROOT / room / "__init__.py").read_text(), re.MULTILINE)
+    modules = [module.stem for module in (ROOT / room).glob("*.py") if not module.name.startswith("__")]
+    assert sorted(listed) == sorted(modules)
 
 
 def git_apply(diff: str, folder: Path) -> None:

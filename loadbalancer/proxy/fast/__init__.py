@@ -1,1 +1,32 @@
-"""The fast lane: HTTP/1.1 on uvloop and httptools, with a small protocol class for each side."""
+"""The fast lane: HTTP/1.1 on uvloop and httptools, with a small protocol class for each side.
+
+The modules, in reading order:
+
+- `lane`: accepts clients, and looks at all deadlines.
+- `serve`: the life of a request: a coroutine that sockets resume, with its attempts as a loop.
+- `client`: what `serve` knows of a client: a connection, or a stream of HTTP/2.
+- `client_connection`: a client with HTTP/1.1, one request after the other.
+- `replica`: what `serve` knows of a replica: a connection, or a stream.
+- `upstream`: a connection to a replica with HTTP/1.1.
+- `pool`: the connections to one replica.
+- `connector`: opens them.
+- `login`: the connection that a client has logged in on.
+- `tunnel`: goes on with another protocol.
+- `batching`: writes several messages in a row.
+- `common`: what the connections of a lane share.
+
+Pure:
+
+- `quick`: usual messages, which stay bytes.
+- `client_side`: bytes in, requests out.
+- `request_head`: their heads, read in general.
+- `request_body`: what is kept for another attempt.
+- `replica_side`: bytes in, answers out.
+- `answer_head`: their heads, read in general.
+- `http1_answer`: writes answers.
+- `bodies`: where a body ends.
+- `line_feeds`: the chunks of scripts.
+- `websocket_frames`: where another frame may be sent.
+- `grpc`: deadlines and statuses of its calls.
+- `peer`: who is at the other end.
+"""

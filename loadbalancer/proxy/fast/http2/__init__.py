@@ -20,4 +20,30 @@ GOAWAY. A client's RST_STREAM closes the replica's connection of that request. A
 is RST_STREAM with INTERNAL_ERROR. A WebSocket (RFC 8441) is a tunnel; it ends when its replica closes.
 Clients on the Python library h2 take GOAWAY for the end of all streams, and send requests that were in
 flight again themselves.
+
+Pure:
+
+- `side`: one end of a connection: bytes in, parts of messages and frames out.
+- `client_side`: the kind at which requests come in.
+- `replica_side`: the kind at which answers come in (`--upstream-protocol h2c`).
+- `frames`: reads and writes frames.
+- `blocks`: the blocks of headers in them.
+- `hpack`: their compression.
+- `fields`: the fields in them.
+- `request`: a request, made of fields.
+- `answer`: an answer, made of fields.
+- `stream`: the state and the windows of one stream.
+- `streams`: those of a connection.
+- `output`: frames that wait.
+- `abuse`: floods.
+- `websocket`: the proof of a handshake.
+
+With sockets:
+
+- `shell`: what clients and replicas share.
+- `connection`: of a client.
+- `client_stream`: one request on it.
+- `pool`: the connections to one replica.
+- `replica_connection`: one of them.
+- `replica_stream`: one request on it.
 """
