@@ -38,14 +38,9 @@ def create_app(server_id: str) -> Quart:
         ConfigurationError: A variable has an impossible value.
     """
     settings = load()
-    rows = read_ratings(settings.ratings_file)
-
-    def make_value() -> Ratings:
-        value = Ratings()
-        value.load_file(rows)
-        return value
-
-    service = ReplicatedService(server_id, settings, make_value)
+    value = Ratings()
+    value.load_file(read_ratings(settings.ratings_file))  # Before the replica has to answer heartbeats.
+    service = ReplicatedService(server_id, settings, lambda: value)
     app = make_app(service, PAGE)
     sessions = Sessions(app, service, COOKIE)
     _add_changes(app, sessions)

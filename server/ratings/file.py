@@ -1,6 +1,8 @@
 """Ratings from a file: a table with the columns `userId`, `movieId` and `rating`, as of MovieLens."""
 
 from collections.abc import Iterator
+from functools import lru_cache
+from sys import intern
 
 from server.services import ConfigurationError
 from server.table import Table, TableError, number, open_table
@@ -37,13 +39,14 @@ def read_ratings(path: str) -> list[tuple[str, str, int]]:
 
 
 def _rows(table: Table, path: str) -> Iterator[tuple[str, str, int]]:
+    read = lru_cache(lambda cell: halves(number(cell)))
     for line, (user, movie, rating) in table.rows:
         try:
-            value = halves(number(rating))
+            value = read(rating)
         except ValueError as error:
             raise TableError(f"line {line} of {path}: {error}") from None
         if value is None:
             raise TableError(f"line {line} of {path}: {rating} is no rating from 0.5 to 5.0 in halves")
         if not user or not movie:
             raise TableError(f"line {line} of {path} names no user or no film")
-        yield user, movie, value
+        yield intern(user), intern(movie), value

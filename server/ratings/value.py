@@ -6,8 +6,12 @@ trace is forgotten when no such update can arrive any more.
 A repeated call may have records of several replicas. It has the order of the first of them, which may arrive
 last. The call then falls back, perhaps behind an update that had lost to it. So updates that have lost are
 kept as rivals, until no record can arrive that changes their order.
+
+The ratings of a file may be millions. They stay plain numbers until an update replaces them, so that a
+snapshot of them takes a fraction of a second: meanwhile the replica answers no heartbeat.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -15,10 +19,6 @@ from typing import Any
 from server.replication.messages import ExecutedId, Order
 
 SET, DELETE = "set", "delete"
-
-_FIRST = Order(0, "", 0)
-"""The order of ratings from a file: before all updates."""
-
 
 Place = tuple[str, int]
 """The part and the number of a record."""
@@ -58,9 +58,11 @@ class Ratings:
 
     def __init__(self) -> None:
         self._users: dict[str, dict[str, _Entry]] = {}
-        self._movies: dict[str, dict[str, int]] = {}
-        """The ratings of each film by user."""
-        self._sums: dict[str, int] = {}
+        self._initial: dict[str, dict[str, int]] = {}
+        """The ratings of the file that no update has replaced, by user and film."""
+        self._counts: Counter[str] = Counter()
+        """The number of each film's ratings."""
+        self._sums: Counter[str] = Counter()
         """The sum of each film's ratings."""
         self._traces: dict[tuple[str, str], Order] = {}
         """The deleted ratings."""
@@ -74,7 +76,14 @@ class Ratings:
             rows: User, film and rating in halves.
         """
         for user, movie, halves in rows:
-            self._put(user, movie, _Entry(halves, _FIRST))
+            self._initial.setdefault(user, {})[movie] = halves
+        self._count_initial()
+
+    def _count_initial(self) -> None:
+        for ratings in self._initial.values():
+            self._counts.update(ratings.keys())
+            for movie, halves in ratings.items():
+                self._sums[movie] += halves
 
     def apply(self, update: Any, order: Order, earlier: Sequence[ExecutedId]) -> None:
         """Set or delete a rating, unless an update that is later in the order was applied before."""
@@ -109,18 +118,16 @@ class Ratings:
             self._put(user, movie, winner)
 
     def _put(self, user: str, movie: str, entry: _Entry) -> None:
-        before = self._users.setdefault(user, {}).get(movie)
-        self._users[user][movie] = entry
-        ratings = self._movies.setdefault(movie, {})
-        sum_before = self._sums.get(movie, 0) - (ratings.pop(user, 0) if before is not None else 0)
+        before = self.get(user, movie)
+        self._initial.get(user, {}).pop(movie, None)
+        self._users.setdefault(user, {})[movie] = entry
         self._traces.pop((user, movie), None)
         if entry.halves is None:
             self._traces[user, movie] = entry.order
-        else:
-            ratings[user] = entry.halves
-        self._sums[movie] = sum_before + (entry.halves or 0)
-        if not ratings:
-            del self._movies[movie], self._sums[movie]
+        self._sums[movie] += (entry.halves or 0) - (before or 0)
+        self._counts[movie] += (entry.halves is not None) - (before is not None)
+        if not self._counts[movie]:
+            del self._counts[movie], self._sums[movie]
 
     def settle(self, stable: dict[str, int]) -> None:
         """Forget the rivals and the traces of updates that every replica has."""
@@ -144,20 +151,22 @@ class Ratings:
     def get(self, user: str, movie: str) -> int | None:
         """Return a rating in halves, or None."""
         entry = self._users.get(user, {}).get(movie)
-        return None if entry is None else entry.halves
+        return self._initial.get(user, {}).get(movie) if entry is None else entry.halves
 
     def of_user(self, user: str) -> list[tuple[str, int]]:
         """The films that a user has rated, in the order of their names, and the ratings in halves."""
         entries = self._users.get(user, {})
-        return sorted((movie, entry.halves) for movie, entry in entries.items() if entry.halves is not None)
+        updated = [(movie, entry.halves) for movie, entry in entries.items() if entry.halves is not None]
+        return sorted([*self._initial.get(user, {}).items(), *updated])
 
     def of_movie(self, movie: str) -> tuple[int, int]:
         """The sum of a film's ratings in halves, and their number."""
-        return self._sums.get(movie, 0), len(self._movies.get(movie, ()))
+        return self._sums[movie], self._counts[movie]
 
     def dump(self) -> Any:
-        """All ratings, traces and rivals, in the order of users, films and updates."""
-        return list(self._rows())
+        """The ratings of the file, if there are any, then a row for each other rating, trace and rival."""
+        initial = {user: dict(ratings) for user, ratings in self._initial.items() if ratings}
+        return [initial, *self._rows()] if initial else list(self._rows())
 
     def _rows(self) -> Iterator[list[Any]]:
         for user, ratings in sorted(self._users.items()):
@@ -170,6 +179,10 @@ class Ratings:
     def load(self, dumped: Any) -> None:
         """Replace all ratings, traces and rivals."""
         self.__init__()  # type: ignore[misc]
+        if dumped and isinstance(dumped[0], dict):
+            initial, *dumped = dumped
+            self._initial = {user: dict(ratings) for user, ratings in initial.items()}
+            self._count_initial()
         for user, movie, halves, clock, part, number, *places in dumped:
             known = tuple((part, number) for part, number in places[0]) if places else ()
             self._add(user, movie, _Entry(halves, Order(clock, part, number), known))
