@@ -49,8 +49,13 @@ class Operation:
         result = f" -> {self.result!r}" if self.completed else " -> ?"
         if self.completed and self.result is None and self.argument is not None:
             result = ""  # of an update
-        end = f"{self.returned:g}" if self.completed else "?"
-        return f"{self.client} {about}{self.kind}({argument}){result}, {self.called:g}-{end}"
+        end = _time(self.returned) if self.completed else "?"
+        return f"{self.client} {about}{self.kind}({argument}){result}, {_time(self.called)}-{end}"
+
+
+def _time(steps: float) -> str:
+    """Write a time without an exponent, and without the trifle that orders the events of one moment."""
+    return f"{steps:.4f}".rstrip("0").removesuffix(".")
 
 
 class Specification(Protocol):

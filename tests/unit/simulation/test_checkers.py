@@ -228,3 +228,8 @@ def test_values_written_twice_are_refused_by_the_causal_checker() -> None:
 def test_convergence() -> None:
     assert convergence.check({"a": {1}, "b": {1}})
     assert "b holds {2}" in convergence.check({"a": {1}, "b": {2}}).reason
+
+
+def test_times_are_written_without_an_exponent() -> None:
+    assert str(Operation("c1", "write", 1, None, 5e-324, 16.0)) == "c1 write(1), 0-16"
+    assert str(Operation("c1", "write", 1, None, 0.25, 1_234_560.0)) == "c1 write(1), 0.25-1234560"
