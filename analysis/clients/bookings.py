@@ -98,7 +98,7 @@ class Agent:
         found = self.session.ask("GET", name, query=query)
         rows = found[name] if isinstance(found, dict) else [found]
         for row in rows or ["there are none"]:
-            show(row, lambda answer: "  ".join(f"{k}={v}" for k, v in answer.items() if v))
+            show(row, lambda answer: "  ".join(f"{k}={v}" for k, v in answer.items() if v not in (None, "")))
 
 
 def _print(answer: Any) -> None:
