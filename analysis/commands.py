@@ -64,7 +64,7 @@ def finish(context: Context, name: str, result: dict[str, Any], *, as_json: bool
     click.echo(
         json.dumps(saved)
         if as_json
-        else f"# {module.TITLE}\n\n{module.tell(result)}\n\nResults: {context.folder}/{name}.*"
+        else f"# {module.TITLE}\n\n{report.tell(saved)}\n\nResults: {context.folder}/{name}.*"
     )
     return saved
 
@@ -185,10 +185,9 @@ def load(
             }
         async with running(context.backend, 3) as system:
             target = Target.parse(system.url("/home"))
-            return {
-                "url": "/home, three sample replicas",
-                "runs": [await load_experiment.measure(context, target, amount, kind)],
-            }
+            measured = await load_experiment.measure(context, target, amount, kind)
+            await system.note_troubles(context, kind)
+            return {"url": "/home, three sample replicas", "runs": [measured]}
 
     try:
         result = asyncio.run(run())

@@ -60,6 +60,7 @@ class Context:
         quick: Whether to run only the smallest cases, as a test.
         show: Whether to show progress on the terminal.
         command: Command line that is stored with the result; empty: that of this process.
+        warnings: Sentences about what has disturbed the measurement. They are saved with its result.
     """
 
     folder: Path
@@ -69,6 +70,7 @@ class Context:
     quick: bool = False
     show: bool = True
     command: str = ""
+    warnings: list[str] = field(default_factory=list)
     _console: Console = field(default_factory=lambda: Console(stderr=True))
 
     @contextmanager
@@ -103,8 +105,10 @@ class Context:
             "backend": self.backend,
             "seed": self.seed,
             "machine": machine(),
+            "warnings": self.warnings,
             "result": dict(result),
         }
+        self.warnings = []
         self.folder.mkdir(parents=True, exist_ok=True)
         (self.folder / f"{name}.json").write_text(json.dumps(saved, indent=1) + "\n")
         return saved

@@ -27,6 +27,12 @@ ALL = {**EXPERIMENTS, "scaling": import_module("analysis.experiments.scaling")}
 """All experiments. Some take too long for the report."""
 
 
+def tell(saved: dict[str, Any]) -> str:
+    """Describe a result as `Context.save` returns it, with its warnings."""
+    warnings = [f"**Warning:** {warning}" for warning in saved.get("warnings", ())]
+    return "\n\n".join([ALL[saved["experiment"]].tell(saved["result"]), *warnings])
+
+
 def write(page: Path, folder: Path, saved: Sequence[dict[str, Any]], minutes: float) -> None:
     """Write the page.
 
@@ -57,7 +63,7 @@ def write(page: Path, folder: Path, saved: Sequence[dict[str, Any]], minutes: fl
         lines += [f"## {module.TITLE}", ""]
         for name in module.draw(one["result"]):
             lines += [f"![{module.TITLE}]({(places / folder / name).as_posix()}.svg)", ""]
-        lines += [module.tell(one["result"]), ""]
+        lines += [tell(one), ""]
         lines += [f"`python -m analysis {one['experiment']}`", ""]
     page.write_text("\n".join(lines))
 

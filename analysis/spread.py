@@ -13,14 +13,10 @@ from typing import Any
 
 from analysis.context import Context
 from analysis.load.generator import Load, Target, run
-from analysis.system import ExperimentError, System, running
+from analysis.system import STARTS_WITHIN, System, running
 from loadbalancer.cli.distribution import draw_ids
 
 CLIENTS = 64
-
-
-STARTS_WITHIN = 180.0
-"""Seconds within which all replicas must be up."""
 
 Case = tuple[str, int, Sequence[str]]
 """Name in plots and tables, number of replicas, further options of `serve`, each with its value."""
@@ -29,12 +25,11 @@ Case = tuple[str, int, Sequence[str]]
 async def measure(context: Context, cases: Sequence[Case]) -> list[dict[str, Any]]:
     """Send the same requests to a service for each case, and count the answers of each replica.
 
+    A case that is disturbed gets a warning, and costs the others nothing.
+
     Args:
         context: Gives the number of requests and the seed of their ids.
         cases: The cases.
-
-    Raises:
-        ExperimentError: A request failed, so the counts are incomplete.
     """
     environment: dict[str, str] = {}
     for place, (_, replicas, options) in enumerate(cases):
@@ -49,7 +44,10 @@ async def measure(context: Context, cases: Sequence[Case]) -> list[dict[str, Any
         prefix = f"LB_SERVICE_C{place}_"
         environment |= {prefix + name.replace("-", "_").upper(): value for name, value in values.items()}
     async with running(context.backend, 0, (), environment) as system:
-        await _until_up(system, sum(replicas for _, replicas, _ in cases))
+        try:
+            await _until_up(system, sum(replicas for _, replicas, _ in cases))
+        except TimeoutError:
+            context.warnings.append(f"not all replicas were up after {STARTS_WITHIN:g} s")
         return [await _count(context, system, place, case) for place, case in enumerate(cases)]
 
 
@@ -71,9 +69,9 @@ async def _count(context: Context, system: System, place: int, case: Case) -> di
     with context.bar(label, context.requests) as bar:
         record = await run(target, load, make=lambda number: target.get(ids[number]), progress=bar.at)
     if record.errors:
-        raise ExperimentError(
-            f"{label}: {sum(record.errors.values())} requests failed: {dict(record.errors)}"
-        )
+        failed = ", ".join(f"{count:,} {reason}" for reason, count in record.errors.items())
+        context.warnings.append(f"{label}: requests have failed, and are not counted ({failed})")
+    await system.note_troubles(context, label, f"/lb/services/c{place}")
     answered = record.by_replica()
     counts = [answered.get(f"c{place}-{number}", 0) for number in range(1, replicas + 1)]
     return {"label": label, "replicas": replicas, "counts": counts, **figures(counts)}
@@ -89,8 +87,8 @@ def figures(counts: Sequence[int]) -> dict[str, float]:
     return {
         "mean": mean,
         "deviation": pstdev(counts),
-        "peak_to_mean": max(counts) / mean,
-        "chi_square": sum((count - mean) ** 2 for count in counts) / mean,
+        "peak_to_mean": max(counts) / (mean or 1),
+        "chi_square": sum((count - mean) ** 2 for count in counts) / (mean or 1),
         "chi_square_bound": chi_square_bound(len(counts) - 1),
     }
 

@@ -9,8 +9,8 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
+from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -18,7 +18,8 @@ from typing import Any
 import aiohttp
 import click
 
-from analysis.context import Backend
+from analysis.context import Backend, Context
+from loadbalancer.telemetry.events import KEPT
 
 STARTS_WITHIN = 180.0
 """Longest time until the load balancer and all its replicas are up, in seconds."""
@@ -78,6 +79,31 @@ class System:
     async def up(self) -> list[dict[str, Any]]:
         """The replicas that are up."""
         return [row for row in await self.replicas() if row["state"] == "up"]
+
+    async def note_troubles(self, context: Context, case: str, admin: str = "/lb") -> None:
+        """Warn if replicas have been out of rotation, as on a busy machine: the others got their requests.
+
+        Args:
+            context: Gets the warning.
+            case: Name of what was measured.
+            admin: The admin path of the service.
+        """
+        rows: list[dict[str, Any]] = []
+        try:
+            async with aclosing(events(self, f"{admin}/events?recent={KEPT}")) as stream:
+                async for _, event in stream:
+                    if "replicas" in event:  # The whole state follows the past events.
+                        rows += [{**row, "replica": row["hostname"]} for row in event["replicas"]]
+                        break
+                    if event["event"] != "starting":
+                        rows.append(event)
+        except aiohttp.ClientError:
+            context.warnings.append(f"{case}: the load balancer has ended, so the figures are wrong")
+        if out := sorted({row["replica"] for row in rows if "replica" in row and row["state"] != "up"}):
+            context.warnings.append(
+                f"{case}: {', '.join(out)} had been out of rotation, so the figures may be wrong. "
+                "Is the machine busy?"
+            )
 
     async def kill(self, replica: dict[str, Any]) -> None:
         """Kill a replica: with SIGKILL, or with `docker kill`."""
@@ -193,9 +219,11 @@ async def _until_up(system: System, replicas: int, process: asyncio.subprocess.P
             await asyncio.sleep(0.05)
 
 
-async def events(system: System) -> AsyncIterator[tuple[float, dict[str, Any]]]:
-    """Yield each event of `/lb/events` with its time by `time.perf_counter`."""
-    async with system.session.get(system.url("/lb/events")) as stream:
+async def events(
+    system: System, path: str = "/lb/events"
+) -> AsyncGenerator[tuple[float, dict[str, Any]], None]:
+    """Yield each event of a stream with its time by `time.perf_counter`."""
+    async with system.session.get(system.url(path)) as stream:
         async for line in stream.content:
             if line.startswith(b"data:"):
                 yield time.perf_counter(), json.loads(line[5:])

@@ -53,7 +53,7 @@ def noise(counts: list[int], shares: list[float]) -> float:
     """
     total = sum(counts)
     return max(
-        abs(count - total * share) / math.sqrt(total * share * (1 - share))
+        abs(count - total * share) / (math.sqrt(total * share * (1 - share)) or 1)
         for count, share in zip(counts, shares, strict=True)
     )
 

@@ -68,6 +68,7 @@ async def _measure(
             )
             sampling.cancel()
             await asyncio.gather(sampling, return_exceptions=True)
+        await system.note_troubles(context, f"load factor {_name(factor)}")
     away = sum(
         record.replicas[replica] != home[keys[number]]
         for number, replica in zip(record.number, record.replica, strict=True)

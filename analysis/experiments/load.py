@@ -56,6 +56,7 @@ async def run(context: Context) -> dict[str, Any]:
             context.requests // 2, 1_000, OPEN_RATE, warm_up=context.requests // 20, seed=context.seed
         )
         runs.append(await measure(context, target, load, f"open loop, {OPEN_RATE:g} requests/s"))
+        await system.note_troubles(context, "load")
     return {"url": "/home, three sample replicas", "runs": runs}
 
 

@@ -45,6 +45,7 @@ async def run(context: Context) -> dict[str, Any]:
             load = Load(requests, concurrency=2_000, rate=RATE, warm_up=requests // 10, seed=context.seed)
             with context.bar(name, requests) as bar:
                 record = await send(target, load, progress=bar.at)
+            await system.note_troubles(context, name)
         summary = record.summary()
         cases.append(
             {

@@ -85,6 +85,7 @@ async def _compare(context: Context, size: int, policy: str) -> dict[str, Any]:
                 ).get(batch.keys[number]),
                 progress=bar.at,
             )
+        await system.note_troubles(context, f"{size} replicas, {policy}")
     if record.errors:
         raise ExperimentError(f"{sum(record.errors.values())} requests failed: {dict(record.errors)}")
     names = [f"Server-{number}" for number in range(1, size + 1)]

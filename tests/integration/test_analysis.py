@@ -8,6 +8,7 @@ import math
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -15,9 +16,11 @@ from typing import Any
 
 import pytest
 
-from analysis import report
+from analysis import report, spread
 from analysis.bench import comparison, kills
+from analysis.context import Context
 from analysis.experiments import simulated
+from analysis.system import System, events
 from loadbalancer.cli.distribution import draw
 from tests.harness import LoadBalancer, free_port, replica
 
@@ -299,3 +302,30 @@ def test_a_simulated_fleet_is_like_a_real_one(tmp_path: Path) -> None:
         real, computed = case["real"]["percentiles"]["50"], case["simulated"]["percentiles"]["50"]
         # No upper bound: a busy machine adds any time to the real one. The report has figures.
         assert computed <= real, "the load balancer adds its own time"
+
+
+async def test_a_disturbed_case_is_named_and_the_others_are_kept(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    count = spread._count
+
+    async def disturbed(context: Context, system: System, place: int, case: spread.Case) -> dict[str, Any]:
+        if place == 1:
+            async for _, event in events(system, "/lb/services/c1/events"):
+                if "replicas" in event:
+                    await system.kill(event["replicas"][0])
+                elif event["event"] == "up":
+                    break
+        if place == 2:
+            os.kill(system.pid, signal.SIGKILL)
+        return await count(context, system, place, case)
+
+    monkeypatch.setattr(spread, "_count", disturbed)
+    context = Context(tmp_path, requests=20, show=False)
+    patient = ("--heartbeat-timeout", "30")
+    cases = await spread.measure(context, [(name, 1, patient) for name in ("calm", "killed", "ended")])
+    assert [case["counts"] for case in cases] == [[20], [20], [0]]
+    told = report.tell(context.save("a2", {"requests": 20, "hashed": cases, "bounded": cases}))
+    assert "**Warning:** killed: c1-1 had been out of rotation" in told
+    assert "**Warning:** ended: requests have failed" in told
+    assert "calm" not in told
