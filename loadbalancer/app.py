@@ -21,6 +21,7 @@ from hypercorn.typing import ASGIFramework
 
 from loadbalancer import open_files
 from loadbalancer.active import Active, Common
+from loadbalancer.admin.exposure import REMEDY, exposure
 from loadbalancer.certificates.parts import certificate_of, proofs_by_http, renewing
 from loadbalancer.configuration import Configuration, ServiceSettings
 from loadbalancer.directory import Directory
@@ -164,6 +165,8 @@ def _log_serving(settings: Settings) -> None:
     scheme = "https" if settings.tls_cert or settings.acme_email else "http"
     url = f"{scheme}://{authority(settings.host, settings.port)}"
     log.info("serving", url=url, backend=settings.effective_backend())
+    if reason := exposure(settings):
+        log.warning("admin paths are not safe", reason=reason, remedy=REMEDY)
     if reason := moving_clients(settings):
         log.warning(
             "clients change their replica under load",
@@ -259,9 +262,7 @@ async def _run_among_others(common: Common) -> AsyncIterator[_Role]:
         election = Election(ours)
         link = Link(directory, election, lambda: common.settings)
         proxies = TrustedProxies(settings.trusted_proxies)
-        own_admin = create_own_admin(
-            directory.first.switch, directory.metrics, settings.admin_token, proxies.identify_for_admin
-        )
+        own_admin = create_own_admin(directory, settings.admin_token, proxies.identify_for_admin)
         new_term = partial(_new_term, common, in_container=in_container)
         roles = Roles(settings.fleet, fleet_claim, election, new_term, link, directory, own_admin)
         peers = Peers(key, roles, directory)

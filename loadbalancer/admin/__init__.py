@@ -5,6 +5,7 @@ The modules, in reading order:
 - `guard`: lets in only requests with the token or a session, if there is a token.
 - `session`: signed cookies, and the bound on guessing.
 - `cross_site`: refuses changes by pages of other sites.
+- `exposure`: what the log says at the start about who can reach these paths.
 - `services`: `/lb/services`, and the paths below it.
 - `applying`: `PUT /lb/services`.
 - `application`: `/rep`, `/add`, `/rm` and `/lb/…` of one service.
@@ -12,6 +13,7 @@ The modules, in reading order:
 - `deployments`: the same for `/lb/deploy`, and its routes.
 - `pausing`: the same for `/lb/pause` and `/lb/resume`.
 - `repeats`: a change that is asked for again is done once.
+- `health`: `/lb/health`.
 - `output`: `/lb/logs`.
 - `events`: `/lb/events`.
 - `ring`: `/lb/ring`.

@@ -4,7 +4,7 @@ from collections.abc import Collection, Mapping
 from typing import Protocol
 
 from hypercorn.typing import Scope
-from quart import Quart, Response
+from quart import Quart, Response, request
 from quart_schema import document_response, hide
 
 from loadbalancer.admin.responses import success
@@ -14,6 +14,9 @@ from loadbalancer.errors import BadRequestError, LoadBalancerError, StrangerErro
 from loadbalancer.fleet.fleet import Fleet
 
 PREFIX = "/lb/services/"
+
+_NAMED = "loadbalancer.service"
+"""The extension of ASGI by which a request still shows that its path had the name of a service."""
 
 
 class UnknownServiceError(LoadBalancerError):
@@ -46,7 +49,17 @@ def split(scope: Scope, names: Collection[str]) -> tuple[str, Scope]:
     if name not in names:
         return "", scope
     raw = scope["raw_path"].split(b"/", 4)
-    return name, {**scope, "path": f"/lb/{rest}", "raw_path": b"/lb/" + b"".join(raw[4:])}
+    return name, {
+        **scope,
+        "path": f"/lb/{rest}",
+        "raw_path": b"/lb/" + b"".join(raw[4:]),
+        "extensions": {**scope.get("extensions", {}), _NAMED: {}},
+    }
+
+
+def names_service() -> bool:
+    """Whether the present request has come by `/lb/services/NAME/…`."""
+    return _NAMED in request.scope.get("extensions", {})
 
 
 def at_home(error: StrangerError, services: Mapping[str, Kept]) -> BadRequestError:

@@ -2,8 +2,11 @@
 
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any
+
+from yarl import URL
 
 from loadbalancer.cli.origins import Origin, SettingsError, Source, nearest, with_field_names
 from loadbalancer.configuration import DEFAULT, ServiceSettings
@@ -67,6 +70,8 @@ def without_addresses(given: Mapping[str, Any], origin: Origin) -> dict[str, Any
     """
     for field, pattern, example in (("host", HOST, "example.com or *.example.com"), ("path", PATH, "/api")):
         for value in _texts(given.get(field, ())) or ([""] if given.get(field) == "" else ()):
+            if isinstance(value, str) and (advice := _other_form(field, value)):
+                raise SettingsError(f"{origin(field)}: {value!r} {advice}")
             if not isinstance(value, str) or not pattern.fullmatch(value.lower()):
                 raise SettingsError(f"{origin(field)}: {value!r} must be a {field} such as {example}")
             if field == "path" and is_admin_target(value.encode(), lb_alone=True):
@@ -74,6 +79,20 @@ def without_addresses(given: Mapping[str, Any], origin: Origin) -> dict[str, Any
     if str(given.get("strip_path", False)).lower() not in ("true", "false"):
         raise SettingsError(f"{origin('strip_path')}: must be true or false")
     return {name: value for name, value in given.items() if name not in ADDRESS}
+
+
+def _other_form(field: str, value: str) -> str:
+    """Name the right form of a host or a path that is written as elsewhere; empty: it is none such."""
+    if field == "path" and "*" in value:
+        above = value.partition("*")[0].rstrip("/.") or "/"
+        return f"is no pattern: {above} covers all paths below it"
+    if field == "host" and not value.isascii():
+        with suppress(ValueError):
+            # yarl encodes as browsers do (UTS 46). The standard library turns ß into ss: another host.
+            bare = value.removeprefix("*.")
+            sent = f"{value.removesuffix(bare)}{URL.build(host=bare).raw_host}"
+            return f"must be written as clients send it: {sent}"
+    return ""
 
 
 def with_addresses(name: str, settings: Settings, sources: list[Source]) -> ServiceSettings:

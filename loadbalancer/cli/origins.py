@@ -33,5 +33,7 @@ def with_field_names(table: Mapping[str, Any], place: str) -> dict[str, Any]:
 
 def nearest(name: str, known: Iterable[str]) -> str:
     """Return the end of a sentence on an unknown name: the one that was perhaps meant, if there is one."""
-    found = get_close_matches(name, list(known), n=1)
+    names = list(known)
+    singular = name.removesuffix("s")  # By its letters, `hosts` is as near to `hsts` as to `host`.
+    found = [singular] if singular in names else get_close_matches(name, names, n=1)
     return f"; perhaps {found[0].replace('_', '-')} is meant" if found else ""

@@ -3,27 +3,28 @@
 from pydantic import SecretStr
 from quart import Quart
 
-from loadbalancer.admin.application import add_health, add_metrics, answer_errors
+from loadbalancer.admin.application import add_metrics, answer_errors
 from loadbalancer.admin.guard import Guard, Identify, add_guard
-from loadbalancer.routing.snapshot import SnapshotSource
+from loadbalancer.admin.health import Health, add_health, health_of
+from loadbalancer.directory import Directory
 from loadbalancer.standby.election import Role
-from loadbalancer.telemetry.metrics import Metrics
 
 
-def create_own_admin(
-    source: SnapshotSource, metrics: Metrics, admin_token: SecretStr | None, identify: Identify
-) -> Quart:
+def create_own_admin(directory: Directory, admin_token: SecretStr | None, identify: Identify) -> Quart:
     """Make the application.
 
     Args:
-        source: Publishes the snapshots that requests use.
-        metrics: The metrics of this load balancer.
+        directory: The services, as this load balancer serves them.
         admin_token: The bearer token that `/lb/metrics` requires, or None.
         identify: See `Guard`.
     """
+
+    def healths() -> list[Health]:
+        return [health_of(one.switch) for one in directory.services.values() if one.service.described]
+
     app = Quart(__name__, static_folder=None)
     add_guard(app, Guard(admin_token, identify))
     answer_errors(app)
-    add_health(app, source, Role.STANDBY.value)
-    add_metrics(app, metrics.collected)
+    add_health(app, healths, Role.STANDBY.value)
+    add_metrics(app, directory.collected)
     return app

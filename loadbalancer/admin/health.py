@@ -1,0 +1,72 @@
+"""The endpoint `/lb/health`, by which Docker, a Swarm or a proxy in front decides whether to send clients.
+
+They take the whole load balancer away, so it is healthy while any of its services can be served.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from quart import Quart, Response
+from quart_schema import document_response
+
+from loadbalancer.admin.responses import respond, success
+from loadbalancer.admin.schemas import FailureAnswer, SentenceAnswer
+from loadbalancer.answers import failure
+from loadbalancer.routing.snapshot import SnapshotSource
+
+
+@dataclass(frozen=True, slots=True)
+class Health:
+    """Whether requests can be served, and the same in words."""
+
+    serves: bool
+    sentence: str
+
+
+def health_of(source: SnapshotSource, trouble: str = "") -> Health:
+    """Return the health of one service.
+
+    Args:
+        source: Publishes the snapshots that its requests use.
+        trouble: Why no replica can be replaced, or none is in rotation; empty: nothing is known.
+    """
+    snapshot = source.snapshot
+    if snapshot.upstreams and snapshot.paused:
+        left = max(0.0, snapshot.paused_until - asyncio.get_running_loop().time())
+        return Health(True, f"paused: requests wait, at most {left:.0f} s more")
+    if snapshot.upstreams:
+        return Health(True, f"serving; no replica can be replaced: {trouble}" if trouble else "serving")
+    if source.asleep and not trouble:
+        return Health(True, "asleep: a request wakes the service")
+    return Health(False, f"no replica is in rotation: {trouble}" if trouble else "no replica is in rotation")
+
+
+def together(services: Sequence[Health]) -> Health:
+    """Return the health of one service or more. It names none, because it is told without the token."""
+    serving = [one for one in services if one.serves]
+    if len(serving) in (0, len(services)):
+        return services[0]
+    down = len(services) - len(serving)
+    return Health(True, f"{serving[0].sentence}; {down} of {len(services)} services cannot be served")
+
+
+def add_health(app: Quart, services: Callable[[], Sequence[Health]], role: str) -> None:
+    """Add `/lb/health`.
+
+    Args:
+        app: The application.
+        services: Returns the health of each service that the present request asks about.
+        role: The role of this load balancer; empty: there is only this one.
+    """
+    suffix = f" ({role})" if role else ""
+
+    @app.get("/lb/health")
+    @document_response(SentenceAnswer)
+    @document_response(FailureAnswer, 503)
+    async def health() -> Response:
+        """Tell whether any service can be served, and whether requests are paused; and the role, if any."""
+        found = together(services())
+        if found.serves:
+            return success(found.sentence + suffix)
+        return respond(failure(503, found.sentence + suffix, (("Retry-After", "1"),)))

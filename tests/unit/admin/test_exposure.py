@@ -1,0 +1,23 @@
+"""The warning about who can reach the admin paths."""
+
+import pytest
+
+from loadbalancer.admin.exposure import exposure
+from loadbalancer.settings import Settings
+
+
+@pytest.mark.parametrize(
+    ("options", "warns"),
+    [
+        ({}, False),
+        ({"host": "::1"}, False),
+        ({"host": "localhost"}, False),
+        ({"host": "0.0.0.0"}, True),
+        ({"host": "::"}, True),
+        ({"host": "lb.example"}, True),
+        ({"host": "0.0.0.0", "admin_token": "x" * 16}, False),
+        ({"admin_token": "x" * 15}, True),
+    ],
+)
+def test_the_warning_names_the_option(options: dict[str, str], warns: bool) -> None:
+    assert ("--admin-token" in exposure(Settings.model_validate(options))) is warns
