@@ -4,6 +4,9 @@ Most files come from there. A value may be in quotes, and may then have several 
 after a blank and `#`. `$NAME` and `${NAME}` stand for other variables, except in single quotes, and `$$` for
 one `$`. Source: "Syntax for environment files" in the documentation of Docker Compose; where it says nothing,
 what Compose 2.26 does.
+
+Other files are written for `docker run --env-file`, which takes `pa$word` as it is. So a reference to a
+variable that exists nowhere stays as it is written, where Compose puts nothing in its place.
 """
 
 import re
@@ -36,7 +39,7 @@ class Variables:
 
     Args:
         values: The variables, in the order of the file.
-        changed: Names whose value is not what stands in the file, apart from quotes around it.
+        changed: Names whose value is not what stands in the file.
         ours: Names that the file may not set, because the load balancer does.
     """
 
@@ -53,8 +56,8 @@ class Variables:
         found = []
         if self.changed:
             found.append(
-                f"{file}: {', '.join(self.changed)}: notes (#), references ($) and escapes (\\) are read as "
-                "Docker Compose reads them; single quotes around a value keep them"
+                f"{file}: {', '.join(self.changed)}: notes (#), references ($), escapes (\\) and quotes are "
+                "read as Docker Compose reads them; what stands in single quotes stays as it is"
             )
         if self.ours:
             port = "; a container's port is --replica-port" if "PORT" in self.ours else ""
@@ -104,17 +107,17 @@ def _end(pattern: re.Pattern[str], text: str, place: int) -> int:
 
 
 def _value(text: str, place: int, known: Mapping[str, str]) -> tuple[str, str, int]:
-    """Return a value, what stands in the file for it (without quotes around it), and the end of its line."""
+    """Return a value, what stands in the file for it, and the end of its line."""
     quote = text[place : place + 1]
     if quote in _QUOTED:
         quoted = _QUOTED[quote].match(text, place)
         if quoted is None:
             other = "'" if quote == '"' else '"'
             raise ValueError(f"begins with {quote} and does not end with it: put {other} around the value")
-        written, end = quoted[1], _end_of_line(text, quoted.end())
+        written, inner, end = quoted[0], quoted[1], _end_of_line(text, quoted.end())
         if quote == "'":
-            return written.replace(r"\'", "'"), written, end
-        return _expand(written, known, _REFERENCES_AND_ESCAPES), written, end
+            return inner.replace(r"\'", "'"), written, end
+        return _expand(inner, known, _REFERENCES_AND_ESCAPES), written, end
     end = _end_of_line(text, place)
     written = text[place:end].rstrip()
     return _expand(_NOTE.sub("", written, count=1).rstrip(), known, _REFERENCES), written, end
@@ -136,11 +139,13 @@ def _expand(text: str, known: Mapping[str, str], pattern: re.Pattern[str]) -> st
             return "$"
         name, sign, other = parts["plain"] or parts["name"], parts["sign"] or "", parts["other"] or ""
         value = known.get(name)
+        if not sign:
+            return found[0] if value is None else value
         is_given = bool(value) if sign.startswith(":") else value is not None
         if sign.endswith("+"):
             return _expand(other, known, _REFERENCES) if is_given else ""
         if sign.endswith("?") and not is_given:
             raise ValueError(f"needs {name}, which has no value")
-        return (value or "") if is_given or not sign else _expand(other, known, _REFERENCES)
+        return (value or "") if is_given else _expand(other, known, _REFERENCES)
 
     return pattern.sub(replace, text)

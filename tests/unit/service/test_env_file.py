@@ -21,7 +21,8 @@ ENVIRON = {"OURS": "from outside"}
         ('A="l1\nl2=\n\n# l3"\nB=\'m1\nm2\'\n\n  C=1', {"A": "l1\nl2=\n\n# l3", "B": "m1\nm2", "C": "1"}),
         ("A=1\nB=${A}x$A\nC=pa$$word\nD=$OURS", {"A": "1", "B": "1x1", "C": "pa$word", "D": "from outside"}),
         ("A=p$1\nB=a$)b\nC=x$\nD='$OURS $$'", {"A": "p$1", "B": "a$)b", "C": "x$", "D": "$OURS $$"}),
-        ("A=$NO\nB=${NO:-x}\nC=${OURS:+y}${NO+z}", {"A": "", "B": "x", "C": "y"}),
+        ("A=$NO\nB=${NO:-x}\nC=${OURS:+y}${NO+z}", {"A": "$NO", "B": "x", "C": "y"}),
+        ('E=\nA=x$E\nB="${NO}"\nC=${NO:-}', {"E": "", "A": "x", "B": "${NO}", "C": ""}),
         ("A=${NO-${OURS}}\nB=${OURS:?needed}", {"A": "from outside", "B": "from outside"}),
         (r'A="a\n\t\"\\\$OURS\q"', {"A": 'a\n\t"\\$OURS\\q'}),
         (r"A='it\'s \n'" + "\nB=it's\nC=x\\n", {"A": r"it's \n", "B": "it's", "C": r"x\n"}),
@@ -60,11 +61,18 @@ def options_of(file: Path, text: str | bytes) -> tuple[dict[str, str], list[str]
 
 def test_the_log_names_values_that_are_not_what_the_file_says(tmp_path: Path) -> None:
     file = tmp_path / "shop.env"
-    assert options_of(file, "A=\"a b\"\nB='$x'\nC=1#2 \n") == ({"A": "a b", "B": "$x", "C": "1#2"}, [])
+    values, (note,) = options_of(file, "A=\"a b\"\nB='$x'\nC=1#2 \n")
+    assert values == {"A": "a b", "B": "$x", "C": "1#2"}
+    assert note.startswith(f"{file}: A, B: ")
     values, (note,) = options_of(file, "A=pa$$word\nB=x #1\nC=1")
     assert values == {"A": "pa$word", "B": "x", "C": "1"}
     assert note.startswith(f"{file}: A, B: notes (#), references ($)")
     assert "word" not in note
+
+
+@pytest.mark.parametrize("value", ["pa$word", "$2b$12$abcdefghijk", '{"a": "b$c"}', "$argon2id$v=19$m=64"])
+def test_a_file_for_docker_run_keeps_its_dollars(tmp_path: Path, value: str) -> None:
+    assert options_of(tmp_path / "env", f"A={value}\n") == ({"A": value}, [])
 
 
 def test_variables_that_the_load_balancer_sets_are_ignored_with_a_note(tmp_path: Path) -> None:
@@ -79,7 +87,7 @@ def test_variables_that_the_load_balancer_sets_are_ignored_with_a_note(tmp_path:
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
 def test_lines_may_end_as_on_any_system(tmp_path: Path, end: str) -> None:
     text = end.join(("A=1", 'B="x', 'y"', "", ""))
-    assert options_of(tmp_path / "env", text) == ({"A": "1", "B": "x\ny"}, [])
+    assert options_of(tmp_path / "env", text)[0] == {"A": "1", "B": "x\ny"}
 
 
 @pytest.mark.parametrize(
