@@ -161,7 +161,7 @@ def _check_service(settings: Settings, origin: Origin, notes: list[str]) -> None
         for name in FOR_CONTAINERS:
             if getattr(settings, name) == Settings.model_fields[name].default:
                 continue
-            if name not in WITHOUT_EFFECT:
+            if name not in WITHOUT_EFFECT or (name == "image" and _image_is_meant(settings, origin)):
                 raise SettingsError(f"{origin(name)}: needs containers: --backend docker")
             notes.append(f"{origin(name)}: has no effect, because replicas are processes: --backend docker")
     if settings.effective_backend() != "swarm":
@@ -176,6 +176,12 @@ def _check_service(settings: Settings, origin: Origin, notes: list[str]) -> None
         raise SettingsError(
             f"{origin('volume')}: a folder needs its whole path on the engine's machine, from / on"
         )
+
+
+def _image_is_meant(settings: Settings, origin: Origin) -> bool:
+    """Whether an image is named for this very load balancer, and nothing speaks of processes."""
+    for_all = origin("image") == environment_name("image")
+    return settings.backend == "auto" and not settings.command and not for_all
 
 
 def _check_together(settings: Settings, origin: Origin) -> None:
