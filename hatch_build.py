@@ -1,4 +1,6 @@
-"""With `LOADBALANCER_COMPILE=1`, compiles the modules that `pyproject.toml` names. Else it does nothing.
+"""Gives a wheel its version. With `LOADBALANCER_COMPILE=1`, compiles the modules that `pyproject.toml` names.
+
+This file has to load in older Pythons, too: only afterwards does pip say which one the project needs.
 
 mypyc makes C of typed Python. The wheel has the sources too: Python prefers the compiled modules beside them.
 
@@ -10,19 +12,45 @@ What the compiled modules keep to, so that both run alike:
 - Classes have no second base class from a library. `mypyc_attr` marks those that interpreted ones extend.
 """
 
+import contextlib
 import os
+import re
+import subprocess
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import chdir
 from itertools import chain
 from pathlib import Path
 from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
+ROOT = Path(__file__).parent
+PACKAGE = "loadbalancer/__init__.py"
+VERSION = re.compile(r'(?<=^__version__ = ")[^"]+', re.MULTILINE)
 
-class CompilingHook(BuildHookInterface[Any]):
-    """Adds the compiled modules to a wheel."""
+
+def version_of_code() -> str:
+    """Return the last release, and for any other commit its count and id as well: `1.0.0.post812+g00453e4`.
+
+    `pip install --upgrade git+URL` installs nothing while the version is the same. (hatch-vcs needs tags,
+    which forks and shallow clones lack.)
+    """
+    release: str = VERSION.findall((ROOT / PACKAGE).read_text("utf-8"))[0]
+    try:
+        if f"v{release}" in _git("tag", "--points-at", "HEAD").split():
+            return release
+        return f"{release}.post{_git('rev-list', '--count', 'HEAD')}+g{_git('rev-parse', 'HEAD')[:7]}"
+    except (OSError, subprocess.CalledProcessError):  # This is no clone, as in the build of the image.
+        return release
+
+
+def _git(*arguments: str) -> str:
+    command = ["git", "--git-dir", str(ROOT / ".git"), *arguments]
+    return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
+
+
+class WheelHook(BuildHookInterface[Any]):
+    """Adds the version and the compiled modules to a wheel."""
 
     @property
     def _wanted(self) -> bool:
@@ -33,23 +61,26 @@ class CompilingHook(BuildHookInterface[Any]):
         return list(self.config["compiler"]) if self._wanted else []
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        """Compile before the wheel is made. An editable installation runs the sources that one edits."""
-        if not self._wanted or version == "editable":
-            return
+        """Make these files before the wheel. An editable installation runs the sources that one edits."""
         self._folder = tempfile.TemporaryDirectory()
+        if version == "editable":
+            return
         built = Path(self._folder.name, "built")
-        with chdir(self.root):
-            _compile(self.config["modules"], built)
+        (built / PACKAGE).parent.mkdir(parents=True)
+        source = (ROOT / PACKAGE).read_text("utf-8")
+        (built / PACKAGE).write_text(VERSION.sub(self.metadata.version, source), "utf-8")
+        if self._wanted:
+            with contextlib.chdir(self.root):
+                _compile(self.config["modules"], built)
+            build_data["infer_tag"] = True
+            build_data["pure_python"] = False
         for path in built.rglob("*"):
             if path.is_file():
                 build_data["force_include"][str(path)] = str(path.relative_to(built))
-        build_data["infer_tag"] = True
-        build_data["pure_python"] = False
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
         """Remove what the wheel has now."""
-        if build_data.get("infer_tag"):
-            self._folder.cleanup()
+        self._folder.cleanup()
 
 
 def _compile(modules: list[str], built: Path) -> None:

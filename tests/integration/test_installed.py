@@ -1,5 +1,6 @@
 """The wheel, installed into an environment of its own, beside modules of a user."""
 
+import shutil
 import subprocess
 import sys
 import sysconfig
@@ -40,7 +41,34 @@ def python(wheel: Path) -> Path:
 def test_the_wheel_has_one_package_so_that_it_overwrites_none_of_the_user(wheel: Path) -> None:
     with zipfile.ZipFile(wheel) as archive:
         tops = {name.partition("/")[0] for name in archive.namelist()}
-    assert sorted(tops) == ["loadbalancer", f"loadbalancer-{__version__}.dist-info"]
+    assert sorted(tops) == ["loadbalancer", f"loadbalancer-{wheel.name.split('-')[1]}.dist-info"]
+
+
+def test_the_command_tells_the_version_of_its_wheel(wheel: Path, python: Path) -> None:
+    told = subprocess.check_output([python, "-I", "-m", "loadbalancer", "--version"], text=True)
+    assert f"version {wheel.name.split('-')[1]} " in told
+
+
+def test_each_commit_has_a_version_of_its_own(tmp_path: Path) -> None:
+    def version_after(*command: str) -> str:
+        git = ["git", "-c", "user.name=a", "-c", "user.email=a@example.com"]
+        subprocess.run([*git, *command], cwd=tmp_path, check=True, capture_output=True)
+        asking = [sys.executable, "-m", "hatchling", "version"]
+        return subprocess.check_output(asking, cwd=tmp_path, text=True).strip()
+
+    (tmp_path / "loadbalancer").mkdir()
+    for name in ("pyproject.toml", "hatch_build.py", "loadbalancer/__init__.py"):
+        shutil.copy(ROOT / name, tmp_path / name)
+    commit = ("commit", "--allow-empty", "--message", "more")
+    assert version_after("init") == __version__
+    assert version_after(*commit).startswith(f"{__version__}.post1+g")
+    assert version_after("tag", f"v{__version__}") == __version__
+    assert version_after(*commit).startswith(f"{__version__}.post2+g")
+
+
+def test_the_build_begins_without_what_python_3_10_lacks_so_that_pip_can_refuse() -> None:
+    program = "import contextlib; del contextlib.chdir; import hatch_build; hatch_build.version_of_code()"
+    subprocess.run([sys.executable, "-B", "-c", program], cwd=ROOT, check=True)
 
 
 def test_the_source_archive_makes_the_same_wheel(wheel: Path, tmp_path: Path) -> None:
