@@ -113,11 +113,22 @@ services:
     restart: unless-stopped
     # The load balancer stops its replicas first, so this is longer than --drain-timeout and --stop-timeout together.
     stop_grace_period: 60s
+    # The limits that replicas get: an access log would fill the disk. Remove this to use the engine's own log driver.
+    logging:
+      driver: json-file
+      options: {max-size: 10m, max-file: "3"}
     read_only: true
     tmpfs: [/tmp] # for the private socket of the admin pages
     security_opt: ["no-new-privileges:true"]
     cap_drop: [ALL]
-    cap_add: [SETUID, SETGID] # to change to an unprivileged user
+    # The load balancer itself keeps none of these.
+    cap_add:
+      - CHOWN # with DAC_OVERRIDE: to give a state folder of root to the unprivileged user
+      - DAC_OVERRIDE
+      - SETUID # with SETGID and SETPCAP: to become that user for good
+      - SETGID
+      - SETPCAP
+      - KILL # for an init process, which passes signals on to that user
 
   # Compose only builds this image; the load balancer starts the containers.
   server:

@@ -44,9 +44,20 @@ services:
       retries: 6
     init: true # passes SIGTERM on also while the program still starts
     stop_grace_period: 60s
+    # The limits that replicas get: an access log would fill the disk. Remove this to use the engine's own log driver.
+    logging:
+      driver: json-file
+      options: {max-size: 10m, max-file: "3"}
     read_only: true
     cap_drop: [ALL]
-    cap_add: [SETUID, SETGID] # to change to an unprivileged user
+    # The load balancer itself keeps none of these.
+    cap_add:
+      - CHOWN # with DAC_OVERRIDE: to give a state folder of root to the unprivileged user
+      - DAC_OVERRIDE
+      - SETUID # with SETGID and SETPCAP: to become that user for good
+      - SETGID
+      - SETPCAP
+      - KILL # for an init process, which passes signals on to that user
 
 networks:
   replicas:

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from loadbalancer.fleet.backends.log_limits import LIMITS
 from tests.docker.conftest import containers, docker
 from tests.docker.project import Project
 from tests.harness import eventually
@@ -67,6 +68,18 @@ def test_the_load_balancer_is_healthy_and_has_no_rights(project: Project) -> Non
     assert "\nCapEff:\t0000000000000000\n" in status
     check = json.loads(docker("inspect", "--format", "{{json .Config.Healthcheck.Test}}", lb))
     docker("exec", lb, *check[1:])  # The engine runs it ten seconds after the start.
+
+
+def test_the_log_of_the_load_balancer_has_the_limits_of_a_replica(project: Project) -> None:
+    limits = docker("inspect", "--format", "{{json .HostConfig.LogConfig.Config}}", f"{project.name}-lb-1")
+    assert json.loads(limits) == LIMITS
+
+
+def test_a_restored_state_folder_is_given_to_the_load_balancer(project: Project) -> None:
+    lb, restored = f"{project.name}-lb-1", "/var/lib/loadbalancer/restored"
+    docker("exec", lb, "install", "-D", "-m", "600", "/dev/null", f"{restored}/key")
+    project.run("run", "--rm", "lb", "--version")
+    docker("exec", "--user", "65532", lb, "cp", f"{restored}/key", f"{restored}/copy")
 
 
 def test_containers_are_added_and_removed_by_requests(project: Project) -> None:
