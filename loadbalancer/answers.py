@@ -14,6 +14,8 @@ class Answer:
     status: int
     body: bytes
     headers: tuple[tuple[str, str], ...] = field(default=())
+    sentence: str = ""
+    """The reason of a failure, for clients that want another form than JSON."""
 
 
 def answer(error: BaseException) -> Answer:
@@ -38,7 +40,7 @@ def failure(status: int, sentence: str, headers: tuple[tuple[str, str], ...] = (
     text = json.dumps({"message": f"<Error> {sentence}", "status": "failure"}, ensure_ascii=False)
     # A sentence may quote half of a surrogate pair. UTF-8 cannot encode it, but JSON can escape it.
     body = text.encode(errors="backslashreplace")
-    return Answer(status, body, (("Content-Type", "application/json"), *headers))
+    return Answer(status, body, (("Content-Type", "application/json"), *headers), sentence)
 
 
 def encode(answer: Answer) -> list[tuple[bytes, bytes]]:

@@ -27,12 +27,13 @@ class OutputQuery(BaseModel):
     hostname: str | None = Field(None, description="the replica; default: all")
     tail: Tail = Field(DEFAULT_LINES, description="number of last lines of each replica")
     follow: bool = Field(False, description="whether to go on with the lines that come")
+    heartbeats: bool = Field(False, description="whether to send the lines about heartbeats, too")
 
 
 _TAIL = f"tail must be a number from 0 to {MOST_LINES}, not {{value}}"
 _SENTENCES = {
-    "extra_forbidden": "'{field}' is unknown: there are hostname, tail and follow",
-    "bool_parsing": "follow must be true or false, not {value}",
+    "extra_forbidden": "'{field}' is unknown: there are hostname, tail, follow and heartbeats",
+    "bool_parsing": "{field} must be true or false, not {value}",
     **dict.fromkeys(("int_parsing", "greater_than_equal", "less_than_equal", "int_from_float"), _TAIL),
 }
 
@@ -52,7 +53,9 @@ def add_output_routes(app: Quart, output: OutputReader) -> None:
         """Send the output of one replica or of all, each line after the replica's hostname."""
         query = read_query(OutputQuery, _SENTENCES)
         output.check(query.hostname)
-        lines = (output.follow if query.follow else output.read)(query.hostname, query.tail)
+        lines = (output.follow if query.follow else output.read)(
+            query.hostname, query.tail, heartbeats=query.heartbeats
+        )
         return Response(
             _encoded(lines), content_type="text/plain; charset=utf-8", headers={"Cache-Control": "no-store"}
         )

@@ -2,15 +2,21 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import suppress
 
 from loadbalancer.errors import BackendError, StrangerError
-from loadbalancer.fleet.backends.base import Instance, Lines
+from loadbalancer.fleet.backends.base import Instance, Lines, Output
+from loadbalancer.fleet.backends.heartbeat_lines import without_heartbeats
+from loadbalancer.fleet.backends.reasons import OUTPUT_LINES, last_words
 from loadbalancer.fleet.board import Board
 from loadbalancer.fleet.replica import Replica
 from loadbalancer.tasks import Jobs
 
 UNSENT = 2
 """Maximum number of parts, of up to 1,000 lines each, that wait to be sent to one reader."""
+
+READ_WITHIN = 1.0
+"""Seconds that the engine has for the last lines of a running replica."""
 
 MOST_FOLLOWERS = 16
 """Maximum number of readers that follow at the same time. One more ends the oldest: a reader that has gone
@@ -39,7 +45,9 @@ class OutputReader:
         if hostname is not None and all(one.hostname != hostname for one in self._board.replicas):
             raise StrangerError(hostname)
 
-    async def read(self, hostname: str | None, tail: int) -> AsyncIterator[Lines]:
+    async def read(
+        self, hostname: str | None, tail: int, *, heartbeats: bool = False
+    ) -> AsyncIterator[Lines]:
         """Yield the last lines of one replica or of all, one replica after the other.
 
         One that is down has no output. Why it is down tells the last lines that it has written.
@@ -47,10 +55,11 @@ class OutputReader:
         Args:
             hostname: The replica; None: all.
             tail: Number of lines of each replica.
+            heartbeats: Whether the lines about heartbeats are wanted.
         """
         for replica, instance in self._instances(hostname):
             try:
-                async for lines in instance.output(tail, False):
+                async for lines in _output(instance, heartbeats)(tail, False):
                     yield _named(replica, lines)
             except BackendError as error:
                 yield _named(replica, [f"({error})"])
@@ -58,12 +67,15 @@ class OutputReader:
             if replica.instance is None and replica.shown_reason and hostname in (None, replica.hostname):
                 yield _named(replica, [f"({replica.state}: {replica.shown_reason})"])
 
-    async def follow(self, hostname: str | None, tail: int) -> AsyncIterator[Lines]:
+    async def follow(
+        self, hostname: str | None, tail: int, *, heartbeats: bool = False
+    ) -> AsyncIterator[Lines]:
         """Yield the last lines and all later lines, including those of later instances, until `close`.
 
         Args:
             hostname: The replica; None: all.
             tail: Number of last lines of each instance.
+            heartbeats: Whether the lines about heartbeats are wanted.
         """
         queue: asyncio.Queue[Lines | None] = asyncio.Queue(UNSENT)
         known: set[Instance] = set()
@@ -74,7 +86,7 @@ class OutputReader:
                 if instance not in known:
                     known.add(instance)
                     jobs.start(
-                        self._pump(replica, instance, tail, queue),
+                        self._pump(replica, _output(instance, heartbeats), tail, queue),
                         f"output for a reader of {replica.hostname}",
                     )
 
@@ -94,6 +106,16 @@ class OutputReader:
             self._board.on_change.remove(attach)
             await jobs.cancel()
 
+    async def last_words(self, hostname: str) -> str:
+        """Return the last lines of a running replica that say something; empty: none are known in time."""
+        said: list[str] = []
+        with suppress(BackendError, TimeoutError):  # They only add to a reason. `read` tells of such errors.
+            async with asyncio.timeout(READ_WITHIN):
+                for _, instance in self._instances(hostname):
+                    async for lines in instance.output(OUTPUT_LINES, False):
+                        said += lines
+        return last_words(said)
+
     def close(self) -> None:
         """End all calls of `follow`, because the load balancer ends."""
         self._closed = True
@@ -108,15 +130,21 @@ class OutputReader:
         ]
 
     async def _pump(
-        self, replica: Replica, instance: Instance, tail: int, queue: "asyncio.Queue[Lines | None]"
+        self, replica: Replica, output: Output, tail: int, queue: "asyncio.Queue[Lines | None]"
     ) -> None:
         try:
-            async for lines in instance.output(tail, True):
+            async for lines in output(tail, True):
                 await queue.put(_named(replica, lines))
                 if queue not in self._following:
                     return  # `_end` has ended the reader, which may never read again.
         except BackendError as error:
             await queue.put(_named(replica, [f"({error})"]))
+
+
+def _output(instance: Instance, heartbeats: bool) -> Output:
+    if heartbeats:
+        return instance.output
+    return without_heartbeats(instance.output, instance.version.spec.heartbeat_path)
 
 
 def _end(queue: "asyncio.Queue[Lines | None]") -> None:

@@ -1,11 +1,13 @@
 """Structured logs on standard error: text on a terminal, one JSON object on each line elsewhere."""
 
 import logging
+import os
 from typing import Literal, TextIO, cast
 
 import structlog
 
 from loadbalancer.telemetry.log_stream import standard_error
+from loadbalancer.telemetry.printable import printable
 
 WITHOUT_LOCALS = structlog.tracebacks.ExceptionDictTransformer(show_locals=False)
 """Renders traces without local variables, which may contain a private key, a header or a token."""
@@ -29,11 +31,14 @@ def configure(log_format: Literal["auto", "text", "json"], level: str) -> None:
     ]
     render: list[structlog.typing.Processor] = (
         [
+            _for_terminals,
             structlog.dev.ConsoleRenderer(
-                colors=stream.is_terminal,
+                colors=stream.is_terminal
+                and not os.environ.get("NO_COLOR")
+                and os.environ.get("TERM") != "dumb",
                 pad_event_to=20,
                 exception_formatter=structlog.dev.plain_traceback,
-            )
+            ),
         ]
         if text
         else [structlog.processors.ExceptionRenderer(WITHOUT_LOCALS), structlog.processors.JSONRenderer()]
@@ -53,3 +58,8 @@ def configure(log_format: Literal["auto", "text", "json"], level: str) -> None:
         )
     )
     logging.basicConfig(handlers=[handler], level=max(numeric, logging.WARNING), force=True)
+
+
+def _for_terminals(_logger: object, _level: str, record: structlog.typing.EventDict) -> dict[str, object]:
+    """Escape what replicas and clients have written."""
+    return {key: printable(value) if isinstance(value, str) else value for key, value in record.items()}

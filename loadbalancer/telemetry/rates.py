@@ -5,7 +5,7 @@ questions need, and computes nothing else, so that it costs little while nobody 
 """
 
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 from operator import add, sub
@@ -15,6 +15,9 @@ from loadbalancer.telemetry.metrics import LATENCY_BUCKETS, Totals
 
 WINDOW = 10
 """Records over which the latencies of one replica are taken, so that few requests are enough."""
+
+MINUTE = 60
+"""Records of each replica that are kept."""
 
 KEPT = 300
 """Records of the whole that are kept: five minutes."""
@@ -44,6 +47,16 @@ class Moment(NamedTuple):
     p99: float | None
 
 
+@dataclass(frozen=True, slots=True)
+class Traffic:
+    """The requests that have ended in some time. See `Moment` for errors and latencies."""
+
+    requests: int = 0
+    errors: int = 0
+    p50: float | None = None
+    p99: float | None = None
+
+
 class _Record(NamedTuple):
     at: float
     requests: int
@@ -55,15 +68,20 @@ class _Record(NamedTuple):
 class _Past:
     """The last records of one replica, and its rate at each step."""
 
-    records: deque[_Record] = field(default_factory=lambda: deque(maxlen=WINDOW + 1))
+    records: deque[_Record] = field(default_factory=lambda: deque(maxlen=MINUTE + 1))
     rates: deque[float] = field(default_factory=lambda: deque(maxlen=POINTS))
     in_flight: int = 0
 
 
 class Rates:
-    """The load of the last minutes, of each replica and as a whole."""
+    """The load of the last minutes, of each replica and as a whole.
 
-    def __init__(self) -> None:
+    Args:
+        began: The time in seconds at which all counts were 0; None: the first record is the beginning.
+    """
+
+    def __init__(self, began: float | None = None) -> None:
+        self._at = began
         self.count = 0
         """The number of records so far."""
         self._replicas: dict[str, _Past] = {}
@@ -89,6 +107,8 @@ class Rates:
             past = self._replicas.setdefault(name, _Past())
             past.in_flight = in_flight.get(name, 0)
             counted = totals.get(name, Totals())
+            if not past.records and self._at is not None and self._at < now:  # Its first requests count, too.
+                past.records.append(_Record(self._at, 0, 0, Totals().latency))
             past.records.append(_Record(now, counted.requests, counted.errors, counted.latency))
             if len(past.records) > 1:
                 before, after = past.records[-2], past.records[-1]
@@ -104,6 +124,15 @@ class Rates:
                 past.rates.append(_rate_of_step(past.records))
         p50, p99 = quantile(latency, 0.5), quantile(latency, 0.99)
         self._whole.append(Moment(everywhere, requests, errors, p50, p99))
+        self._at = now
+
+    def traffic(self, records: int = MINUTE) -> Traffic:
+        """Return the requests of all replicas together, in so many of the last records."""
+        return _traffic(self._replicas.values(), records)
+
+    def traffic_of(self, hostname: str) -> Traffic:
+        """Return the requests of one replica in the last minute."""
+        return _traffic([self._replicas[hostname]], MINUTE) if hostname in self._replicas else Traffic()
 
     def now(self) -> Moment:
         """Return the load of all replicas together at the last record."""
@@ -143,11 +172,20 @@ def quantile(latency: Sequence[int], q: float) -> float | None:
     return 1000 * LATENCY_BUCKETS[-1]
 
 
+def _traffic(pasts: Iterable[_Past], records: int) -> Traffic:
+    errors, latency = 0, Totals().latency
+    for past in pasts:
+        first, last = past.records[max(0, len(past.records) - 1 - records)], past.records[-1]
+        if last.requests > first.requests:
+            errors += last.errors - first.errors
+            latency = list(map(add, latency, map(sub, last.latency, first.latency)))
+    return Traffic(sum(latency), errors, quantile(latency, 0.5), quantile(latency, 0.99))
+
+
 def _moment(past: _Past) -> Moment:
-    first, last = past.records[0], past.records[-1]
-    latency = list(map(sub, last.latency, first.latency))
-    rate, errors = _rates(past.records[-2], last) if len(past.records) > 1 else (0.0, 0.0)
-    return Moment(past.in_flight, rate, errors, quantile(latency, 0.5), quantile(latency, 0.99))
+    recent = _traffic([past], WINDOW)
+    rate, errors = _rates(past.records[-2], past.records[-1]) if len(past.records) > 1 else (0.0, 0.0)
+    return Moment(past.in_flight, rate, errors, recent.p50, recent.p99)
 
 
 def _rate_of_step(records: Sequence[_Record]) -> float:

@@ -55,6 +55,20 @@ class Failure(NamedTuple):
     seconds: float
 
 
+class Stray(NamedTuple):
+    """A request for an address that no service has.
+
+    Args:
+        at: When it came, in seconds since 1970.
+        host: Its host.
+        path: Its path without the query.
+    """
+
+    at: float
+    host: str
+    path: str
+
+
 @dataclass(frozen=True)
 class Tally:
     """The counts of one process since it was asked last.
@@ -69,6 +83,7 @@ class Tally:
         lags: The number of measured lags in each bucket. The last bucket has no upper bound.
         lagged: Their sum in seconds.
         failures: The last failed requests.
+        strays: The last requests that were for no service.
     """
 
     received: int
@@ -80,6 +95,7 @@ class Tally:
     lags: list[int]
     lagged: float
     failures: list[Failure] = field(default_factory=list)
+    strays: list[Stray] = field(default_factory=list)
 
 
 @dataclass(slots=True)
@@ -120,6 +136,8 @@ class Tallies:
         """The last failed requests, the oldest first."""
         self.failed = 0
         """Number of failed requests so far."""
+        self.strays: deque[Stray] = deque(maxlen=FAILURES)
+        """The last requests that were for no service, the oldest first."""
         self._told: Counter[str] = Counter()
         """Open connections at the last `take`."""
         self._lags = {MAIN: Lag(), WORKER: Lag()}
@@ -144,6 +162,12 @@ class Tallies:
         self.failures.append(Failure(wall_time(), method, path, status, replica, seconds))
         self.failed += 1
 
+    def stray(self, host: bytes, target: bytes) -> Stray:
+        """Take note of a request that is for no service, and return what is kept of it."""
+        name, path = (part[:LONGEST_PATH].decode("latin-1") for part in (host, target.partition(b"?")[0]))
+        self.strays.append(Stray(wall_time(), name, path))
+        return self.strays[-1]
+
     def record_lag(self, seconds: float) -> None:
         """Count how late a timer of this process was."""
         lag = self._lags[MAIN]
@@ -165,7 +189,9 @@ class Tallies:
             lag.counts,
             lag.seconds,
             list(self.failures),
+            list(self.strays),
         )
+        self.strays.clear()
         self.failures.clear()
         self.received = self.sent = self.denied = 0
         self.retries.clear()
@@ -185,6 +211,7 @@ class Tallies:
         self._lags[WORKER].add(tally.lags, tally.lagged)
         self.failures.extend(tally.failures)
         self.failed += len(tally.failures)
+        self.strays.extend(tally.strays)
 
     def collect(self) -> Iterable[Metric]:
         """Yield the metrics for Prometheus' registry."""

@@ -26,6 +26,7 @@ Containers:
 - `refusals`: the engine's, as sentences that name the option.
 - `container`: its configuration and labels.
 - `container_names`: its name.
+- `heartbeat_lines`: leaves out what a replica writes about heartbeats.
 - `container_output`: the lines that it writes.
 - `log_limits`: the bounds of its log.
 - `log_default`: what the engine does with logs by default.

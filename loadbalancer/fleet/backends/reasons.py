@@ -2,12 +2,16 @@
 
 import re
 import signal
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from loadbalancer.service.words import format_memory
+from loadbalancer.telemetry.printable import printable
 
-OUTPUT_LINES = 5
-"""The number of lines of the last output that a reason quotes."""
+OUTPUT_LINES = 200
+"""The last lines of an output among which the reason is looked for. Traces of servers are long."""
+
+QUOTED, LONGEST = 5, 300
+"""Lines that a reason quotes at most, and characters of each."""
 
 SIGNALLED = 128
 """Exit codes of a container above this: the sum of 128 and the number of the signal that ended it."""
@@ -22,6 +26,26 @@ _LAST_OUTPUT = "; last output: "
 
 _NO_PROGRAM = re.compile(r"\[FATAL tini \(\d+\)\] exec (\S+) failed: ([^|]+)")
 """What the init process of a container writes when it cannot run the program of the command."""
+
+_TRACE = re.compile(r'Traceback \(most recent|goroutine \d+ \[|\s+(?:File "|at \S|from \S+:\d|/\S+\.go:\d)')
+"""A line of a stack trace of Python, Go, Node, Java or Ruby. The indented lines after it belong to it."""
+
+_ERROR = re.compile(r"(?:Caused by: )?[\w.]*(?:Error|Exception)(?: \[\w+\])?(?::|$)|panic: ")
+"""The line that says what a trace is about."""
+
+_SAYS_NOTHING = re.compile(
+    "|".join(
+        (
+            r"^\W*$",
+            r' HTTP/[\d.]+"? \d{3}|\] code \d{3}, message ',  # logs of requests
+            r"^During handling of the above|^The above exception was|^\(Background on this error",  # Python
+            r"Worker exiting|Worker \(pid:\d+\) exited|Shutting down: Master",  # gunicorn
+            r"Worker failed to boot",
+            r"^Node\.js v\d|^Require stack:|^- /",  # Node
+            r"^[\w/]+\.[\w.*()]+\([^()]*\)$|^exit status \d",  # Go
+        )
+    )
+)
 
 
 def exited(code: int) -> str:
@@ -93,14 +117,31 @@ def without_last_words(reason: str) -> str:
     Args:
         reason: Has a description by `with_last_words` at its end, or none.
     """
-    return reason.partition(_LAST_OUTPUT)[0]
+    return split(reason)[0]
+
+
+def split(reason: str) -> tuple[str, str]:
+    """Return what `with_last_words` has joined: the description of the end, and the last output."""
+    how, _, words = reason.partition(_LAST_OUTPUT)
+    return how, words
 
 
 def last_words(output: Iterable[str]) -> str:
-    """Join the last lines of output that are not empty.
+    """Join the last lines of an output that say something. If one names an error, they begin with it.
 
     Args:
         output: The lines of the output, or the last of them.
     """
-    lines = [line.strip() for line in output]
-    return " | ".join([line for line in lines if line][-OUTPUT_LINES:])
+    lines = list(_telling(output))[-QUOTED:]
+    first = max((place for place, line in enumerate(lines) if _ERROR.match(line)), default=0)
+    return " | ".join(lines[first:])
+
+
+def _telling(output: Iterable[str]) -> Iterator[str]:
+    """Yield the lines that are no part of a stack trace, and say something."""
+    in_trace = False
+    for whole in (line.rstrip() for part in output for line in part.rstrip().split("\n")):
+        line = printable(whole[:LONGEST]) + ("…" if len(whole) > LONGEST else "")
+        in_trace = bool(_TRACE.match(line)) or (in_trace and line.startswith(" "))
+        if not in_trace and not _SAYS_NOTHING.search(line):
+            yield line.strip()

@@ -4,7 +4,6 @@ See `doc/PROTOCOL-HTTP2.md` and `doc/statuscodes.md` of gRPC. A call without a m
 everything in one block of fields ("Trailers-Only").
 """
 
-import json
 import re
 from dataclasses import dataclass
 from enum import IntEnum
@@ -102,11 +101,10 @@ def trailers_of(answer: Answer) -> list[Header]:
     """Return the status that a client gets for an answer of the load balancer itself.
 
     Args:
-        answer: The answer, with a sentence in JSON.
+        answer: The answer, with its sentence.
     """
     code = _BY_HTTP.get(answer.status, Code.UNKNOWN)
-    sentence = json.loads(answer.body)["message"].removeprefix("<Error> ")
-    told = quote(sentence, safe=" !\"#$&'()*+,/:;<=>?@[\\]^`{|}~")
+    told = quote(answer.sentence, safe=" !\"#$&'()*+,/:;<=>?@[\\]^`{|}~")
     return [(b"grpc-status", b"%d" % code), (b"grpc-message", told.encode())]
 
 
@@ -114,7 +112,7 @@ def as_call(answer: Answer) -> Answer:
     """Write an answer of the load balancer itself as clients of gRPC expect it.
 
     Args:
-        answer: The answer, with a sentence in JSON.
+        answer: The answer, with its sentence.
     """
     status = tuple((name.decode(), value.decode()) for name, value in trailers_of(answer))
     return Answer(200, b"", (("Content-Type", "application/grpc"), *status))

@@ -3,7 +3,7 @@
 import pytest
 
 from loadbalancer.telemetry.metrics import LATENCY_BUCKETS, Metrics
-from loadbalancer.telemetry.rates import KEPT, POINTS, STEP, WINDOW, Rates, quantile
+from loadbalancer.telemetry.rates import KEPT, MINUTE, POINTS, STEP, WINDOW, Rates, quantile
 
 
 def histogram(**counts: int) -> list[int]:
@@ -46,9 +46,9 @@ def test_rates_are_those_of_the_last_second_and_latencies_those_of_the_window() 
     assert a.p50 is not None
     assert 0.5 < a.p50 < 1.0
     assert b == (0, 0.0, 0.0, None, None)
-    assert none.errors == 0.0, "the first record of a series has nothing to compare with"
+    assert none.errors == 0.5, "the first error of a series counts, too"
     assert rates.now().in_flight == 4
-    assert (rates.now().rate, rates.now().errors) == (10.5, 0.5)
+    assert (rates.now().rate, rates.now().errors) == (11.0, 1.0)
     for second in range(WINDOW):
         rates.record(3.0 + second, metrics.totals(), {"a": 0, "b": 0}, 0)
     assert rates.by_replica()["a"] == (0, 0.0, 0.0, None, None)
@@ -79,3 +79,15 @@ def test_the_history_is_bounded() -> None:
     assert rates.histories() == {"a": [1.0] * POINTS}
     assert rates.count == 2 * KEPT
     assert rates.count % STEP == 0
+
+
+def test_an_error_before_the_first_record_counts_for_a_minute() -> None:
+    metrics, rates = Metrics(), Rates(began=0.0)
+    metrics.count("", 503, 0.0)
+    metrics.count("a", 200, 0.1)
+    for second in range(MINUTE):
+        rates.record(1.0 + second, metrics.totals(), {}, 0)
+    assert rates.history()[0].errors == 1.0
+    assert (rates.traffic().requests, rates.traffic().errors, rates.traffic_of("a").errors) == (2, 1, 0)
+    rates.record(1.0 + MINUTE, metrics.totals(), {}, 0)
+    assert rates.traffic().requests == 0
