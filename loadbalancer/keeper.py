@@ -199,6 +199,7 @@ def _timing(settings: Settings) -> Timing:
         eject_after=settings.eject_after,
         eject=settings.eject_time,
         slow_start=settings.slow_start,
+        response=settings.response_timeout,
     )
 
 

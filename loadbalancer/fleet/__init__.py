@@ -19,6 +19,7 @@ The modules, in reading order:
 Health:
 
 - `health`: whether an instance is alive, and answers well.
+- `silence`: whether one that is silent is busy or dead. Pure.
 - `heartbeat`: asks it.
 - `http2_heartbeat`: the same with HTTP/2.
 - `replica_client`: our own requests to replicas.

@@ -437,7 +437,8 @@ class Deployer:
         if deployment is None or not deployment.running:
             return
         decider, number, why = deployment.decider, replica.version.number, reason or ""
-        if event == "down" and not self._backend.trouble:  # An engine that is away says nothing of a version.
+        # An engine that is away says nothing of a version.
+        if event in ("down", "hung") and not self._backend.trouble:
             decider.died(replica.hostname, replica.fallen.number, why)
         elif event == "explained":
             decider.explained(replica.hostname, why)
@@ -659,4 +660,5 @@ def _see(replica: Replica) -> Seen:
         coming=replica.coming,
         drains=replica.drains,
         settled=replica.counts,
+        silent=any(one.signs.of_work for one in replica.alive),
     )

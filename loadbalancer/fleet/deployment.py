@@ -87,6 +87,7 @@ class Seen:
         coming: Number of the version of its successor; None: no successor starts.
         drains: Whether its former instance still finishes requests.
         settled: False while the `/add` that brings the replica is under way. It cannot be replaced yet.
+        silent: Whether it answers no heartbeats while it has a request. It may be busy, or hang.
     """
 
     hostname: str
@@ -96,6 +97,7 @@ class Seen:
     coming: int | None = None
     drains: bool = False
     settled: bool = True
+    silent: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,6 +138,8 @@ class Decider:
         self._baked = False
         self._had_replicas = False
         self._baking_since: float | None = None
+        self._silent: set[str] = set()
+        """The canaries that were silent at the end of the baking time, and ever since. They may hang."""
         self._culprit: str | None = None
         """The replica whose death was the reason."""
         self._old_is_dead = False
@@ -270,7 +274,9 @@ class Decider:
         there = [replica for replica in replicas if replica.version == plan.new and replica.up]
         canaries = plan.canaries(len(replicas))
         if not self._baked:
-            self._bake(plan, enough=len(there) >= canaries, now=now)
+            self._bake(
+                plan, {one.hostname for one in there if one.silent}, enough=len(there) >= canaries, now=now
+            )
         if self._baked and _agree(replicas, plan.new) and all(replica.up for replica in replicas):
             self.stage = Stage.DONE
             return []
@@ -288,14 +294,16 @@ class Decider:
         waiting.sort(key=lambda replica: not replica.up)
         return [Replace(replica.hostname, plan.new) for replica in waiting[: max(0, room)]]
 
-    def _bake(self, plan: Plan, *, enough: bool, now: float) -> None:
+    def _bake(self, plan: Plan, silent: set[str], *, enough: bool, now: float) -> None:
         if not enough:
             self.stage = Stage.REPLACING
             self._baking_since = None
             return
         if self._baking_since is None:
             self._baking_since = now
-        self._baked = now - self._baking_since >= plan.bake
+        over = now - self._baking_since >= plan.bake
+        self._silent = self._silent & silent if over else silent
+        self._baked = over and not self._silent
         self.stage = Stage.REPLACING if self._baked else Stage.BAKING
 
     def _go_back(self, plan: Plan, replicas: Sequence[Seen], now: float) -> list[Action]:

@@ -16,7 +16,7 @@ from loadbalancer.fleet.state import DeploymentState, ScalingState
 from loadbalancer.telemetry.events import EventStream
 from loadbalancer.telemetry.metrics import Metrics
 
-_LEVELS = {"down": "warning", "missed": "warning"}
+_LEVELS = {"down": "warning", "hung": "warning", "missed": "warning"}
 _ATTEMPTS = ("starting", "down")
 _ENDS = (Stage.DONE, Stage.ROLLED_BACK, Stage.FAILED)
 
@@ -44,13 +44,13 @@ class Journal:
 
         Args:
             event: `adopted`, `starting`, `up`, `replaced`, `missed`, `ejected`, `readmitted`, `down`,
-                `explained`, `load`, `draining` or `gone`.
+                `hung`, `explained`, `load`, `draining` or `gone`.
             replica: The replica, in its new state.
             reason: The reason of a failure, in words.
         """
         if event == "missed":
             self._metrics.heartbeats_missed.inc()
-        elif event == "starting" and replica.restarts:
+        elif event == "hung" or (event == "starting" and replica.restarts):
             self._metrics.replacements.inc()
         elif event == "ejected":
             self._metrics.ejections.inc()

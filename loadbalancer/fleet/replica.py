@@ -174,6 +174,11 @@ class Replica:
         return self.standing is Standing.MEMBER
 
     @property
+    def has_stand_in(self) -> bool:
+        """Whether it has two equal instances, because the first one is busy, or was."""
+        return sum(one.make == self.make for one in self.alive) > 1
+
+    @property
     def drains(self) -> bool:
         """Whether a former instance still finishes its requests or stops."""
         return any(one.phase is Phase.ENDING and not one.stuck for one in self.instances)
@@ -196,8 +201,11 @@ class Replica:
 
     @property
     def shown_state(self) -> str:
-        """The state that users see: `down` or `draining` also for one that is up but takes no requests."""
-        if self.state is State.UP and not self.serves:
+        """The state that users see: `down` or `draining` also for one that is up but takes no requests.
+
+        One that is busy is `up`, and its load says the rest.
+        """
+        if self.state is State.UP and not self.serves and self.load is not Load.BUSY:
             return (State.DRAINING if self.load is Load.DRAINING else State.DOWN).value
         return self.state.value
 

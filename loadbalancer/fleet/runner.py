@@ -108,6 +108,7 @@ class Runner:
             Phase.STARTING: self._start,
             Phase.READY: self._stand_by,
             Phase.SERVING: self._serve,
+            Phase.ASIDE: self._serve,
             Phase.ENDING: self._end,
         }
         while one in replica.instances:
@@ -241,7 +242,7 @@ class Runner:
     async def _take_name(self, one: Instance) -> None:
         """Give the hostname to an instance that does not have it. The engine may be away meanwhile."""
         pauses = doublings(self._timing.backoff, self._timing.backoff_max)
-        while not one.named:
+        while not one.named and one.phase is Phase.SERVING:
             try:
                 await self._backend.name(one)
                 one.named = True

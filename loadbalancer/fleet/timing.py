@@ -14,7 +14,7 @@ class Timing:
 
     Args:
         interval: Time between two heartbeats.
-        max_fail_count: Number of missed heartbeats in a row after which a replica is dead.
+        max_fail_count: Number of missed heartbeats in a row after which a replica is dead, or busy.
         start: Limit for a start, and for the first good heartbeat after it.
         before: Limit for the command that runs once, before the first replica of a version starts.
         drain: Limit for the requests in flight of a replica that leaves.
@@ -26,6 +26,8 @@ class Timing:
         eject: Duration of the first ejection. It doubles with each further ejection.
         eject_max: Longest duration of an ejection.
         slow_start: Time in which the share of a recovered replica grows to 1; 0: at once.
+        response: Limit for the answer to a request.
+        stand_in: Silence of a busy instance after which another one starts beside it.
     """
 
     interval: float = 1.0
@@ -41,6 +43,8 @@ class Timing:
     eject: float = 5.0
     eject_max: float = 300.0
     slow_start: float = 0.0
+    response: float = 60.0
+    stand_in: float = 10.0
 
     def start_of(self, version: Version) -> float:
         """The limit for a start of a version: a deployment may have given it one of its own."""

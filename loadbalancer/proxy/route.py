@@ -32,6 +32,8 @@ class Route:
         """Whether the request must use a new connection, because a kept one had ended."""
         self.waits_until: float | None = None
         """The loop's time at which the waiting for a replica ends; None: the request has not waited yet."""
+        self.met_busy = False
+        """Whether it has waited while all replicas were busy."""
         self.again_at: float | None = None
         """The loop's time at which all upstreams are tried again; None: it does not wait for that."""
         self.patient_until: float | None = None
@@ -61,6 +63,15 @@ class Route:
         held, self.held = self.held, None
         if held is not None:
             held.release()
+
+    def wait_for_busy(self, patience: float) -> None:
+        """Note that all replicas are busy. The request waits as it would in the queue of one of them.
+
+        Args:
+            patience: Seconds to wait, counted from the first call.
+        """
+        if not self.met_busy:
+            self.met_busy, self.waits_until = True, asyncio.get_running_loop().time() + patience
 
     def deadline(self, patience: float) -> float:
         """Return the end of the waiting.

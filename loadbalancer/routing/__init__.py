@@ -4,6 +4,7 @@ The modules, in reading order:
 
 - `snapshot`: the upstreams in rotation, with the policy and the ring.
 - `upstream`: a replica as requests see it.
+- `work`: the requests that it may be working on.
 - `keys`: takes the key of a request.
 - `hashing`: the hashes of keys and virtual servers.
 - `ring`: goes from a key's slot to its replicas.

@@ -7,7 +7,7 @@ from typing import Any
 
 from analysis.simulation.product.engine import Engine, Request
 from loadbalancer.answers import Answer
-from loadbalancer.errors import UpstreamError
+from loadbalancer.errors import UpstreamClosedError, UpstreamError
 from loadbalancer.proxy.accounting import Accounting
 from loadbalancer.proxy.fast import request_head
 from loadbalancer.proxy.fast.answer_head import AnswerHead
@@ -165,6 +165,7 @@ class Connection:
         del request, body, trailers
         lane, upstream = self._lane, self._upstream
         lane.sent[upstream] = lane.sent.get(upstream, 0) + 1
+        self._client: Client = client
         client.attempted(upstream)
         self._work = asyncio.create_task(self._exchange(client))
 
@@ -188,6 +189,10 @@ class Connection:
         """See `Replica.finish`."""
         del request_whole
         self.drop()
+
+    def lose(self) -> None:
+        """See `Replica.lose`."""
+        self._client.resume(Answered(error=UpstreamClosedError(f"{self.name} is silent")))
 
     def drop(self) -> None:
         """See `Replica.drop`."""

@@ -255,7 +255,8 @@ class DeathWatch:
                 log.warning("health checks unknown", reason=str(error))
                 return
             fleet = [one for one in seen if self.knows(one.container)]
-            for one in self._checks.judge(fleet, asyncio.get_running_loop().time()):
+            busy = [id for id, one in self._watched.items() if one.instance.signs.of_work]
+            for one in self._checks.judge(fleet, asyncio.get_running_loop().time(), busy):
                 self._lost(self._watched[one.container].instance, reasons.UNHEALTHY)
 
     async def _compare_soon(self) -> None:

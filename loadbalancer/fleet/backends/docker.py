@@ -47,6 +47,7 @@ from loadbalancer.fleet.backends.log_default import LogDefault
 from loadbalancer.fleet.backends.log_limits import log_options
 from loadbalancer.fleet.backends.memory import LABEL_DOCUMENT, Memory, VolumeShelf
 from loadbalancer.fleet.backends.ourselves import OwnContainer
+from loadbalancer.fleet.backends.processes import are_stopped
 from loadbalancer.fleet.backends.refusals import explain
 from loadbalancer.fleet.token import FleetToken
 from loadbalancer.service.version import ServiceSpec
@@ -55,6 +56,9 @@ from loadbalancer.surroundings import new_token
 CONTAINER_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+")
 MAX_HOSTNAME = 63
 """The longest name that Docker accepts as the hostname of a container (`HOST_NAME_MAX` is 64 on Linux)."""
+
+TOP_WITHIN = 1.0
+"""Seconds for the engine to list the processes of a container. The next heartbeat waits for it."""
 
 log = structlog.get_logger(__name__)
 
@@ -300,8 +304,20 @@ class DockerBackend(Backend):
     def _watch(self, instance: Instance, details: dict[str, Any], address: str) -> None:
         instance.began(details["Id"], address, instance.version.spec.port)
         instance.output = output_of(self._docker.containers.container(instance.id))
+        instance.is_stopped = lambda: self._is_stopped(instance)
         instance.paused = bool(details["State"].get("Paused"))
         self._deaths.watch(instance, details)
+
+    async def _is_stopped(self, instance: Instance) -> bool:
+        """Whether a signal has suspended the program in a container. No event tells that."""
+        path, columns = f"containers/{instance.id}/top", {"ps_args": "-o pid,stat,ppid"}
+        try:
+            async with engine_call("list the processes of a replica", within=TOP_WITHIN):
+                rows = (await self._docker._query_json(path, params=columns)).get("Processes") or ()
+        except BackendError as error:
+            log.debug("processes unknown", replica=instance.spec.hostname, reason=str(error))
+            return False
+        return all(len(row) == 3 for row in rows) and are_stopped(rows)
 
     async def _create(self, instance: Instance, start: str) -> DockerContainer:
         """Create a container, with the hostname as its name unless another one has that."""

@@ -3,11 +3,12 @@
 The fleet's own heartbeats say whether a replica answers. A health check may know more, or may be wrong: it
 calls a program that the image lacks, or a service that is away. So it counts only if it has been good in some
 container of the image. If it fails in all containers, one replica is replaced first, as for heartbeats. If
-that helps, the others follow, unless their next check is good.
+that helps, the others follow, unless their next check is good. A replica that is busy (`fleet.silence`)
+answers no check either: only one that fails after its work counts.
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -79,19 +80,27 @@ class HealthChecks:
         self._suspect_seen = -math.inf
         self._spared: dict[str, int] = {}
         """Containers that are unhealthy and were not replaced, with the number of checks that had failed."""
+        self._excused: dict[str, float] = {}
+        """Containers that are or were busy, with the number of failed checks that this explains."""
         self.undecided = False
         """Whether some of them may have to be replaced without further news."""
 
-    def judge(self, fleet: Sequence[Health], now: float) -> list[Health]:
+    def judge(self, fleet: Sequence[Health], now: float, busy: Collection[str] = ()) -> list[Health]:
         """Return the containers that have to be replaced now.
 
         Args:
             fleet: All containers that run as replicas.
             now: The time in seconds.
+            busy: The ids of those that are silent while they work on a request.
         """
         self._good.update(one.image for one in fleet if one.was_good)
         unhealthy = [one for one in fleet if one.status == UNHEALTHY]
-        ill = [one for one in unhealthy if one.image in self._good]
+        self._excused = {
+            one.container: math.inf if one.container in busy else one.failing
+            for one in unhealthy
+            if one.container in busy or one.failing <= self._excused.get(one.container, -1)
+        }
+        ill = [one for one in unhealthy if one.image in self._good and one.container not in self._excused]
         for one in unhealthy:
             if one.image not in self._good and one.image not in self._warned:
                 self._warned.add(one.image)
@@ -110,7 +119,7 @@ class HealthChecks:
             self._choose_suspect(fleet, ill, now)
             chosen = [one for one in ill if one.hostname == self._suspect]
         self._spared = {one.container: one.failing for one in unhealthy if one not in chosen}
-        self.undecided = len(chosen) < len(ill)
+        self.undecided = len(chosen) < len(ill) or bool(self._excused)
         return chosen
 
     def _choose_suspect(self, fleet: Sequence[Health], ill: Sequence[Health], now: float) -> None:

@@ -233,3 +233,10 @@ def test_the_same_rate_is_never_clearly_above(old: int, percent: int, new: int) 
     failed_old, failed_new = old * percent // 100, new * percent // 100
     decider.step(fleet(NEW, OLD), Tally(old - failed_old, failed_old), Tally(new - failed_new, failed_new), 0)
     assert decider.stage is not Stage.ROLLING_BACK
+
+
+def test_a_canary_that_may_hang_is_baked_until_it_answers() -> None:
+    decider = begun(bake=10)
+    silent = [Seen("s1", NEW, silent=True), Seen("s2", OLD)]
+    assert [step(decider, silent, now) for now in (0, 9, 40)] == [[], [], []]
+    assert step(decider, fleet(NEW, OLD), 41) == [Replace("s2", NEW)]

@@ -423,7 +423,7 @@ async def test_requests_leave_a_replica_whose_end_nothing_tells_them_and_no_unhe
         left: list[str] = []
         for name, reason in (("Server-1", "it has left its network"), ("Server-2", UNHEALTHY)):
             upstream = next(one for one in fleet.snapshot.upstreams if one.hostname == name)
-            upstream.on_silent.append(partial(left.append, name))
+            upstream.work.held[mock.Mock(go_elsewhere=partial(left.append, name))] = 0.0
             backend.instances[backend.container(name).id].lost.set_result(reason)
         await until(lambda: names(fleet) == ["Server-3"], within=0.01)
         await pass_time(0.01)

@@ -7,6 +7,7 @@ import pytest
 from loadbalancer.fleet.backends.base import Instance, Phase, ReplicaSpec
 from loadbalancer.fleet.plan import MOST_STARTS, plan
 from loadbalancer.fleet.replica import Replica, Standing
+from loadbalancer.fleet.silence import Signs
 from loadbalancer.fleet.timing import Backoff, Timing
 from loadbalancer.service.version import Version
 from tests.unit.fleet.fakes import run
@@ -26,7 +27,7 @@ def replica(number: int, *phases: str, standing: Standing = Standing.MEMBER, wan
         if "dead" in odd:
             instance.fault = "killed by SIGKILL"
         if "silent" in odd:
-            instance.missed, instance.miss = 3, "no heartbeat within 1 s"
+            instance.signs, instance.miss = Signs(3), "no heartbeat within 1 s"
         one.instances.append(instance)
     return one
 
