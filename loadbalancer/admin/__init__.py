@@ -3,7 +3,7 @@
 The modules, in reading order:
 
 - `guard`: lets in only requests with the token or a session, if there is a token.
-- `session`: signed cookies, and the bound on guessing.
+- `session`: the sessions of the page, and the bound on guessing.
 - `cross_site`: refuses changes by pages of other sites.
 - `exposure`: what the log says at the start about who can reach these paths.
 - `services`: `/lb/services`, and the paths below it.
@@ -19,6 +19,7 @@ The modules, in reading order:
 - `ring`: `/lb/ring`.
 - `recorder`: the traffic, once a second.
 - `page`: the files of `/lb/`, which are in the folder of the same name.
+- `bodies`: how long the body of a request may be.
 - `queries`: reads queries into models.
 - `schemas`: the shapes of answers.
 - `responses`: makes answers.

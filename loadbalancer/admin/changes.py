@@ -15,9 +15,6 @@ from pydantic_core import ErrorDetails, PydanticCustomError
 
 from loadbalancer.errors import BadRequestError
 
-MAX_BODY = 64 * 1024
-"""Maximum bytes of a request body: room for a thousand hostnames."""
-
 _LABEL = r"[A-Za-z0-9](?:[A-Za-z0-9-]{0,61}[A-Za-z0-9])?"
 
 HOSTNAME = rf"^{_LABEL}(?:\.{_LABEL})*$"

@@ -5,27 +5,45 @@ Programs send the token with each request (`Authorization: Bearer …`). The pag
 replica gets it.
 """
 
+import asyncio
 import hmac
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Any, Protocol
+from urllib.parse import quote
 
+import structlog
 from pydantic import BaseModel, ConfigDict, Field, SecretStr, ValidationError
-from quart import Quart, Response, request
+from quart import Quart, Response, after_this_request, request
+from quart.wrappers.response import IterableBody
 from quart_schema import document_request, document_response
 
+from loadbalancer.admin.bodies import MAX_BODY, BoundedRequest, longest_body
 from loadbalancer.admin.changes import read_json
-from loadbalancer.admin.cross_site import check_own_page, check_site
+from loadbalancer.admin.cross_site import check_own_page, check_site, is_change
+from loadbalancer.admin.exposure import LONG_TOKEN
 from loadbalancer.admin.responses import success
 from loadbalancer.admin.schemas import FailureAnswer, SentenceAnswer, SessionAnswer
 from loadbalancer.admin.session import COOKIE, LIFETIME, Attempts, Sessions
 from loadbalancer.errors import BadRequestError, TooManyAttemptsError, UnauthorizedError
+from loadbalancer.settings import state_folder
 from loadbalancer.surroundings import new_token, precise_time, wall_time
+from loadbalancer.telemetry.bounded_log import BoundedLog
 
 _OPEN = frozenset({"/rep", "/lb/rep", "/lb/health", "/lb", "/lb/", "/lb/session"})
 """Paths that need no token. The page itself holds nothing secret."""
 
 _OPEN_PREFIX = "/lb/page/"
+
+LOGGED_PATH = 200
+"""Characters of a path that a line of the log has."""
+
+log = structlog.get_logger("loadbalancer.admin")
+
+
+def is_open(path: str) -> bool:
+    """Whether a path needs no token. SECURITY.md lists them."""
+    return path in _OPEN or path.startswith(_OPEN_PREFIX)
 
 
 class Sender(Protocol):
@@ -73,11 +91,17 @@ class Guard:
 
     def __init__(self, token: SecretStr | None, identify: Identify) -> None:
         self._token = token.get_secret_value().encode() if token is not None else None
-        self.sessions = (
-            Sessions(token.get_secret_value(), wall_time, lambda: new_token(16)) if token else None
+        self._sessions = (
+            Sessions(token.get_secret_value(), wall_time, lambda: new_token(16), state_folder() / "sessions")
+            if token
+            else None
         )
         self._attempts = Attempts(precise_time)
         self._identify = identify
+        self._wrong_tokens = BoundedLog(log.warning, "admin token refused", most=10)
+        self._changes = BoundedLog(log.info, "change requested", most=100)
+        self._streams: dict[asyncio.Timeout, str] = {}
+        """What ends each stream that waits for its next part, and the session that it belongs to."""
 
     @property
     def required(self) -> bool:
@@ -86,21 +110,26 @@ class Guard:
 
     def has_session(self) -> bool:
         """Whether the present request has a session."""
-        return self.sessions is not None and self.sessions.valid(request.cookies.get(COOKIE, ""))
+        return self._sessions is not None and self._sessions.valid(request.cookies.get(COOKIE, ""))
 
-    def check_token(self, given: str) -> None:
-        """Compare a token with the admin token.
+    def sign_in(self, given: str) -> str | None:
+        """Begin a session for a token; None: none is needed. Raises as `_check_guess`."""
+        if self._sessions is None:
+            return None
+        self._check_guess(given)
+        log.info("signed in", client=self.sender().client)
+        return self._sessions.begin()
 
-        Raises:
-            TooManyAttemptsError: Too many wrong ones came from this address; this one was not compared.
-            UnauthorizedError: It is another.
-        """
-        address = self.sender().client
-        if (wait := self._attempts.wait(address)) > 0:
-            raise TooManyAttemptsError(wait)
-        if self._token is None or not hmac.compare_digest(given.encode(errors="replace"), self._token):
-            self._attempts.failed(address)
-            raise UnauthorizedError("the admin token is wrong")
+    def sign_out(self) -> None:
+        """End the session of the present request, and its streams. Raises as `Sessions.end`."""
+        if self._sessions is None or not self.has_session():
+            return
+        session = request.cookies[COOKIE]
+        self._sessions.end(session)
+        log.info("signed out", client=self.sender().client)
+        for ending, owner in self._streams.items():
+            if owner == session:
+                ending.reschedule(0)
 
     def sender(self) -> Sender:
         """Return who has sent the present request."""
@@ -116,29 +145,97 @@ class Guard:
             UnauthorizedError: It has neither the admin token nor a session.
         """
         check_site(request.method, request.path, request.headers)
-        path = request.path
-        if self._token is None or path in _OPEN or path.startswith(_OPEN_PREFIX):
+        if is_open(request.path):
             return
+        by = self._authenticate()
+        if request.url_rule is not None and is_change(request.method, request.path):
+            self._changes.tell(**self._described(), by=by)
+
+    def _authenticate(self) -> str:
+        """Return what lets the present request in, for the log. Raises as `check`."""
+        if self._token is None:
+            return "anybody"
         # The scheme's name is case-insensitive (RFC 9110, section 11.1), the token is not.
         scheme, _, given = request.headers.get("Authorization", "").partition(" ")
         if scheme.lower() == "bearer" and given.strip():
-            self.check_token(given.strip())
-        elif self.has_session():
-            check_own_page(request.method, path, request.headers)
-        else:
+            # A long token needs no bound, by which one program would lock out all others at its address.
+            check = self._check_token if len(self._token) >= LONG_TOKEN else self._check_guess
+            check(given.strip())
+            return "token"
+        if not self.has_session():
             raise UnauthorizedError(
                 "this path requires the header 'Authorization: Bearer …' with the admin token"
             )
+        check_own_page(request.method, request.path, request.headers)
+        after_this_request(self._bind_to_session)
+        return "session"
+
+    def _check_guess(self, given: str) -> None:
+        """Compare a token with the admin token, within the bound on guessing.
+
+        Raises:
+            TooManyAttemptsError: Too many wrong ones came from this address; this one was not compared.
+            UnauthorizedError: It is another.
+        """
+        address = self.sender().client
+        if (wait := self._attempts.wait(address)) > 0:
+            self._wrong_tokens.tell(**self._described(), reason="too many were wrong")
+            raise TooManyAttemptsError(wait)
+        try:
+            self._check_token(given)
+        except UnauthorizedError:
+            self._attempts.failed(address)
+            raise
+
+    def _check_token(self, given: str) -> None:
+        if self._token is None or not hmac.compare_digest(given.encode(errors="replace"), self._token):
+            self._wrong_tokens.tell(**self._described(), reason="it is wrong")
+            raise UnauthorizedError("the admin token is wrong")
+
+    def _described(self) -> dict[str, str]:
+        """Describe the present request for the log. Its query and its body may have secrets."""
+        path = quote(request.path, errors="replace")[:LOGGED_PATH]
+        return {"client": self.sender().client, "method": request.method, "path": path}
+
+    async def _bind_to_session(self, response: Any) -> Any:
+        """Have an answer that is a stream end with the session of its request."""
+        if isinstance(response.response, IterableBody):
+            response.response = IterableBody(self._during(request.cookies[COOKIE], response.response))
+        return response
+
+    async def _during(self, session: str, body: IterableBody) -> AsyncIterator[bytes]:
+        async with body:
+            while (part := await self._next_part(session, aiter(body))) is not None:
+                yield part
+
+    async def _next_part(self, session: str, parts: AsyncIterator[bytes]) -> bytes | None:
+        """Wait for the next part of a stream; None: the stream has ended, or its session."""
+        ending = asyncio.timeout(None)
+        self._streams[ending] = session
+        try:
+            async with ending:
+                part = await anext(parts, None)
+        except TimeoutError:
+            if not ending.expired():
+                raise
+            return None
+        finally:
+            del self._streams[ending]
+        return part if self._sessions is not None and self._sessions.valid(session) else None
 
 
 def add_guard(app: Quart, guard: Guard) -> None:
-    """Guard all routes of the admin application, and add `/lb/session`."""
+    """Guard all routes of the admin application, bound their bodies, and add `/lb/session`."""
+    app.request_class = BoundedRequest
 
     @app.before_request
     async def check() -> None:
         # Whoever answers without having read the body has to close the connection, and the next request on it
-        # would fail. So the body is read also for a refusal.
-        await request.get_data()
+        # would fail. So the body is read also for a refusal, but no stranger has a long one kept in memory.
+        if _may_be_long():
+            after_this_request(_close_connection)
+        else:
+            await request.get_data()
         guard.check()
 
     @app.get("/lb/session")
@@ -156,12 +253,11 @@ def add_guard(app: Quart, guard: Guard) -> None:
     @document_response(FailureAnswer, 429)
     async def sign_in() -> Response:
         """Begin a session: a cookie that stands for the admin token."""
-        given = read_sign_in(await request.body)
-        if guard.sessions is None:
+        begun = guard.sign_in(read_sign_in(await request.body))
+        if begun is None:
             return success("no token is needed")
-        guard.check_token(given)
         response = success(f"signed in for {LIFETIME // 3600} hours")
-        _set_cookie(response, guard, guard.sessions.begin(), LIFETIME)
+        _set_cookie(response, guard, begun, LIFETIME)
         return response
 
     @app.delete("/lb/session")
@@ -169,11 +265,20 @@ def add_guard(app: Quart, guard: Guard) -> None:
     @document_response(FailureAnswer, 403)
     async def sign_out() -> Response:
         """End the session."""
-        if guard.sessions is not None:
-            guard.sessions.end(request.cookies.get(COOKIE, ""))
+        guard.sign_out()
         response = success("signed out")
         _set_cookie(response, guard, "", 0)
         return response
+
+
+def _may_be_long() -> bool:
+    length = request.content_length
+    return longest_body(request.method, request.path) > MAX_BODY and (length is None or length > MAX_BODY)
+
+
+async def _close_connection(response: Any) -> Any:
+    response.headers["Connection"] = "close"
+    return response
 
 
 def read_sign_in(body: bytes) -> str:
@@ -198,4 +303,3 @@ def _set_cookie(response: Response, guard: Guard, value: str, seconds: int) -> N
         httponly=True,
         samesite="Strict",
     )
-    response.headers["Cache-Control"] = "no-store"

@@ -9,6 +9,7 @@ from werkzeug.routing import Rule
 from werkzeug.routing.converters import BaseConverter
 
 from loadbalancer.admin.changes import HOSTNAME
+from loadbalancer.admin.guard import is_open
 from loadbalancer.admin.schemas import FailureAnswer
 
 _EVERYWHERE = ("400", "408", "413", "414", "421", "431", "500", "501", "503")
@@ -47,9 +48,12 @@ class Provider(OpenAPIProvider):
         """Build the operations of a path, with the answers that each may have."""
         paths, components = super().build_paths(rule)
         failure, more = self.build_response_object(FailureAnswer, None)
-        statuses = (*_EVERYWHERE, *_WITH_TOKEN) if self._extension.security else _EVERYWHERE
+        guarded = bool(self._extension.security) and not is_open(rule.rule)
+        statuses = (*_EVERYWHERE, *_WITH_TOKEN) if guarded else _EVERYWHERE
         for operations in paths.values():
             for operation in operations.values():
+                if not guarded:
+                    operation["security"] = []
                 answers = {str(status): answer for status, answer in operation["responses"].items()}
                 operation["responses"] = {**dict.fromkeys(statuses, failure), **answers}
                 body = operation.get("requestBody")

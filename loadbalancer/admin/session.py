@@ -1,22 +1,30 @@
-"""Sessions of the page: a signed cookie instead of the admin token, and bounds on guessing the token.
+"""Sessions of the page: a cookie instead of the admin token, and bounds on guessing the token.
 
-A session is `EXPIRES.NONCE.MAC`: the MAC (HMAC-SHA-256, RFC 2104) is made with a key that is derived from the
-admin token. So no session has to be kept, it outlives a restart of the load balancer, and another token ends
-all of them. Pure: time and randomness come from outside.
+A session is `EXPIRES.SECRET`, and counts for as long as its file exists. So it outlives a restart, load
+balancers with the same folder share it, and one that does not find the file asks for the token again: no loss
+of state can bring an ended session back. The file is empty. Its name has an HMAC-SHA-256 (RFC 2104) of the
+session under the admin token, so the folder gives no session away, and another token ends all of them.
 """
 
 import hmac
-from collections import OrderedDict
+import os
+import re
+from collections import OrderedDict, deque
 from collections.abc import Callable
-from hashlib import sha256
 from ipaddress import IPv6Address, ip_address
+from pathlib import Path
+
+import structlog
+
+from loadbalancer.errors import LoadBalancerError
+from loadbalancer.private_files import make_folder
 
 COOKIE = "lb_session"
 LIFETIME = 12 * 3600
 """Seconds after which a session ends."""
 
-MOST_ENDED = 1000
-"""Sessions that were signed out and are remembered until they expire."""
+MOST_SESSIONS = 1000
+"""Sessions at the same time. The oldest one ends first."""
 
 BURST = 10
 """Wrong tokens that one address may send in a row."""
@@ -27,44 +35,82 @@ REGAINED_EACH = 6.0
 MOST_ADDRESSES = 10_000
 """Addresses that are remembered. The one that was longest without a wrong token is forgotten first."""
 
+_SESSION = re.compile(r"([0-9]{1,12})\.[A-Za-z0-9_-]+")
+
+log = structlog.get_logger("loadbalancer.admin")
+
 
 class Sessions:
-    """Makes and checks sessions.
+    """Begins, checks and ends sessions.
 
     Args:
         token: The admin token.
         clock: Returns the time in seconds since 1970.
-        nonce: Returns a random text of digits and letters, another one at each call.
+        secret: Returns a random text of digits and letters, another one at each call.
+        folder: Has the files. While it cannot be written, new sessions end with this process.
     """
 
-    def __init__(self, token: str, clock: Callable[[], float], nonce: Callable[[], str]) -> None:
+    def __init__(
+        self, token: str, clock: Callable[[], float], secret: Callable[[], str], folder: Path
+    ) -> None:
         self._key = hmac.digest(token.encode(), b"loadbalancer: session of the page", "sha256")
         self._clock = clock
-        self._nonce = nonce
-        self._ended: OrderedDict[str, int] = OrderedDict()
+        self._secret = secret
+        self._folder = folder
+        self._unwritten: deque[Path] = deque(maxlen=MOST_SESSIONS)
 
     def begin(self) -> str:
         """Make a session that is valid for `LIFETIME` from now on."""
-        begun = f"{int(self._clock()) + LIFETIME}.{self._nonce()}"
-        return f"{begun}.{self._mac(begun)}"
+        session = f"{int(self._clock()) + LIFETIME}.{self._secret()}"
+        try:
+            make_folder(self._folder)
+            self._make_room()
+            self._file(session).touch(0o600)
+        except OSError as error:
+            log.info("the session will end at a restart", reason=str(error))
+            self._unwritten.append(self._file(session))
+        return session
 
     def valid(self, session: str) -> bool:
         """Whether a session was made with this token, has not expired, and was not signed out."""
-        begun, _, mac = session.rpartition(".")
-        if not hmac.compare_digest(mac.encode(errors="replace"), self._mac(begun).encode()):
+        if not self._in_time(session):
             return False
-        return int(begun.partition(".")[0]) > self._clock() and begun not in self._ended
+        file = self._file(session)
+        return file in self._unwritten or os.path.exists(file)
 
     def end(self, session: str) -> None:
-        """Sign a session out."""
-        if self.valid(session):
-            begun = session.rpartition(".")[0]
-            self._ended[begun] = int(begun.partition(".")[0])
-            while len(self._ended) > MOST_ENDED:
-                self._ended.popitem(last=False)
+        """Sign a session out.
 
-    def _mac(self, begun: str) -> str:
-        return hmac.new(self._key, begun.encode(errors="replace"), sha256).hexdigest()
+        Raises:
+            LoadBalancerError: It goes on, because its file cannot be removed.
+        """
+        if not self.valid(session):
+            return
+        file = self._file(session)
+        if file in self._unwritten:
+            self._unwritten.remove(file)
+            return
+        try:
+            file.unlink(missing_ok=True)
+        except OSError as error:
+            raise LoadBalancerError(
+                f"the session goes on, because {self._folder} cannot be changed: {error.strerror}"
+            ) from None
+
+    def _in_time(self, text: str) -> bool:
+        """Whether a session, or the name of its file, has the right form and has not expired."""
+        found = _SESSION.fullmatch(text)
+        return found is not None and int(found[1]) > self._clock()
+
+    def _file(self, session: str) -> Path:
+        mac = hmac.digest(self._key, session.encode(), "sha256")
+        return self._folder / f"{session.partition('.')[0]}.{mac.hex()}"
+
+    def _make_room(self) -> None:
+        newest_first = sorted(os.listdir(self._folder), reverse=True)
+        for place, name in enumerate(newest_first, start=1):
+            if place >= MOST_SESSIONS or not self._in_time(name):
+                (self._folder / name).unlink(missing_ok=True)
 
 
 class Attempts:

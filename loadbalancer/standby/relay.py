@@ -18,9 +18,9 @@ from hypercorn.typing import (
 )
 from yarl import URL
 
-from loadbalancer.admin.changes import MAX_BODY
+from loadbalancer.admin.bodies import MAX_BODY, longest_body
 from loadbalancer.answers import answer, encode
-from loadbalancer.errors import ClosingError, LoadBalancerError, UpstreamError
+from loadbalancer.errors import ClosingError, ExhaustedError, LoadBalancerError, UpstreamError
 from loadbalancer.fleet.backends.claim import Holder
 from loadbalancer.fleet.waiting import first_of
 from loadbalancer.proxy.headers import HOP_BY_HOP
@@ -33,6 +33,9 @@ PATIENCE = 10.0
 
 RETRY_AFTER = 0.25
 """Seconds between two attempts to reach it."""
+
+MOST_LONG = 8
+"""Requests at once that may have a long body. They are read before anybody has looked at their token."""
 
 log = structlog.get_logger("loadbalancer.standby")
 
@@ -62,6 +65,7 @@ class Relay:
 
     def __init__(self, leader: Leader) -> None:
         self._leader = leader
+        self._long: set[_Exchange] = set()
         self._clock = asyncio.get_running_loop().time
         self._session = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=0, force_close=True),
@@ -82,13 +86,20 @@ class Relay:
             ConnectionError: The active load balancer was lost in the middle of its answer.
         """
         exchange = _Exchange(self._session, scope, receive, send)
+        longest = longest_body(scope["method"], scope["path"])
         try:
-            await exchange.read_body()
+            if longest > MAX_BODY:
+                if len(self._long) >= MOST_LONG:
+                    raise ExhaustedError(f"{MOST_LONG} files of options are being passed on already")
+                self._long.add(exchange)
+            await exchange.read_body(longest)
             await self._pass_on(exchange, scope)
         except _ClientLeftError:
             pass  # A change is completed all the same.
         except LoadBalancerError as error:
             await exchange.refuse(error)
+        finally:
+            self._long.discard(exchange)
 
     async def _pass_on(self, exchange: "_Exchange", scope: HTTPScope) -> None:
         deadline = self._clock() + PATIENCE
@@ -140,16 +151,17 @@ class _Exchange:
         self.answered = False
         """Whether the client has the beginning of the answer."""
 
-    async def read_body(self) -> None:
+    async def read_body(self, longest: int) -> None:
         """Read the body. Of one that is too long, enough is read for the answer that says so."""
-        more = True
+        body, more = bytearray(), True
         while more:
             event = await self._receive()
             if event["type"] != "http.request":
                 raise _ClientLeftError
-            if len(self._body) <= MAX_BODY:
-                self._body += event["body"]
+            if len(body) <= longest:
+                body += event["body"]
             more = event["more_body"]
+        self._body = bytes(body)
 
     async def replay(self) -> ASGIReceiveEvent:
         """Receive the body again, for the admin application of this load balancer."""

@@ -5,6 +5,7 @@ The modules, in reading order:
 - `logs`: the log of the load balancer.
 - `printable`: makes the text of others harmless for a terminal.
 - `log_stream`: writes it, and never fails.
+- `bounded_log`: lines that strangers can cause: the first ones, then a count.
 - `record`: the record of one request.
 - `access_log`: its line in the access log.
 - `log_file`: writes that log.

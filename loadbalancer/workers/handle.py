@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum, auto
+from pathlib import Path
 
 import structlog
 
@@ -266,7 +267,7 @@ async def _spawn(listeners: Sequence[socket.socket]) -> tuple[Process, socket.so
     try:
         with worker_end:
             process = await asyncio.create_subprocess_exec(
-                *(sys.executable, "-m", "loadbalancer.workers.worker", *map(str, descriptors)),
+                *(*_python(), "-m", "loadbalancer.workers.worker", *map(str, descriptors)),
                 stdin=DEVNULL,
                 pass_fds=descriptors,
             )
@@ -274,6 +275,17 @@ async def _spawn(listeners: Sequence[socket.socket]) -> tuple[Process, socket.so
         channel.close()
         raise
     return process, channel
+
+
+def _python() -> list[str]:
+    """Return the command of a Python that imports no files of the current folder, which may be anybody's.
+
+    The exception is a checkout that the load balancer itself runs from.
+    """
+    with suppress(OSError):  # The current folder may be another user's.
+        if Path(__file__).parents[2].samefile("."):
+            return [sys.executable]
+    return [sys.executable, "-P"]
 
 
 def _kill(process: Process) -> None:

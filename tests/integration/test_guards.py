@@ -1,10 +1,14 @@
 """The admin paths as an operator meets them: health, caches, warnings, the log, and large files."""
 
+import http.client
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from tests.harness import LoadBalancer, loadbalancer, replica
+from loadbalancer.admin.bodies import MAX_FILE
+from tests.harness import PATIENCE, LoadBalancer, loadbalancer, replica
+from tests.raw import connect
 
 TOKEN = "0123456789abcdef"
 BEARER = {"Authorization": f"Bearer {TOKEN}"}
@@ -60,3 +64,72 @@ def test_an_address_in_the_form_of_other_proxies_is_refused_with_ours(
     done = loadbalancer("serve", "--config", str(tmp_path / "lb.toml"))
     assert done.returncode == 2
     assert told in done.stderr
+
+
+def test_wrong_tokens_lock_no_long_one_out_and_the_log_says_who_tried_and_who_changed() -> None:
+    lb = LoadBalancer("--admin-token", TOKEN, "--trusted-proxies", "127.0.0.1", replicas=0)
+    sender = {"X-Forwarded-For": "192.0.2.7"}
+    with lb:
+        for _ in range(15):
+            assert (
+                lb.call("GET", "/lb/%1Bx?hidden", None, sender | {"Authorization": "Bearer hidden"}).status
+                == 401
+            )
+        guesses = [lb.call("POST", "/lb/session", {"token": "hidden"}, sender).status for _ in range(15)]
+        assert guesses[0] == 401
+        assert 429 in guesses
+        assert lb.call("GET", "/lb/metrics", None, sender | BEARER).status == 200
+        assert lb.call("POST", "/lb/resume", None, sender | BEARER).status == 200
+        lb.wait_for("admin token refused", client="192.0.2.7", path="/lb/%1Bx")
+        lb.wait_for("change requested", client="192.0.2.7", method="POST", path="/lb/resume", by="token")
+    events = [record["event"] for record in lb.records]
+    assert events.count("change requested") == 1
+    assert events.count("admin token refused") < 30
+    assert "hidden" not in str(lb.records)
+    assert TOKEN not in str(lb.records)
+
+
+def sign_in(lb: LoadBalancer) -> dict[str, str]:
+    return {"Cookie": lb.call("POST", "/lb/session", {"token": TOKEN}).headers["Set-Cookie"].split(";")[0]}
+
+
+def test_a_session_that_is_signed_out_ends_with_its_streams_and_for_good() -> None:
+    with LoadBalancer("--admin-token", TOKEN, replicas=1) as lb:
+        kept, ended = sign_in(lb), []
+        for path in ("/lb/events", "/lb/services/default/logs?follow=true"):
+            ended.append(sign_in(lb))
+            with closing(http.client.HTTPConnection("127.0.0.1", lb.port, timeout=PATIENCE)) as connection:
+                connection.request("GET", path, headers=ended[-1])
+                stream = connection.getresponse()
+                assert stream.status == 200
+                assert lb.call("DELETE", "/lb/session", None, ended[-1]).status == 200
+                assert b"keep-alive" not in stream.read()
+        lb.kill()
+        lb.start()
+        assert [lb.call("GET", "/lb/replicas", None, one).status for one in (kept, *ended)] == [200, 401, 401]
+    assert not [record for record in lb.records if record.get("level") == "error"]
+
+
+def test_a_long_file_is_applied_and_a_strangers_is_not_read(tmp_path: Path) -> None:
+    file = tmp_path / "lb.toml"
+    file.write_text(service("api") + f"env = {[f'V{n}=' + 'x' * 1000 for n in range(300)]}")
+    with LoadBalancer("--admin-token", TOKEN, replicas=0) as lb:
+        words = ("apply", str(file), "--url", f"http://127.0.0.1:{lb.port}", "--token")
+        for _ in range(20):
+            assert "token is wrong" in loadbalancer(*words, "other").stderr
+        assert loadbalancer(*words, TOKEN).returncode == 0
+        assert lb.call("GET", "/lb/services/api/health").status == 200
+        for token, length, status in ((TOKEN, MAX_FILE + 1, b" 413 "), ("other", MAX_FILE, b" 401 ")):
+            with connect(lb) as client:
+                head = f"Host: x\r\nAuthorization: Bearer {token}\r\nContent-Length: {length}"
+                client.sendall(f"PUT /lb/services HTTP/1.1\r\n{head}\r\n\r\n".encode())
+                assert status in client.recv(1000)
+
+
+def test_workers_import_nothing_from_the_current_folder(tmp_path: Path) -> None:
+    (tmp_path / "structlog.py").touch()
+    lb = LoadBalancer("--workers", "2", replicas=0)
+    lb.replace_program("-P", "-m", "loadbalancer")  # as the installed command
+    lb.wrap("env", "--chdir", str(tmp_path))
+    with lb:
+        lb.wait_for("workers ready")

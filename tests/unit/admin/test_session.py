@@ -1,6 +1,7 @@
 """Sessions of the page, and the bound on guessing the admin token."""
 
-from itertools import count
+from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from hypothesis import given
@@ -10,8 +11,11 @@ from quart import Quart
 from quart.typing import TestClientProtocol as Client
 
 from loadbalancer.admin.application import create_admin
-from loadbalancer.admin.session import BURST, LIFETIME, MOST_ENDED, REGAINED_EACH, Attempts, Sessions
+from loadbalancer.admin.session import BURST, LIFETIME, REGAINED_EACH, Attempts, Sessions
+from loadbalancer.errors import LoadBalancerError
 from loadbalancer.proxy.forwarding import TrustedProxies
+from loadbalancer.settings import state_folder
+from loadbalancer.surroundings import new_token
 from loadbalancer.telemetry.events import EventStream
 from loadbalancer.telemetry.metrics import Metrics
 from tests.unit.fleet.fakes import FakeBackend, make_fleet
@@ -26,9 +30,15 @@ class Clock:
         return self.now
 
 
-def make_sessions(token: str = "sesame", clock: Clock | None = None) -> Sessions:
-    numbers = count()
-    return Sessions(token, clock or Clock(), lambda: f"n{next(numbers)}")
+@pytest.fixture(autouse=True, scope="module")
+def own_state(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("XDG_STATE_HOME", str(tmp_path_factory.mktemp("state")))
+        yield
+
+
+def make_sessions(token: str = "sesame", clock: Clock | None = None, folder: Path | None = None) -> Sessions:
+    return Sessions(token, clock or Clock(), new_token, folder or state_folder() / "sessions")
 
 
 def test_a_session_ends_by_time_by_sign_out_and_by_another_token() -> None:
@@ -40,6 +50,7 @@ def test_a_session_ends_by_time_by_sign_out_and_by_another_token() -> None:
     assert not make_sessions("another", clock).valid(one)
     sessions.end(one)
     assert not sessions.valid(one)
+    assert not make_sessions(clock=clock).valid(one), "a restart does not bring it back"
     assert sessions.valid(other)
     clock.now += LIFETIME - 1
     assert sessions.valid(other)
@@ -54,16 +65,43 @@ def test_no_other_text_is_a_session(text: str) -> None:
     assert not sessions.valid(text)
     assert not sessions.valid(genuine + text) or not text
     assert not sessions.valid(text + genuine) or not text
-    expires, nonce, mac = genuine.split(".")
-    assert not sessions.valid(f"{int(expires) + 1}.{nonce}.{mac}")
+    expires, secret = genuine.split(".")
+    assert not sessions.valid(f"{int(expires) + 1}.{secret}")
 
 
-def test_ended_sessions_take_bounded_memory() -> None:
-    sessions = make_sessions()
-    for _ in range(MOST_ENDED + 1):
-        sessions.end(sessions.begin())
+def test_sessions_take_bounded_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("loadbalancer.admin.session.MOST_SESSIONS", 3)
+    clock, begun = Clock(), []
+    sessions = make_sessions(clock=clock, folder=tmp_path)
+    for _ in range(5):
+        clock.now += 1
+        begun.append(sessions.begin())
     sessions.end("nonsense")
-    assert len(sessions._ended) == MOST_ENDED
+    assert [sessions.valid(one) for one in begun] == [False, False, True, True, True]
+    clock.now += LIFETIME
+    sessions.begin()
+    (file,) = tmp_path.iterdir()
+    assert not sessions.valid(file.name), "the folder gives no session away"
+
+
+def test_without_its_folder_a_session_is_that_of_one_process(tmp_path: Path) -> None:
+    (tmp_path / "file").touch()
+    sessions, successor = (make_sessions(folder=tmp_path / "file" / "sessions") for _ in range(2))
+    one = sessions.begin()
+    assert sessions.valid(one)
+    assert not successor.valid(one)
+    sessions.end(one)
+    assert not sessions.valid(one)
+
+
+def test_a_sign_out_that_fails_says_so(tmp_path: Path) -> None:
+    sessions = make_sessions(folder=tmp_path)
+    one = sessions.begin()
+    (file,) = tmp_path.iterdir()
+    file.unlink()
+    file.mkdir()  # Not even root can unlink this.
+    with pytest.raises(LoadBalancerError, match="the session goes on"):
+        sessions.end(one)
 
 
 def test_an_address_may_send_a_burst_of_wrong_tokens_and_then_one_at_a_time() -> None:

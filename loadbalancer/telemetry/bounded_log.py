@@ -1,0 +1,39 @@
+"""Lines of the log that strangers can cause: the first ones are written, and the others are counted."""
+
+import asyncio
+from collections.abc import Callable
+from contextvars import Context
+
+PERIOD = 10.0
+"""Seconds after which the count is written."""
+
+
+class BoundedLog:
+    """One kind of line.
+
+    Args:
+        write: Writes a line, such as `log.warning`.
+        event: What the lines tell.
+        most: Lines that are written in one `PERIOD`.
+    """
+
+    def __init__(self, write: Callable[..., object], event: str, most: int) -> None:
+        self._write = write
+        self._event = event
+        self._most = most
+        self._seen = 0
+        """Lines of this period; 0: none has begun."""
+
+    def tell(self, **fields: object) -> None:
+        """Write a line, or count it."""
+        if not self._seen:
+            # The count is not that of the service which the first line names.
+            asyncio.get_running_loop().call_later(PERIOD, self._end_period, context=Context())
+        self._seen += 1
+        if self._seen <= self._most:
+            self._write(self._event, **fields)
+
+    def _end_period(self) -> None:
+        if self._seen > self._most:
+            self._write(self._event, more=self._seen - self._most, seconds=PERIOD)
+        self._seen = 0
