@@ -5,6 +5,7 @@ and after a restart clients are refused for a short time only: the kernel queues
 load balancer accepts them.
 """
 
+import errno
 import queue
 import select
 import socket
@@ -84,13 +85,14 @@ class _Address:
 
 
 @contextmanager
-def open_port(host: str, port: int, workers: int) -> Iterator[Port]:
+def open_port(host: str, port: int, workers: int, option: str = "--port") -> Iterator[Port]:
     """Listen on a port for the duration of a `with` block.
 
     Args:
         host: A hostname or an address.
         port: Number of the port.
         workers: The number of processes that accept connections.
+        option: The option that names the port, for errors.
 
     Raises:
         CannotListenError: The host has no address, or another program has the port.
@@ -103,8 +105,19 @@ def open_port(host: str, port: int, workers: int) -> Iterator[Port]:
             opened = Port(listeners, held, served=held is not None and _is_served(address, held))
             opened.listen()
         except OSError as error:
-            raise CannotListenError(f"cannot listen on {authority(host, port)}: {error.strerror}") from error
+            why = f"{error.strerror}{_remedy(error, option)}"
+            raise CannotListenError(f"cannot listen on {authority(host, port)}: {why}") from error
         yield opened
+
+
+def _remedy(error: OSError, option: str) -> str:
+    if error.errno == errno.EADDRINUSE:
+        return f"; {option} names another"
+    if error.errno == errno.EACCES:
+        return f"; ports below 1024 need root or the unit of `loadbalancer unit`; {option} names another"
+    if error.errno == errno.EADDRNOTAVAIL or isinstance(error, socket.gaierror):
+        return "; it has to be an address of this machine, or 0.0.0.0 for all of them"
+    return ""
 
 
 def _resolve(host: str, port: int) -> _Address:

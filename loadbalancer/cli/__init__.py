@@ -4,7 +4,10 @@ The modules, in reading order:
 
 - `main`: begins with signals and the port.
 - `early_port`: opens the port before the options are read.
-- `commands`: the command `serve`.
+- `commands`: the commands `serve`, `unit` and `help`.
+- `serve_options`: the options of `serve`, and their help by topic.
+- `habits`: takes the words of other tools, or shows the right ones.
+- `systemd`: writes a unit.
 - `sources`: options from the command line, the environment and a file.
 - `further_services`: tables and variables of services.
 - `origins`: where a value comes from, for errors.

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -16,6 +17,8 @@ from yarl import URL
 CONNECT_TIMEOUT = 5.0
 """Maximum seconds to connect. The answer has no time limit, because containers may start slowly."""
 
+INSECURE = "loadbalancer.insecure"
+"""The key by which the context of a command says that any certificate is accepted."""
 
 SERVICES = "/lb/services/"
 
@@ -119,31 +122,58 @@ async def _request(
     """Send a request, and turn failures of the connection into sentences, also those of the answer's body."""
     headers = {"Authorization": f"Bearer {token}"} if token else {}
     timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT)
+    context = click.get_current_context(silent=True)
+    checked = context is None or not context.meta.get(INSECURE)
     if SERVICES in url:
         path = path.removeprefix("/lb")
     try:
         async with (
             aiohttp.ClientSession(timeout=timeout, headers=headers) as session,
-            session.request(method, url.rstrip("/") + path, json=payload, allow_redirects=False) as answer,
+            session.request(
+                method, url.rstrip("/") + path, json=payload, allow_redirects=False, ssl=checked
+            ) as answer,
         ):
             yield answer
     except (aiohttp.InvalidURL, aiohttp.NonHttpUrlClientError, UnicodeError):  # UnicodeError: of the host
         raise CommandError(f"{_shown(url)} is not an HTTP URL such as http://127.0.0.1:5000") from None
     except BrokenPipeError:
         raise  # of our own output
-    except aiohttp.ClientConnectorCertificateError as error:
-        raise CommandError(
-            f"the certificate of {_shown(url)} is not trusted: {error.certificate_error}; "
-            "SSL_CERT_FILE can name a file with its authority"
-        ) from None
-    except (aiohttp.ClientError, TimeoutError, OSError) as error:
-        raise CommandError(f"cannot reach the load balancer at {_shown(url)}: {error}") from None
+    except (aiohttp.ClientError, OSError) as error:
+        raise CommandError(_why_not_reached(error, _shown(url))) from None
     except ValueError:  # of a header
         raise CommandError("the admin token has characters that cannot be sent") from None
 
 
+def _why_not_reached(error: Exception, url: str) -> str:
+    """Tell why a request has got no answer, and what to do."""
+    match error:
+        case aiohttp.ClientConnectorCertificateError():
+            why = str(getattr(error.certificate_error, "verify_message", error.certificate_error)).rstrip(".")
+            remedy = (
+                "SSL_CERT_FILE can name a file with its authority, and "
+                if "issuer" in why or "signed" in why
+                else ""
+            )
+            return f"the certificate of {url} is not trusted: {why}; {remedy}--insecure goes on all the same"
+        case aiohttp.ClientSSLError():
+            return f"{url} speaks no HTTPS, or has no certificate for that host: see --url or LB_URL"
+        case aiohttp.ClientConnectorDNSError():
+            why = "there is no such host"
+        case TimeoutError():
+            why = f"no connection within {CONNECT_TIMEOUT:g} s"
+        case aiohttp.ClientConnectorError():
+            why = os.strerror(error.errno).lower() if error.errno else "no connection"
+        case aiohttp.ClientResponseError():
+            return f"{url} speaks no HTTP: --url or LB_URL names another address"
+        case _:
+            return f"{url} has ended the connection before its answer was whole"
+    remedy = "start `loadbalancer serve`, or name its address by --url or LB_URL"
+    return f"nothing answers at {url} ({why}): {remedy}"
+
+
 def _shown(url: str) -> str:
-    """Write a URL for a message, without its password."""
+    """Write a URL for a message, without its password and its service."""
+    url = url.partition(SERVICES)[0]
     try:
         return str(URL(url).with_user(None)) if "@" in url else url
     except ValueError:
@@ -166,8 +196,10 @@ def _message_of(fetched: Fetched, url: str) -> Any:
                 "name that address by --url or LB_URL"
             ) from None
         raise CommandError(
-            f"{_shown(url)} is not such a load balancer: it answered {fetched.status}"
+            f"{_shown(url)} is not such a load balancer: it answered {fetched.status}; see --url or LB_URL"
         ) from None
+    if fetched.status == HTTPStatus.UNAUTHORIZED:
+        raise CommandError("the admin token is missing or wrong: name it by --token or LB_ADMIN_TOKEN")
     if fetched.status == HTTPStatus.CONFLICT:
         raise RefusedForNowError(str(message))
     if status != "successful":

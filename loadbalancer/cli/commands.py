@@ -4,26 +4,32 @@ Wrong usage ends with status 2 and one line that names the fault. A command that
 the message of the load balancer.
 """
 
+import getpass
 import os
+import re
 import sys
-from collections.abc import Callable
 from importlib.machinery import SOURCE_SUFFIXES
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any, Literal, get_args, get_origin
+from typing import Any
 
 import click
 from click.shell_completion import get_completion_class
-from pydantic.fields import FieldInfo
 
 from loadbalancer import __version__
+from loadbalancer.cli import habits
 from loadbalancer.cli.early_port import EarlyPort
-from loadbalancer.cli.options import from_environment
+from loadbalancer.cli.serve_options import TOPICS, WithServeOptions
 from loadbalancer.cli.sources import SettingsError, load_all
+from loadbalancer.cli.systemd import Unit
 from loadbalancer.listening import CannotListenError
-from loadbalancer.settings import Settings, environment_name, is_many, option_name
 
-Command = Callable[..., Any]
+GROUPS = {
+    "Run": ("serve", "unit"),
+    "Look": ("status", "logs", "services", "versions"),
+    "Change": ("deploy", "rollback", "restart", "scale", "apply"),
+}
+"""The usual commands. The help has only the names of the others, so that it fits on a screen."""
 
 
 def run(early: EarlyPort) -> None:
@@ -39,7 +45,7 @@ def run(early: EarlyPort) -> None:
         status = 2
     except click.UsageError as error:
         name = error.ctx.command_path if error.ctx else "loadbalancer"
-        print(f"{name}: {' '.join(error.format_message().split())}", file=sys.stderr)
+        print(f"{name}: {_in_words(error)}", file=sys.stderr)
         status = 2
     except click.ClickException as error:
         print(error.format_message(), file=sys.stderr)
@@ -49,11 +55,25 @@ def run(early: EarlyPort) -> None:
     sys.exit(status)
 
 
+def _in_words(error: click.UsageError) -> str:
+    """Tell in one line what is wrong with a command line."""
+    if isinstance(error, click.NoSuchOption) and error.ctx is not None:
+        advice = habits.instead_of_option(error.option_name, error.ctx.command)
+        return f"there is no option {error.option_name}: {advice}" if advice else error.format_message()
+    line = " ".join(error.format_message().split())
+    return re.sub(
+        "a valid float( range)?", "a number", re.sub("a valid integer( range)?", "a whole number", line)
+    )
+
+
 def _build() -> str:
     """Tell whether the data path is compiled (see `hatch_build.py`), without importing it."""
     found = find_spec("loadbalancer.proxy.headers")
     source = found is not None and str(found.origin).endswith(tuple(SOURCE_SUFFIXES))
     return "interpreted" if source else "compiled"
+
+
+_VERSION = f"loadbalancer, version {__version__} ({_build()})"
 
 
 class _Commands(click.Group):
@@ -64,7 +84,27 @@ class _Commands(click.Group):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Return the command of a name, if there is one."""
-        return super().get_command(ctx, cmd_name) or self._others().get_command(ctx, cmd_name)
+        name = habits.ALIASES.get(cmd_name, cmd_name)
+        return super().get_command(ctx, name) or self._others().get_command(ctx, name)
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Take the options of a command before it as well, and show the way from commands of other tools."""
+        args = habits.command_first(args, lambda name: self.get_command(ctx, name))
+        place = habits.first_argument(args, self)
+        if place is not None and not ctx.resilient_parsing and self.get_command(ctx, args[place]) is None:
+            advice = habits.instead_of_command(args[place], self.list_commands(ctx))
+            raise click.UsageError(f"there is no command '{args[place]}': {advice}", ctx)
+        return super().parse_args(ctx, args)
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the usual commands in groups, and the names of the others."""
+        found = {name: one for name in self.list_commands(ctx) if (one := self.get_command(ctx, name))}
+        formatter.write_paragraph()
+        for title, names in GROUPS.items():
+            for name in names:
+                does = found.pop(name).get_short_help_str()
+                formatter.write(f"{title if name == names[0] else '':8}{name:10}{does}\n")
+        formatter.write(click.wrap_text(", ".join(found), formatter.width, "Others  ", " " * 8) + "\n")
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the names of all commands, for the help."""
@@ -80,54 +120,15 @@ class _Commands(click.Group):
 @click.group(
     cls=_Commands,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110},
-    epilog="docs/faults.md says what to do when something is wrong.",
+    epilog="--url, --token and --service say which load balancer and service are meant. "
+    "`loadbalancer help COMMAND` tells more. If something is wrong, begin with `loadbalancer status`.",
 )
-@click.version_option(
-    __version__, prog_name="loadbalancer", message=f"%(prog)s, version %(version)s ({_build()})"
-)
-@click.option("--url", help="URL of the load balancer, for all commands that talk to one.")
-@click.option("--token", help="Its admin token.")
-@click.pass_context
-def commands(ctx: click.Context, url: str | None, token: str | None) -> None:
+@click.version_option(__version__, message=_VERSION)
+def commands() -> None:
     """An HTTP load balancer that starts, monitors and replaces its own replicas."""
-    command = commands.get_command(ctx, ctx.invoked_subcommand or "")
-    variables = {option.name: option.envvar for option in command.params} if command is not None else {}
-    for name, value in {"url": url, "token": token}.items():
-        if value is None:
-            continue
-        if variables.get(name) is None:
-            raise click.UsageError(f"--{name} goes with commands that talk to a running load balancer")
-        # The variable is the default of the command's own option.
-        os.environ[str(variables[name])] = value
 
 
-def _with_settings(command: Command) -> Command:
-    """Add an option for each field of `Settings` to a command, in the order of the fields."""
-    for name, field in reversed(Settings.model_fields.items()):
-        command = _option(name, field)(command)
-    return command
-
-
-def _option(name: str, field: FieldInfo) -> Callable[[Command], Command]:
-    many = is_many(field)
-    default = {None: "unset", "": "empty", (): "none"}.get(field.default, field.default)
-    choices = f": {', '.join(get_args(field.annotation))}" if get_origin(field.annotation) is Literal else ""
-    repeated = "; may be given more than once" if many else ""
-    lines = ", one a line" if many else ""
-    text = (
-        f"{field.description}{choices}{repeated} [default: {default}; env: {environment_name(name)}{lines}]"
-    )
-    if field.annotation is bool:
-        return click.option(option_name(name), name, is_flag=True, default=None, help=text)
-    # The values stay texts here: `Settings` validates the values of all sources by the same rules.
-    return click.option(option_name(name), name, default=None, multiple=many, metavar="VALUE", help=text)
-
-
-@commands.command()
-@click.option(
-    "--config", **from_environment("CONFIG", "TOML file with options.", type=click.Path(path_type=Path))
-)
-@_with_settings
+@click.command(cls=WithServeOptions, short_help="Run the load balancer and its replicas.")
 @click.pass_obj
 def serve(early: EarlyPort, /, config: Path | None, **options: Any) -> int:
     """Run the load balancer."""
@@ -144,6 +145,47 @@ def serve(early: EarlyPort, /, config: Path | None, **options: Any) -> int:
             return run(configuration, port, notes)
     except CannotListenError as error:
         raise click.ClickException(f"loadbalancer serve: {error}") from None
+
+
+commands.add_command(serve)
+
+
+@commands.command(cls=WithServeOptions, short_help="Print a unit for systemd, which runs it after a reboot.")
+def unit(config: Path | None, **options: Any) -> None:
+    """Print a unit for systemd that runs `serve` with these options, as this user and in this folder."""
+    try:
+        configuration = load_all(options, config, os.environ)
+    except SettingsError as error:
+        raise click.UsageError(str(error)) from None
+    given = {"config": config, **options}
+    made = Unit(configuration, given, os.environ, sys.executable, getpass.getuser(), os.getcwd())
+    print(made.text())
+    for note in made.notes():
+        print(f"loadbalancer unit: {note}", file=sys.stderr)
+
+
+@commands.command("help", context_settings={"ignore_unknown_options": True})
+@click.argument("subject", required=False)
+@click.pass_context
+def show_help(ctx: click.Context, subject: str | None) -> None:
+    """Explain a command, an option of `serve`, a topic of its options, or `all` of them."""
+    root = ctx.find_root()
+    if subject is None:
+        print(root.get_help())
+    elif explained := serve.explain(ctx, subject):
+        print(explained)
+    elif command := commands.get_command(root, subject):
+        print(click.Context(command, root, command.name).get_help())
+    else:
+        raise click.UsageError(
+            f"'{subject}' is no command, no option of serve, and none of {', '.join(TOPICS)}"
+        )
+
+
+@commands.command()
+def version() -> None:
+    """Print the version of this program. `versions` lists those of a service."""
+    print(_VERSION)
 
 
 @commands.command()

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import redirect_stdout
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlencode
+from urllib.parse import quote, urlencode
 
 import click
 from rich.console import Console
@@ -43,7 +43,15 @@ def _with_url(command: Command) -> Command:
         show_default=True,
         **from_environment("URL", "URL of the load balancer."),
     )
-    return url(token(command))
+    insecure = click.option(
+        "--insecure",
+        "-k",
+        is_flag=True,
+        expose_value=False,
+        callback=lambda ctx, _, given: ctx.meta.update({admin_client.INSECURE: given}),
+        help="Accept any certificate, such as one that has expired. For this machine or a trusted network.",
+    )
+    return url(token(insecure(command)))
 
 
 def _of_service(command: Command) -> Command:
@@ -65,21 +73,57 @@ def rep(url: str, token: str | None) -> None:
 
 
 @operator_commands.command()
-@click.argument("n", type=int)
+@click.argument("n")
 @click.argument("hostnames", nargs=-1)
 @_of_service
-def add(n: int, hostnames: tuple[str, ...], url: str, token: str | None) -> None:
+def add(n: str, hostnames: tuple[str, ...], url: str, token: str | None) -> None:
     """Add N replicas. The first ones get the HOSTNAMES, the others get generated hostnames."""
-    _show_members(admin_client.call(url, "POST", "/lb/add", token, {"n": n, "hostnames": list(hostnames)}))
+    try:
+        change = {"n": int(n), "hostnames": hostnames}
+    except ValueError:
+        form = " ".join(("add", str(1 + len(hostnames)), n, *hostnames))
+        raise click.UsageError(f"'{n}' is not a whole number; hostnames follow it, as in `{form}`") from None
+    _show_members(admin_client.call(url, "POST", "/lb/add", token, change))
 
 
 @operator_commands.command()
-@click.argument("n", type=int)
+@click.argument("words", nargs=-1, required=True, metavar="[N] [HOSTNAMES]...")
+@_of_service
+def rm(words: tuple[str, ...], url: str, token: str | None) -> None:
+    """Remove the HOSTNAMES, or N replicas: the HOSTNAMES, then those that are down, then the newest."""
+    try:
+        change = {"n": int(words[0]), "hostnames": words[1:]}
+    except ValueError:
+        change = {"n": len(words), "hostnames": words}
+    _show_members(admin_client.call(url, "DELETE", "/lb/rm", token, change))
+
+
+@operator_commands.command(short_help="Set the number of replicas.")
+@click.argument("wanted", metavar="[SERVICE=]N")
+@_of_service
+def scale(wanted: str, url: str, token: str | None) -> None:
+    """Add or remove replicas, so that there are N."""
+    service, _, number = wanted.rpartition("=")
+    if not number.isdecimal():
+        raise click.UsageError(f"'{number}' is not a whole number")
+    if service and admin_client.service_of(url):
+        raise click.UsageError("the service is named twice: leave --service out")
+    url = admin_client.of_service(url, service) if service else url
+    members = admin_client.call(url, "GET", "/lb/rep", token)
+    if more := int(number) - members["N"]:
+        method, path = ("POST", "/lb/add") if more > 0 else ("DELETE", "/lb/rm")
+        members = admin_client.call(url, method, path, token, {"n": abs(more)})
+    _show_members(members)
+
+
+@operator_commands.command(short_help="Replace replicas by equal ones, without a lost request.")
 @click.argument("hostnames", nargs=-1)
 @_of_service
-def rm(n: int, hostnames: tuple[str, ...], url: str, token: str | None) -> None:
-    """Remove N replicas: the HOSTNAMES, then those that are down, then the newest."""
-    _show_members(admin_client.call(url, "DELETE", "/lb/rm", token, {"n": n, "hostnames": list(hostnames)}))
+def restart(hostnames: tuple[str, ...], url: str, token: str | None) -> None:
+    """Replace the HOSTNAMES, or all replicas, one after the other by equal ones, without a lost request."""
+    for hostname in hostnames or admin_client.call(url, "GET", "/lb/rep", token)["replicas"]:
+        admin_client.call(url, "POST", f"/lb/replicas/{quote(hostname, safe='')}/restart", token)
+        print(f"{hostname} was restarted", flush=True)
 
 
 @operator_commands.command()
@@ -96,11 +140,13 @@ def get(path: str, url: str, token: str | None) -> int:
     return 0
 
 
-@operator_commands.command()
+@operator_commands.command(short_help="Bring out a new version, without a lost request.")
 @click.argument("image", required=False)
+@click.option("--image", "named", metavar="IMAGE", help="Image of the replicas; default: as it is.")
 @click.option("--command", metavar="COMMAND", help="Command of the replicas; default: as it is.")
 @click.option(
     "--env",
+    "-e",
     multiple=True,
     metavar="NAME=VALUE",
     help="Environment variable to set; NAME alone takes the value of this shell, or removes the variable if "
@@ -144,6 +190,7 @@ def get(path: str, url: str, token: str | None) -> int:
 @_of_service
 def deploy(
     image: str | None,
+    named: str | None,
     env: tuple[str, ...],
     wait: bool,
     status: bool,
@@ -156,7 +203,9 @@ def deploy(
     With nothing given, the new replicas are equal to the old ones (a rolling restart); the tag of their image
     is looked up anew. Exit status 1: everything was rolled back, and the reason is on standard error.
     """
-    changes = {"image": image, "env": _variables(env), **rest}
+    if image and named and image != named:
+        raise click.UsageError(f"two images are named: {image} and {named}")
+    changes = {"image": named or image, "env": _variables(env), **rest}
     given = {name: value for name, value in changes.items() if value not in (None, {})}
     if status:
         if given or wait:
@@ -179,7 +228,7 @@ def deploy(
     return _follow(first, url, token, "done")
 
 
-@operator_commands.command()
+@operator_commands.command(short_help="Tell whether it works, and if not, what to do.")
 @click.option("--once", is_flag=True, help="Print the state once; the default where there is no terminal.")
 @click.option("--json", "as_json", is_flag=True, help="Print the state once, as one JSON object.")
 @_of_service
@@ -199,7 +248,7 @@ def status(once: bool, as_json: bool, url: str, token: str | None) -> None:
         live_status.show_live(look, admin_client.CommandError)
 
 
-@operator_commands.command()
+@operator_commands.command(short_help="Go back to an earlier version.")
 @click.argument("version", type=click.IntRange(1), required=False)
 @_of_service
 def rollback(version: int | None, url: str, token: str | None) -> int:
@@ -210,7 +259,7 @@ def rollback(version: int | None, url: str, token: str | None) -> int:
     return _follow(first, url, token, "rolled-back" if first["state"].startswith("roll") else "done")
 
 
-@operator_commands.command()
+@operator_commands.command(short_help="List the versions, and what differs between them.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 @_of_service
 def versions(as_json: bool, url: str, token: str | None) -> None:
@@ -370,7 +419,7 @@ def _table(title: str, head: tuple[str, ...], rows: list[tuple[str, ...]]) -> No
     Console().print(table)
 
 
-@operator_commands.command()
+@operator_commands.command(short_help="Bring the services to what a file says.")
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
 @click.option("--check", is_flag=True, help="Only tell what would change.")
 @_with_url
@@ -404,7 +453,7 @@ def apply(file: Path, check: bool, url: str, token: str | None) -> None:
         raise admin_client.CommandError("\n".join(failures))
 
 
-@operator_commands.command()
+@operator_commands.command(short_help="List the services, with their addresses.")
 @_with_url
 def services(url: str, token: str | None) -> None:
     """List the services, with their addresses and the number of their replicas."""
@@ -425,12 +474,17 @@ def services(url: str, token: str | None) -> None:
 @click.argument("hostname", required=False)
 @click.option("--follow", "-f", is_flag=True, help="Go on with the lines that come.")
 @click.option(
-    "--tail", type=click.IntRange(0, 1000), default=100, show_default=True, help="Number of last lines."
+    "--tail", "-n", type=click.IntRange(0, 1000), default=100, show_default=True, help="Number of last lines."
 )
+@click.option("--heartbeats", is_flag=True, help="Show the lines about heartbeats, too.")
 @_of_service
-def logs(hostname: str | None, follow: bool, tail: int, url: str, token: str | None) -> None:
+def logs(
+    hostname: str | None, follow: bool, tail: int, heartbeats: bool, url: str, token: str | None
+) -> None:
     """Show the output of one replica, or of all."""
     query = {"tail": tail, "follow": "true" if follow else "false"}
+    if heartbeats:
+        query["heartbeats"] = "true"
     path = f"/lb/logs?{urlencode({**query, 'hostname': hostname} if hostname else query)}"
 
     def write(part: bytes) -> None:

@@ -4,6 +4,7 @@ An error names the source of the value that it is about, so that the user knows 
 """
 
 import os
+import re
 import sys
 from collections import ChainMap
 from collections.abc import Mapping, Sequence
@@ -23,6 +24,13 @@ from loadbalancer.settings import IN_IMAGE, SECRETS, SHARED, Settings, environme
 
 WITHOUT_EFFECT = ("image", "replica_port", "network")
 """Options for containers that may be given without any: people set them for all their load balancers."""
+
+_PLAIN = {
+    **dict.fromkeys(("int_parsing", "int_type", "int_from_float"), "is not a whole number"),
+    **dict.fromkeys(("float_parsing", "float_type"), "is not a number, such as 30 or 0.5, without a unit"),
+    **dict.fromkeys(("bool_parsing", "bool_type"), "is neither true nor false"),
+}
+"""Plain words for the faults that pydantic finds."""
 
 
 def load(
@@ -263,6 +271,6 @@ def _first_fault(error: ValidationError, origin: Origin) -> str:
     name = str(fault["loc"][0])
     if fault["type"] == "extra_forbidden":
         return f"{origin(name)}: there is no such option{nearest(name, [*Settings.model_fields, 'service'])}"
-    reason = fault["msg"].removeprefix("Value error, ").removeprefix("Input ")
+    reason = _PLAIN.get(fault["type"]) or re.sub("^(Value error,|Input|String) ", "", fault["msg"])
     shown = "the given value" if name in SECRETS else repr(fault["input"])
     return f"{origin(name)}: {shown} {reason}"

@@ -226,7 +226,8 @@ def test_a_port_in_use_gives_one_line_and_status_1() -> None:
         )
     assert second.returncode == 1
     assert second.stderr == (
-        f"loadbalancer serve: cannot listen on 127.0.0.1:{lb.port}: Address already in use\n"
+        f"loadbalancer serve: cannot listen on 127.0.0.1:{lb.port}: Address already in use; "
+        "--port names another\n"
     )
 
 

@@ -77,7 +77,7 @@ def test_variables_describe_services_too(tmp_path: Path) -> None:
         ("[service.api]\nport = 80", "port in .*: holds for the whole load balancer"),
         (
             "[service.api]\nreplicas = 'x'",
-            r"replicas in \[service.api\] of .*: 'x' should be a valid",
+            r"replicas in \[service.api\] of .*: 'x' is not a whole number",
         ),
         ("[service.api]\nhost = 'http://a'", "host in .*: 'http://a' must be a host such as"),
         ("[service.api]\npath = 'api'", "path in .*: 'api' must be a path such as"),

@@ -56,7 +56,7 @@ def test_the_last_value_of_a_variable_counts_and_a_name_passes_our_own_value_on(
         ({"volume": ("a1:/d", "b1:/a/../d")}, "", {}, "--volume: /d may be mounted only once"),
         ({"memory": "1m"}, "", {}, "--memory: '1m' must be at least 6m"),
         ({"cpus": "-1"}, "", {}, "--cpus: '-1' should be greater than or equal to 0"),
-        ({"pids_limit": "many"}, "", {}, "--pids-limit: 'many' should be a valid integer"),
+        ({"pids_limit": "many"}, "", {}, "--pids-limit: 'many' is not a whole number"),
         ({"volume": ("data",)}, "", {}, "--volume: 'data' must be SOURCE:TARGET"),
         ({"volume": ("data:/",)}, "", {}, "--volume: 'data:/' must be SOURCE:TARGET"),
         ({"volume": ("data:here",)}, "", {}, "TARGET begins with /"),

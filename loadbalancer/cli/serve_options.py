@@ -1,0 +1,109 @@
+"""The options of `serve` on the command line, and their help: the usual ones first, the others by topic."""
+
+import textwrap
+from collections.abc import Iterable
+from fnmatch import fnmatch
+from pathlib import Path
+from typing import Any, Literal, get_args, get_origin
+
+import click
+from pydantic.fields import FieldInfo
+
+from loadbalancer.cli import habits
+from loadbalancer.cli.options import from_environment
+from loadbalancer.settings import Settings, environment_name, is_many, option_name
+
+USUAL = {
+    "--command COMMAND": "program of the replicas, which serves HTTP on $PORT",
+    "--image IMAGE": "or their image, with --backend docker",
+    "--replicas N": "how many there are [3]",
+    "--env NAME=VALUE": "a variable of theirs; may be repeated",
+    "--port PORT": "port on which clients connect [5000]",
+    "--host ADDRESS": "0.0.0.0 opens it to other machines [127.0.0.1]",
+    "--admin-token TOKEN": "what commands and the page have to know then",
+    "--config FILE": "TOML file with options, and with several services",
+}
+
+TOPICS = {
+    "replicas": "command replicas env* backend before* drain-* stop-* on-exit fresh upstream-* members-*",
+    "https": "tls-* acme-* http-port hsts",
+    "health": "heartbeat-* max-fail-count start-* busy-* eject-* slow-start",
+    "routing": "policy weights ring load-factor hash-on sticky",
+    "scaling": "*-replicas target-* *-window sleep-* wake-*",
+    "access": "host port admin-* private trusted-* proxy-* via",
+    "docker": "image pull replica-port volume tmpfs read-only memory cpus pids-* user label log-opt network "
+    "fleet standby placement swarm-*",
+    "limits": "*-timeout max-* queue-* half-close",
+    "logging": "log-* access-log* webhook otlp trace-*",
+    "other": "*",
+}
+"""The patterns of the options of each topic. The first one that fits counts."""
+
+
+class WithServeOptions(click.Command):
+    """A command that has `--config`, and an option for each field of `Settings`."""
+
+    def __init__(self, *args: Any, **attributes: Any) -> None:
+        super().__init__(*args, **attributes)
+        config = from_environment("CONFIG", "TOML file with options.", type=click.Path(path_type=Path))
+        self.params.append(click.Option(["--config"], **config))
+        self.params += [_option(name, field) for name, field in Settings.model_fields.items()]
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Read the options. For words that stand by themselves, show the option that takes them."""
+        place = habits.first_argument(args, self)
+        if place is None or ctx.resilient_parsing:
+            return super().parse_args(ctx, args)
+        super().parse_args(ctx, args[:place])  # An earlier mistake comes first.
+        raise click.UsageError(habits.instead_of_arguments(args[place:]), ctx)
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the usual options with their meanings, and the names of all others."""
+        with formatter.section("Usual options"):
+            formatter.write_dl(list(USUAL.items()))
+        usual = {option.split()[0] for option in USUAL}
+        with formatter.section("Others, which `loadbalancer help TOPIC|OPTION|all` explains"):
+            for topic, options in self._by_topic(self.params).items():
+                names = " ".join(one.opts[0] for one in options if one.opts[0] not in usual)
+                lines = textwrap.wrap(names, formatter.width - 12, break_on_hyphens=False)
+                for place, line in enumerate(lines):
+                    formatter.write(f"  {'' if place else topic:10}{line}\n")
+
+    def explain(self, ctx: click.Context, subject: str) -> str:
+        """Return the whole help of a topic, of one option, or of `all`; empty: there is no such subject."""
+        option = "--" + subject.removeprefix("--")
+        wanted = [one for one in self.params if subject in ("all", _topic(one)) or option in one.opts]
+        formatter = ctx.make_formatter()
+        for topic, options in self._by_topic(wanted).items():
+            with formatter.section(topic):
+                formatter.write_dl([record for one in options if (record := one.get_help_record(ctx))])
+        return formatter.getvalue().rstrip()
+
+    @staticmethod
+    def _by_topic(options: Iterable[click.Parameter]) -> dict[str, list[click.Parameter]]:
+        topics: dict[str, list[click.Parameter]] = {topic: [] for topic in TOPICS}
+        for one in options:
+            topics[_topic(one)].append(one)
+        return {topic: found for topic, found in topics.items() if found}
+
+
+def _topic(option: click.Parameter) -> str:
+    name = option.opts[0].removeprefix("--")
+    return next(
+        topic for topic, patterns in TOPICS.items() if any(fnmatch(name, one) for one in patterns.split())
+    )
+
+
+def _option(name: str, field: FieldInfo) -> click.Option:
+    many = is_many(field)
+    default = {None: "unset", "": "empty", (): "none"}.get(field.default, field.default)
+    choices = f": {', '.join(get_args(field.annotation))}" if get_origin(field.annotation) is Literal else ""
+    repeated = "; may be given more than once" if many else ""
+    lines = ", one a line" if many else ""
+    text = (
+        f"{field.description}{choices}{repeated} [default: {default}; env: {environment_name(name)}{lines}]"
+    )
+    if field.annotation is bool:
+        return click.Option([option_name(name), name], is_flag=True, default=None, help=text)
+    # The values stay texts here: `Settings` validates the values of all sources by the same rules.
+    return click.Option([option_name(name), name], default=None, multiple=many, metavar="VALUE", help=text)

@@ -1,0 +1,77 @@
+"""The command line as people type it, and its help."""
+
+import re
+
+import pytest
+
+from loadbalancer.cli.serve_options import USUAL
+from loadbalancer.settings import Settings, option_name
+from tests.harness import free_port, loadbalancer
+
+
+@pytest.mark.parametrize(
+    ("line", "advice"),
+    [
+        ("up -d", "`loadbalancer serve`"),
+        ("start", "`loadbalancer serve`"),
+        ("--service docs stop", "SIGTERM"),
+        ("reload", "`loadbalancer apply FILE`"),
+        ("stauts", "`loadbalancer status`"),
+        ("serve python3 -m http.server", "--command 'python3 -m http.server'"),
+        ("serve --port 80 -- gunicorn app:app", "--command 'gunicorn app:app'"),
+        ("serve shop:2", "--image shop:2"),
+        ("serve lb.toml", "--config lb.toml"),
+        ("serve -p 80", "--port is meant"),
+        ("serve -d", "`loadbalancer unit`"),
+        ("status --port 80", "--url is meant"),
+        ("serve --replicas three", "--replicas: 'three' is not a whole number"),
+        ("serve --start-timeout 30s", "without a unit"),
+        ("rollback two", "'two' is not a whole number"),
+        ("scale many", "'many' is not a whole number"),
+        ("add web", "`add 1 web`"),
+        ("deploy a --image b", "two images"),
+        ("help nonsense", "https"),
+    ],
+)
+def test_a_wrong_form_leads_to_the_right_one(line: str, advice: str) -> None:
+    refused = loadbalancer(*line.split())
+    assert (refused.returncode, refused.stderr.count("\n")) == (2, 1)
+    assert advice in refused.stderr
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "ls",
+        "--json ps",
+        "-f -n 5 logs",
+        "--service status rm 1",
+        "--service=a rm a-1",
+        "deploy --image shop:2",
+    ],
+)
+def test_a_form_with_one_meaning_is_taken(line: str) -> None:
+    url = f"http://127.0.0.1:{free_port()}"
+    failed = loadbalancer(*line.split(), env={"LB_URL": url})
+    assert failed.stderr.startswith(f"nothing answers at {url} (connection refused)")
+    assert failed.stderr.endswith("--url or LB_URL\n")
+
+
+def test_the_commands_and_the_usual_options_are_on_the_first_screen() -> None:
+    first, serve = (
+        loadbalancer(*words, env={"COLUMNS": "80"}).stdout for words in (["help"], ["serve", "-h"])
+    )
+    assert len(first.splitlines()) <= 24
+    assert max(map(len, (first + serve).splitlines())) <= 80
+    assert all(option in "".join(serve.splitlines()[:16]) for option in USUAL)
+    assert {*map(option_name, Settings.model_fields)} <= {*serve.split()}
+    for option, default in re.findall(r"--(\w+) .*\[(.+)\]", serve):
+        assert str(Settings.model_fields[option].default) == default
+
+
+def test_help_explains_commands_topics_and_options() -> None:
+    assert loadbalancer("help", "deploy").stdout == loadbalancer("deploy", "--help").stdout
+    assert "LB_ACME_EMAIL" in loadbalancer("help", "https").stdout
+    assert re.findall(r"LB_\w+", loadbalancer("help", "--sticky").stdout) == ["LB_STICKY"]
+    assert loadbalancer("help", "all").stdout.count("env:") == len(Settings.model_fields) + 1
+    assert loadbalancer("version").stdout == loadbalancer("--version").stdout

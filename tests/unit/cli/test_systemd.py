@@ -1,0 +1,46 @@
+"""The unit of `loadbalancer unit`."""
+
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.harness import loadbalancer
+
+OPTIONS = ("--command", 'sh -c "date +%s\nexec app $PORT"', "--port", "80", "--access-log")
+
+
+def test_the_unit_has_the_options_and_the_variables_as_systemd_reads_them() -> None:
+    text = loadbalancer("unit", *OPTIONS, env={"LB_REPLICAS": "2"}).stdout
+    assert r'--command "sh -c \"date +%%s\x0aexec app $$PORT\""' in text
+    assert {"Environment=LB_REPLICAS=2", "AmbientCapabilities=CAP_NET_BIND_SERVICE", "--access-log"} <= {
+        *text.split()
+    }
+
+
+def test_secrets_are_left_to_a_file_without_which_it_does_not_start() -> None:
+    env = {
+        "LB_WEBHOOK": "http://127.0.0.1/sesame",
+        "KEY": "sesame",
+        "LB_SERVICE_API_ENV": "A=sesame",
+        "LB_SERVICE_API_PATH": "/api",
+    }
+    made = loadbalancer("unit", "--admin-token", "sesame", "--env", "KEY", env=env)
+    assert "sesame" not in made.stdout + made.stderr
+    assert "EnvironmentFile=/etc/loadbalancer.env" in made.stdout
+    assert "KEY=…, LB_ADMIN_TOKEN=…, LB_SERVICE_API_ENV=…, LB_WEBHOOK=…" in made.stderr
+
+
+def test_there_is_no_unit_for_impossible_options() -> None:
+    refused = loadbalancer("unit", "--policy", "fastest")
+    assert (refused.returncode, refused.stdout) == (2, "")
+
+
+@pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd is not installed")
+def test_systemd_has_no_complaint(tmp_path: Path) -> None:
+    file = tmp_path / "loadbalancer.service"
+    file.write_text(loadbalancer("unit", *OPTIONS).stdout)
+    checked = subprocess.run(["systemd-analyze", "verify", str(file)], capture_output=True, text=True)
+    assert checked.returncode == 0
+    assert file.name not in checked.stderr
