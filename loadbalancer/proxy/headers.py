@@ -7,6 +7,7 @@
 - Some headers differ from a name with a meaning in their separators only, such as `X_Request_Id` or
   `Content_Length`. They are dropped, because CGI makes one name of both, and an application would take the
   client's header for the load balancer's. Other names with `_` pass.
+- `SCRIPT_NAME` and `PATH_INFO` are dropped in every spelling, because they would change the path.
 """
 
 from collections.abc import Iterable, Sequence
@@ -53,11 +54,15 @@ PROTECTED: Final = frozenset({b"host", b"content-length", b"x-request-id", *TRAC
 """Headers that `Connection` cannot remove, like the forwarding headers. Without them a message would have
 another meaning, or would lack a header that the load balancer adds."""
 
+VARIABLES: Final = (b"script-name", b"path-info")
+"""Headers that servers take for their own variables: gunicorn believes them from a proxy on its machine. The
+application would then see another path than the one that `--private` has judged."""
+
 _NEVER_TRAILERS: Final = HOP_BY_HOP | {
     # Framing, and the format of the content (RFC 9110, section 6.5.1).
     *(b"content-length", b"content-encoding", b"content-type", b"content-range", TRAILER),
     # Routing, and headers that the load balancer adds.
-    *(b"host", b"x-request-id", *TRACE),
+    *(b"host", b"x-request-id", *TRACE, *VARIABLES),
     # Request modifiers: controls and conditions.
     *(b"cache-control", b"expect", b"max-forwards", b"pragma", b"range"),
     *(b"if-match", b"if-none-match", b"if-modified-since", b"if-unmodified-since", b"if-range"),
@@ -87,7 +92,7 @@ class _Role(Enum):
 
 
 _IN_REQUESTS: Final = {
-    **dict.fromkeys(HOP_BY_HOP, _Role.DROPPED),
+    **dict.fromkeys((*HOP_BY_HOP, *VARIABLES), _Role.DROPPED),
     # The load balancer itself answers `100-continue`.
     b"expect": _Role.DROPPED,
     b"connection": _Role.CONNECTION,

@@ -19,13 +19,15 @@ class Prefix:
     """
 
     def __init__(self, path: str) -> None:
-        self._segments = path.rstrip("/").count("/")
-        self._header = (NAME, path.rstrip("/").encode())
+        self.path = path.rstrip("/").encode()
+        self._header = (NAME, self.path)
+        # The service was found by the decoded path, so any byte may be encoded, also a slash.
+        self._matched = re.compile(rb"(?>%%[0-9A-Fa-f]{2}|.){%d}(?:/|%%2[Ff]|(?=\?)|\Z)" % len(self.path))
 
     def without(self, target: bytes) -> bytes:
         """Return a target of the service without the prefix, which may be percent-encoded there."""
-        path, mark, query = target.partition(b"?")
-        return b"/" + b"/".join(path.split(b"/", self._segments + 1)[self._segments + 1 :]) + mark + query
+        matched = self._matched.match(target)
+        return target if matched is None else b"/" + target[matched.end() :]
 
     def told(self, headers: list[Header]) -> list[Header]:
         """Return the headers of a request as replicas get them."""

@@ -5,14 +5,17 @@ a private prefix: percent-encoding (also repeated), repeated slashes, backslashe
 after a semicolon, a NUL that ends the path, and a decoded path that is read as a URL. Case is significant. A
 path with `..` is private if it contains the segments of a prefix in their order, because every way to resolve
 it keeps their order.
+
+With `strip-path`, a path is judged as the client wrote it, and as the replica gets it.
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Self
 from urllib.parse import unquote_to_bytes
 
 from loadbalancer.errors import LoadBalancerError
+from loadbalancer.proxy.prefix import Prefix
 
 MAX_DECODINGS = 4
 """Number of times that a path is percent-decoded."""
@@ -38,25 +41,36 @@ class PrivatePaths:
     Args:
         prefixes: Paths such as `/cluster`. A prefix covers whole segments: `/cluster` and `/cluster/members`,
             and not `/clusters`.
+        stripped: What replicas do not get of a path; None: they get all.
     """
 
-    def __init__(self, prefixes: Iterable[str]) -> None:
+    def __init__(self, prefixes: Sequence[str], stripped: Prefix | None = None) -> None:
         self._prefixes = [_segments(prefix.encode()) for prefix in prefixes]
+        self._stripped = stripped
+        self._at_replica: PrivatePaths = self
+        if stripped is not None:
+            # What is private as `/api/internal` is `/internal` at the replica.
+            cut = stripped.path.decode() + "/"
+            shortened = [prefix.removeprefix(cut) for prefix in prefixes]
+            self._at_replica = PrivatePaths([*prefixes, *shortened])
         alternatives = b"|".join(b"/" + re.escape(b"/".join(prefix)) for prefix in self._prefixes)
         self._usual = re.compile(rb"(?:%b)(?:/|$)" % alternatives)
 
     @classmethod
-    def of(cls, prefixes: Iterable[str], members_path: str = "") -> Self | None:
+    def of(
+        cls, prefixes: Iterable[str], members_path: str = "", stripped: Prefix | None = None
+    ) -> Self | None:
         """Make the private paths of the options; None if there are none.
 
         Args:
             prefixes: The values of `--private`.
             members_path: The path to which the list of members is sent; empty: none. The folder of this
                 path is private too: `/cluster` for `/cluster/members`.
+            stripped: What replicas do not get of a path; None: they get all.
         """
         own = [members_path.rpartition("/")[0] or members_path] if members_path else []
         every = [*prefixes, *own]
-        return cls(every) if every else None
+        return cls(every, stripped) if every else None
 
     def covers(self, target: bytes) -> bool:
         """Whether a request target leads to a private path.
@@ -64,7 +78,12 @@ class PrivatePaths:
         Args:
             target: The target in origin form, with or without the query.
         """
-        path = target.partition(b"?")[0]
+        path, stripped = target.partition(b"?")[0], self._stripped
+        return self._covers(path) or (
+            stripped is not None and self._at_replica.covers(stripped.without(path))
+        )
+
+    def _covers(self, path: bytes) -> bool:
         if _UNUSUAL.search(path) is None:
             return self._usual.match(path) is not None
         for _ in range(MAX_DECODINGS):

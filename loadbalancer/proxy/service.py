@@ -75,7 +75,7 @@ class Service:
             router,
             Limits.of(settings),
             KeyRule.parse(settings.hash_on),
-            PrivatePaths.of(settings.private, settings.members_path),
+            PrivatePaths.of(settings.private, settings.members_path, prefix),
             accounting,
             prefix,
         )

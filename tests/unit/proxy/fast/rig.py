@@ -14,6 +14,7 @@ from typing import Any
 from structlog.testing import capture_logs
 
 from loadbalancer.proxy.accounting import Accounting
+from loadbalancer.proxy.asgi.connection import HypercornConnection
 from loadbalancer.proxy.fast.client_connection import ClientConnection
 from loadbalancer.proxy.fast.http2.pool import Http2Pool
 from loadbalancer.proxy.fast.http2.replica_connection import ReplicaConnection
@@ -25,8 +26,9 @@ from loadbalancer.proxy.fast.upstream import UpstreamConnection
 from loadbalancer.proxy.forwarding import TrustedProxies
 from loadbalancer.proxy.ids import KnownIds
 from loadbalancer.proxy.limits import Limits
+from loadbalancer.proxy.prefix import Prefix
 from loadbalancer.proxy.router import Router
-from loadbalancer.proxy.service import Services
+from loadbalancer.proxy.service import Address, Service, Services
 from loadbalancer.publication import Publication
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.settings import Settings
@@ -104,8 +106,8 @@ class Wire:
         assert self.paused
         self.paused = False
 
-    def get_extra_info(self, name: str) -> Any:
-        return {"peername": (CLIENT, 1), "sockname": ("192.0.2.9", 5000)}.get(name)
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        return {"peername": (CLIENT, 1), "sockname": ("192.0.2.9", 5000)}.get(name, default)
 
     # -- the other end ---------------------------------------------------------------------------------
 
@@ -150,6 +152,8 @@ class Rig:
         self.on_open: Callable[[Wire], None] | None = None
         self.refuses = False
         """Whether replicas refuse new connections."""
+        self.asgi = False
+        """Whether Hypercorn speaks with the clients."""
         self._others = 0
         for upstream in (one for one in upstreams if not one.http2):
             pool = lane.pool(self.service, upstream)
@@ -198,10 +202,10 @@ class Rig:
         pool.give_back(self.connection(pool))
         return self.opened[-1]
 
-    def client(self) -> Wire:
-        """Connect a new client, and return its wire."""
+    def client(self, source: str = "") -> Wire:
+        """Connect a new client, and return its wire. `source`: its address in a PROXY header."""
         wire = Wire()
-        wire.connect(ClientConnection(self.lane))
+        wire.connect((HypercornConnection if self.asgi else ClientConnection)(self.lane, source))
         return wire
 
     def crowd(self, others: int) -> None:
@@ -221,11 +225,15 @@ class Rig:
 
 
 @asynccontextmanager
-async def bare_rig(replicas: int = 1, **options: Any) -> AsyncIterator[Rig]:
+async def bare_rig(
+    replicas: int = 1, address: Address | None = None, strip_path: bool = False, **options: Any
+) -> AsyncIterator[Rig]:
     """Run a lane.
 
     Args:
         replicas: Number of replicas in rotation.
+        address: Where the service is; None: everywhere.
+        strip_path: Whether its replicas do not get the path of that address.
         options: Options of the load balancer that differ from the usual ones.
     """
     settings = Settings.model_validate({"eject_after": 0, "queue_timeout": 0, **options})
@@ -233,14 +241,17 @@ async def bare_rig(replicas: int = 1, **options: Any) -> AsyncIterator[Rig]:
     upstreams = [Upstream(f"S{n}", n, "127.0.0.1", n, http2=http2) for n in range(1, replicas + 1)]
     source = Publication(make_snapshot(upstreams), lambda: bool(replicas))
     accounting = Accounting(Metrics())
+    address, router = address or Address(), Router.of(source, settings, accounting.metrics)
+    service = Service.of(router, settings, accounting, prefix=Prefix(address.path) if strip_path else None)
     async with FastLane(
-        Services.of(Router.of(source, settings, accounting.metrics), settings, accounting),
+        Services([(address, service)]),
         settings,
         accounting,
         "/nowhere",
         rng=random.Random(1),
     ) as lane:
         made = Rig(lane, upstreams, source)
+        made.asgi = settings.lane == "asgi"
         yield made
         await made.settle()
 
