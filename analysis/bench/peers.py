@@ -46,8 +46,8 @@ http {{
   server {{
     listen 127.0.0.1:{port} backlog=4096 {tls};
     location / {{
-      {to_replicas}
-      client_max_body_size 0; proxy_request_buffering off; proxy_max_temp_file_size 0;
+      {to_replicas} {features}
+      client_max_body_size 0; proxy_request_buffering {buffers}; proxy_max_temp_file_size 0;
     }}
   }}
 }}
@@ -64,6 +64,10 @@ BY_GRPC = """
       grpc_set_header X-Forwarded-For $proxy_add_x_forwarded_for;
 """
 """How nginx sends requests to replicas."""
+
+STRIPS = "rewrite ^/items(/.*) $1 break; proxy_set_header X-Forwarded-Prefix /items;"
+STICKY = 'add_header Set-Cookie "home=$upstream_addr; Path=/; HttpOnly; SameSite=Lax";'
+"""What nginx does for `strip-path`, and for the first answer to a sticky client."""
 
 HAPROXY = """
 global
@@ -102,6 +106,10 @@ class Setup:
         access_log: Whether each request is logged to a file.
         tls: Whether clients connect with TLS.
         grpc: Whether the replicas speak HTTP/2, as services of gRPC do. HAProxy is not configured for it.
+        named: Whether the replicas are those of a service with a name. The other peers have no such thing.
+        strips: Whether that service is at `/items`, which its replicas do not get.
+        sticky: Whether clients get a cookie that keeps them on their replicas.
+        buffers: Whether nginx waits for whole bodies of requests, which is its fastest way for short ones.
     """
 
     replicas: int = 3
@@ -109,6 +117,10 @@ class Setup:
     access_log: bool = False
     tls: bool = False
     grpc: bool = False
+    named: bool = False
+    strips: bool = False
+    sticky: bool = False
+    buffers: bool = False
 
 
 @dataclass(frozen=True)
@@ -214,13 +226,15 @@ def running_peers(
             _until_answering(peer)
             return peer
 
-        peers = [start(OURS, *_ours("fast", _port(OURS), command, setup, certificate))]
+        peers = [start(OURS, *_ours(home, "fast", _port(OURS), command, setup, certificate))]
         addresses = _addresses(peers[0])
         if COMPILED in names and COMPILED_AT.is_dir():
-            python, *options = _ours("fast", _port(COMPILED), command, setup, certificate)
+            python, *options = _ours(home, "fast", _port(COMPILED), command, setup, certificate)
             peers.append(start(COMPILED, "env", f"PYTHONPATH={COMPILED_AT}", python, "-P", *options))
         if OURS_ASGI in names:
-            peers.append(start(OURS_ASGI, *_ours("asgi", _port(OURS_ASGI), command, setup, certificate)))
+            peers.append(
+                start(OURS_ASGI, *_ours(home, "asgi", _port(OURS_ASGI), command, setup, certificate))
+            )
         if NGINX_NAME in names:
             config = _nginx(home, _port(NGINX_NAME), addresses, setup, certificate)
             peers.append(start(NGINX_NAME, "nginx", "-e", "/dev/null", "-c", str(config)))
@@ -236,13 +250,24 @@ def _port(name: str) -> int:
     return FIRST_PORT + ALL_PEERS.index(name)
 
 
-def _ours(lane: str, port: int, command: str, setup: Setup, certificate: Path | None) -> list[str]:
-    options = ["--port", str(port), "--lane", lane, "--heartbeat-path", "/"]
-    options += ["--backend", "process", "--command", command, "--replicas", str(setup.replicas)]
+def _ours(
+    home: Path, lane: str, port: int, command: str, setup: Setup, certificate: Path | None
+) -> list[str]:
+    options = ["--port", str(port), "--lane", lane, "--backend", "process"]
+    service = {"command": command, "replicas": str(setup.replicas), "heartbeat-path": "/"}
     if setup.cookie:
-        options += ["--hash-on", f"cookie:{setup.cookie}"]
+        service["hash-on"] = f"cookie:{setup.cookie}"
     if setup.grpc:
-        options += ["--upstream-protocol", "h2c"]
+        service["upstream-protocol"] = "h2c"
+    if setup.sticky:
+        service["sticky"] = "home"
+    if setup.named:
+        service |= {"path": "/items", "strip-path": "true"} if setup.strips else {"host": "127.0.0.1"}
+        lines = [f"{name} = {json.dumps(value)}\n" for name, value in service.items()]
+        (home / "services.toml").write_text("".join(["[service.shop]\n", *lines]))
+        options += ["--config", str(home / "services.toml")]
+    else:
+        options += [f"--{name}={value}" for name, value in service.items()]
     if setup.access_log:
         options += ["--access-log", "--log-format", "json"]
     if certificate is not None:
@@ -261,6 +286,8 @@ def _nginx(home: Path, port: int, addresses: Sequence[str], setup: Setup, certif
             port=port,
             servers=" ".join(f"server {address}{may_fail};" for address in addresses),
             to_replicas=BY_GRPC if setup.grpc else BY_HTTP1,
+            buffers="on" if setup.buffers else "off",
+            features=STRIPS * setup.strips + STICKY * setup.sticky,
             key=f"$cookie_{setup.cookie}" if setup.cookie else "$request_id",
             log=home / "nginx-access.log" if setup.access_log else "off",
             tls=f"ssl http2; ssl_certificate {certificate}; ssl_certificate_key {certificate}"
@@ -312,7 +339,7 @@ def _until_answering(peer: Peer) -> None:
     deadline = time.monotonic() + STARTS_WITHIN
     while True:
         try:
-            _get(peer, "/home")
+            _get(peer, "/items/1")
             return
         except OSError:
             if time.monotonic() > deadline:

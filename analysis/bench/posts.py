@@ -13,6 +13,9 @@ import uvloop
 
 from analysis.bench.traffic import BODY
 
+LATER = 0.003
+"""Seconds between the head of a request and its body."""
+
 HEAD = (
     b"POST /items/%d?page=%d HTTP/1.1\r\nHost: 127.0.0.1\r\nUser-Agent: posts\r\n"
     b"Content-Type: application/octet-stream\r\nContent-Length: %d\r\n\r\n"
@@ -32,6 +35,8 @@ class Client(asyncio.Protocol):
     def __init__(self, number: int) -> None:
         self._number = number
         self._transport: Any = None
+        self._steps = 0
+        """How many of the body and the answer are still to come. A replica may answer first."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Send the first request."""
@@ -42,12 +47,22 @@ class Client(asyncio.Protocol):
         """Count an answer, which is short and comes in one packet, and send the next request."""
         Client.answers += 1
         Client.failures += not data.startswith(b"HTTP/1.1 200")
-        self._ask()
+        self._step_done()
+
+    def _send_body(self) -> None:
+        self._transport.write(b"x" * BODY)
+        self._step_done()
+
+    def _step_done(self) -> None:
+        self._steps -= 1
+        if not self._steps:
+            self._ask()
 
     def _ask(self) -> None:
         self._number += 1
+        self._steps = 2
         self._transport.write(HEAD % (self._number, self._number, BODY))
-        asyncio.get_running_loop().call_soon(self._transport.write, b"x" * BODY)
+        asyncio.get_running_loop().call_later(LATER, self._send_body)
 
 
 async def _main(port: int, clients: int, seconds: float) -> None:

@@ -22,6 +22,8 @@ ALL_FEATURES = Setup(replicas=100, cookie=traffic.COOKIE, access_log=True)
 
 BALANCERS = (OURS, COMPILED, NGINX_NAME, HAPROXY_NAME)
 
+BESIDE_NGINX = (OURS, COMPILED, NGINX_NAME)
+
 TLS_CONNECTIONS = 32
 
 HTTP2_CONNECTIONS = 20
@@ -131,7 +133,7 @@ def _by_h2load(
 ) -> list[str]:
     if shutil.which("h2load") is None:
         return [f"{title} Not measured: h2load is not installed.", ""]
-    names = (OURS, COMPILED, NGINX_NAME) if grpc else BALANCERS
+    names = BESIDE_NGINX if grpc else BALANCERS
     return Speed(title, load, names, Setup(tls=True, grpc=grpc), (connections,))(effort)
 
 
@@ -275,10 +277,32 @@ ROWS: dict[str, Row] = {
         connections=(PAGE_CONNECTIONS,),
     ),
     "posts": Speed(
-        f"POST requests whose body of {traffic.BODY} bytes comes in a packet of its own. The clients are "
+        f"POST requests whose body of {traffic.BODY} bytes comes 3 ms after the head. The clients are "
         "programs in Python, which limit the rate: compare the CPU time.",
         traffic.posts,
+        setup=Setup(buffers=True),
         connections=(PAGE_CONNECTIONS,),
+    ),
+    "named": Speed(
+        "Varied traffic to a service with a name, with an access log (to a file).",
+        traffic.varied,
+        BESIDE_NGINX,
+        Setup(named=True, access_log=True),
+        (PAGE_CONNECTIONS,),
+    ),
+    "strip-path": Speed(
+        "Varied traffic to a service whose replicas do not get the beginning of the path.",
+        traffic.varied,
+        BESIDE_NGINX,
+        Setup(named=True, strips=True),
+        (PAGE_CONNECTIONS,),
+    ),
+    "sticky": Speed(
+        "Varied traffic of clients that become sticky: each answer sets the cookie.",
+        traffic.varied,
+        BESIDE_NGINX,
+        Setup(sticky=True),
+        (PAGE_CONNECTIONS,),
     ),
     "crowd": _crowd,
     "tail": _tail,
