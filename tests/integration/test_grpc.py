@@ -81,6 +81,15 @@ def test_a_conversation(channel: grpc.Channel) -> None:
     assert got == [b"M%d" % index for index in range(20)]
 
 
+@pytest.mark.parametrize("before", [[], [b"a" * 20_000]], ids=["at once", "after a message"])
+def test_a_call_that_the_server_ends_early_has_its_status(channel: grpc.Channel, before: list[bytes]) -> None:
+    for _ in range(30):
+        messages = iter([*before, b"enough", *[bytes(10_000)] * 500])
+        with pytest.raises(grpc.RpcError) as told:
+            list(channel.stream_stream("/test.Calls/Both")(messages, timeout=PATIENCE))
+        assert told.value.code() is grpc.StatusCode.OUT_OF_RANGE, told.value.details()
+
+
 def test_calls_of_one_connection_go_to_all_replicas(channel: grpc.Channel) -> None:
     assert {one(channel, b"name") for _ in range(12)} == {b"Server-1", b"Server-2"}
 

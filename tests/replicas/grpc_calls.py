@@ -65,6 +65,8 @@ def many_in(messages: Iterator[bytes], context: grpc.ServicerContext) -> bytes:
 
 def both(messages: Iterator[bytes], context: grpc.ServicerContext) -> Iterator[bytes]:
     for message in messages:
+        if message == b"enough":
+            context.abort(grpc.StatusCode.OUT_OF_RANGE, "enough")
         yield message.upper()
 
 

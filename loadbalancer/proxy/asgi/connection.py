@@ -33,8 +33,6 @@ class HypercornConnection(asyncio.StreamReaderProtocol):
         source: Address of the client from the PROXY header; empty if there is none.
     """
 
-    deadline = -math.inf
-    """The lane calls `expired` at each check of deadlines: the requests have deadlines of their own."""
     peer: Peer
     transport: asyncio.WriteTransport
     _speaker: Http1 | Http2
@@ -90,6 +88,7 @@ class HypercornConnection(asyncio.StreamReaderProtocol):
                     self.lane.becomes(self, "http2")
                     await self._speaker.initiate()
                     await self._speaker.handle(RawData(error.data))
+                del data  # or an idle connection would keep it
                 await self.taken()
         self._client_ended()
 
@@ -185,6 +184,11 @@ class HypercornConnection(asyncio.StreamReaderProtocol):
     def _close(self) -> None:
         self._until = self._end.keep(self.lane.now, self.lane.limits.idle_timeout)
         self.transport.close()
+
+    @property
+    def deadline(self) -> float:
+        """While there are requests, which have deadlines of their own, each check calls `expired`."""
+        return -math.inf if self._speaker.in_flight else self._until
 
     def expired(self) -> None:
         """Look who is late."""

@@ -76,9 +76,14 @@ class Http2(H2Protocol):
                     await stream.handle(Body(event.stream_id, event.data))
                 taken = 0 if stream is None else len(event.data)
                 self._acknowledge(event.stream_id, event.flow_controlled_length - taken)
+            elif isinstance(event, h2.events.StreamEnded) and self._lingers(event.stream_id):
+                self._forget(event.stream_id)
             else:
                 await super()._handle_events([event])
         self.flush_soon()
+
+    def _lingers(self, number: int) -> bool:
+        return number in self.streams and self.streams[number].lingers
 
     async def _priority_updated(self, event: h2.events.PriorityUpdated) -> None:
         """Ignore priorities, which are deprecated (RFC 9113, section 5.3.2)."""
@@ -112,19 +117,31 @@ class Http2(H2Protocol):
             # Errors of gRPC are heads that end the stream.
             whole = event.status_code >= 200 and self.streams[number].whole
             self.connection.send_headers(number, fields, end_stream=whole)
+            self.streams[number].lingers = whole
             self.flush_soon()
         elif isinstance(event, EndBody):
-            with suppress(ProtocolError):  # The head has ended the stream.
-                # Hypercorn does so a moment later, and the connection may end now.
-                self.connection.end_stream(number)
+            if not self._lingers(number):  # Else the head has ended it, and h2 resets one that ends twice.
+                with suppress(ProtocolError):  # The client has cancelled it.
+                    # Hypercorn does so a moment later, and the connection may end now.
+                    self.connection.end_stream(number)
             self.flush_soon()
         elif isinstance(event, StreamClosed):
-            self.reset(self.streams[number], ErrorCode.NO_ERROR)
+            self._answered(self.streams[number])
         else:
             await super().stream_send(event)
         if isinstance(event, Body) and number in self.stream_buffers:
             # Hypercorn would take more while the client takes nothing.
             await self.stream_buffers[number].drain()
+
+    def _answered(self, stream: HypercornStream) -> None:
+        """End a stream, or first drop the rest of its request for a while, as the fast lane does."""
+        known = self.connection.streams.get(stream.number)
+        if known is None or known.closed or stream.tunnel:
+            self.reset(stream, ErrorCode.NO_ERROR)
+        else:
+            known._expected_content_length = None  # Clients end their requests early now.
+            stream.lingers = True
+            stream.client.moved()
 
     async def _close_stream(self, stream_id: int) -> None:
         self._forget(stream_id)
@@ -134,6 +151,7 @@ class Http2(H2Protocol):
         if stream is not None:
             del self.stream_buffers[number]
             self.priority.remove_stream(number)
+            self.consumed(stream)
             stream.close()
             if not self.streams:
                 self.owner.rest()

@@ -94,6 +94,8 @@ class HypercornStream:
         self.head_only = head_only
         self.tunnel = False
         """Whether the stream carries another protocol, or is to."""
+        self.lingers = False
+        """Whether the whole answer is sent, and the request has not ended."""
         self.unread = 0
         """Bytes that have come, and that were not passed on."""
         self.client = client(speaker, self)

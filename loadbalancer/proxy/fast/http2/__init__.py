@@ -6,9 +6,10 @@ held against the one of the library hpack, which takes several times as long. An
 HPACK's dynamic table, as nginx writes them.
 
 - 128 streams at once, as nginx; more wait at the client.
-- A window of 256 KiB for a stream and 1 MiB for a connection: an upload gets 5 MB/s at 50 ms, and one
-  client occupies at most 1 MiB. Of an answer, 64 KiB wait for a client; then the replica is read no
-  further.
+- A window of 256 KiB for each of four streams, down to 64 KiB for each of many: an upload gets 5 MB/s at
+  50 ms, and one client occupies less than 10 MiB. Of an answer, 64 KiB wait for a client; then the replica
+  is read no further.
+- After an early answer, the rest of the request is dropped for two seconds. Then the stream is reset.
 - A head above `--max-head`, `--max-headers` or `--max-target` gets 431 or 414; twice as much ends the
   connection.
 - 32 CONTINUATION frames of a head (CVE-2024-27316).

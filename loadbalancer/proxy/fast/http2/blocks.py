@@ -94,6 +94,7 @@ class Blocks:
         block, self._block = self._block, None
         if block is not None:
             block.fields = self._reader.read(b"".join(self._parts))
+            self._parts = []
         return block
 
     @property

@@ -10,10 +10,10 @@ from loadbalancer.proxy.fast.http2.abuse import Tokens
 from loadbalancer.proxy.fast.http2.blocks import Block, Blocks
 from loadbalancer.proxy.fast.http2.fields import MalformedError
 from loadbalancer.proxy.fast.http2.frames import ErrorCode, Setting, StreamFailedError, wrong
-from loadbalancer.proxy.fast.http2.output import Output
+from loadbalancer.proxy.fast.http2.output import FIRST_WINDOW, Output
 from loadbalancer.proxy.fast.http2.request import as_http1, read_request
 from loadbalancer.proxy.fast.http2.side import Http2Side, SideState
-from loadbalancer.proxy.fast.http2.stream import WINDOW, Stream, StreamState
+from loadbalancer.proxy.fast.http2.stream import Stream, StreamState
 from loadbalancer.proxy.fast.http2.streams import Streams
 from loadbalancer.proxy.fast.peer import Peer
 from loadbalancer.proxy.fast.quick import AnyRequest, UsualRequest
@@ -45,13 +45,14 @@ class Http2ClientSide(Http2Side):
     ) -> None:
         ours = {
             Setting.MAX_CONCURRENT_STREAMS: MAX_STREAMS,
-            Setting.INITIAL_WINDOW_SIZE: WINDOW,
             Setting.MAX_HEADER_LIST_SIZE: limits.head,
             Setting.ENABLE_CONNECT_PROTOCOL: 1,
         }
         output = Output()
         blocks = Blocks(limits.head, limits.headers)
-        super().__init__(SideState.PREFACE, output, ours, Streams(output), Tokens(), blocks)
+        super().__init__(
+            SideState.PREFACE, output, ours, Streams(output, MAX_STREAMS, FIRST_WINDOW), Tokens(), blocks
+        )
         self._peer = peer.with_http2()
         self._limits = limits
         self._ids = ids
@@ -76,7 +77,12 @@ class Http2ClientSide(Http2Side):
         return self.streams.last
 
     def _all_sent(self, stream: Stream) -> None:
-        self.streams.close(stream, ErrorCode.NO_ERROR)
+        if stream.state is StreamState.OPEN and not stream.tunnel:
+            # RFC 9113, section 8.1, allows a reset now. But curl 7 drops an answer that it reads with one.
+            stream.state = StreamState.SENT
+            self.streams.drop(stream, ends=False)
+        else:
+            self.streams.close(stream, ErrorCode.NO_ERROR)
 
     def _of(self, stream: Stream) -> Received[AnyRequest]:
         """Return what has come of a request just now."""

@@ -7,6 +7,7 @@ from mypy_extensions import mypyc_attr
 
 from loadbalancer.answers import Answer, answer, encode
 from loadbalancer.errors import LoadBalancerError, UpstreamGarbledError
+from loadbalancer.proxy.delivery import LINGER
 from loadbalancer.proxy.fast.answer_head import AnswerHead, complete
 from loadbalancer.proxy.fast.bodies import ChunkedReader
 from loadbalancer.proxy.fast.client import Client, ClientGoneError, Stage
@@ -33,6 +34,10 @@ class AnyStream(Protocol):
     @property
     def held(self) -> bool:
         """Whether so much waits for the client that no more should be read from the replica."""
+
+    @property
+    def lingers(self) -> bool:
+        """Whether the whole answer is sent, and the request has not ended."""
 
     def send_head(self, fields: list[Header]) -> None:
         """Send a head, informational or final."""
@@ -130,7 +135,9 @@ class ClientStream(Client):
     def expired(self) -> None:
         """The deadline has passed."""
         self.deadline = math.inf
-        if self.stage is Stage.NONE:
+        if self._stream.lingers:
+            self._connection.reset(self._stream, ErrorCode.NO_ERROR)  # nobody needs the rest of the request
+        elif self.stage is Stage.NONE:
             self._connection.reset(self._stream, ErrorCode.CANCEL)  # the client does not take the answer
         else:
             self.run_out()
@@ -154,7 +161,9 @@ class ClientStream(Client):
     def moved(self) -> None:
         """A part of the answer was sent to the client."""
         self._note_held()
-        if self.stage is Stage.NONE:
+        if self._stream.lingers:
+            self.deadline = self.lane.now + LINGER
+        elif self.stage is Stage.NONE:
             self.deadline = self.lane.now + self.lane.limits.idle_timeout
         elif self.write_held:
             self.set_deadline()

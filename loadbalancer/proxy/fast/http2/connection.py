@@ -52,7 +52,7 @@ class Http2Connection(Http2Shell):
         super().__init__(self._requests, transport)
         self._clients: dict[Stream, ClientStream] = {}
         self.deadline = -math.inf
-        """The lane calls `expired` at each check of deadlines: the streams have deadlines of their own."""
+        """While there are streams, which have deadlines of their own, each check calls `expired`."""
         self._waiting = _Waiting.HEAD
         self._until = lane.now + lane.limits.head_timeout
         self._ending = Ending()
@@ -79,6 +79,9 @@ class Http2Connection(Http2Shell):
         except Exception as error:
             self.defect(error)
             return
+        if came and self._waiting in (_Waiting.REQUEST, _Waiting.HEAD) and not self.side.within_head:
+            # The time begins anew, also if these requests are answered before `_watch` sees them.
+            self._waiting, self._until = _Waiting.STREAMS, math.inf
         for stream, received in came.items():
             self._guard(stream, received)
         self._drop_closed()
@@ -246,7 +249,7 @@ class Http2Connection(Http2Shell):
             transport.close()
 
     def _end(self) -> None:
-        self._waiting = _Waiting.END
+        self._waiting, self.deadline = _Waiting.END, -math.inf
         self._until = self._ending.keep(self.lane.now, self.lane.limits.idle_timeout)
 
     def _watch(self) -> None:
@@ -264,6 +267,7 @@ class Http2Connection(Http2Shell):
             waiting, seconds = _Waiting.REQUEST, limits.idle_timeout
         if waiting is not self._waiting:
             self._waiting, self._until = waiting, self.lane.now + seconds
+        self.deadline = -math.inf if self._clients else self._until
 
     def _abandon_all(self) -> None:
         clients = list(self._clients.values())

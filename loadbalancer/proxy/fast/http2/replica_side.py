@@ -55,8 +55,7 @@ class Http2ReplicaSide(Http2Side):
             Setting.MAX_HEADER_LIST_SIZE: MAX_HEAD,
         }
         output = Output()
-        # The windows of streams alone bound the memory: a slow client must not stop the answers to others.
-        streams = Streams(output, MAX_STREAMS * WINDOW)
+        streams = Streams(output, MAX_STREAMS, WINDOW)
         blocks = Blocks(MAX_HEAD, MAX_HEADERS)
         super().__init__(SideState.SETTINGS, output, ours, streams, Tokens(math.inf), blocks)
         output.control.insert(0, PREFACE)

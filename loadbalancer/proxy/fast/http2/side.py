@@ -251,6 +251,9 @@ class Http2Side(ABC):
         stream.unread += size
         if stream.receive_window < 0:
             raise StreamFailedError(number, ErrorCode.FLOW_CONTROL_ERROR)
+        if stream.state is StreamState.SENT:
+            streams.drop(stream, ends=bool(flags & END_STREAM))
+            return
         self._body(stream, data, ends=bool(flags & END_STREAM))
         if padding := size - len(data):
             streams.consumed(stream, padding)
@@ -291,6 +294,9 @@ class Http2Side(ABC):
     def _trailers(self, stream: Stream, block: Block) -> None:
         if stream.state is StreamState.RECEIVED:
             raise StreamFailedError(stream.number, ErrorCode.STREAM_CLOSED)
+        if stream.state is StreamState.SENT and block.ends:
+            self.streams.drop(stream, ends=True)
+            return
         try:
             trailers = read_trailers(block.fields)
         except MalformedError:

@@ -1,11 +1,10 @@
 """One stream of an HTTP/2 connection, without I/O: its state, its windows, and the message that goes out.
 
-    OPEN ──► RECEIVED ──► CLOSED        either state ──► CLOSED
+    OPEN ──► RECEIVED or SENT ──► CLOSED        any state ──► CLOSED
 
-These are the states of RFC 9113, section 5.1: RECEIVED is "half-closed (remote)". The message that goes out
-has no state of its own: `over` says whether it is sent. A stream closes with the end of its answer: whoever
-still sends the request is told that nobody reads it. All other streams are idle or closed, and have no
-object.
+These are the states of RFC 9113, section 5.1: RECEIVED is "half-closed (remote)". SENT is "half-closed
+(local)" of a client's stream: the answer was whole before the request. All other streams are idle or closed,
+and have no object.
 """
 
 from collections import deque
@@ -22,8 +21,8 @@ from loadbalancer.proxy.fast.http2.frames import (
 from loadbalancer.proxy.headers import Header
 
 WINDOW = 256 * 1024
-"""Bytes of a body that a peer may send before the other side takes them: at a round trip of 50 ms, an upload
-gets 5 MB/s."""
+"""Maximum bytes of a body that a peer may send before the other side takes them: at a round trip of 50 ms, an
+upload gets 5 MB/s."""
 
 HELD_ABOVE = 64 * 1024
 """Bytes of a body that wait for the peer above which no more are read from the other side."""
@@ -36,6 +35,8 @@ class StreamState(Enum):
     """Neither message is whole."""
     RECEIVED = auto()
     """All that the peer sends has come."""
+    SENT = auto()
+    """The whole answer is sent. What comes of the request is dropped."""
     CLOSED = auto()
     """The stream has ended."""
 
@@ -46,6 +47,7 @@ class Stream:
     Args:
         number: Its number.
         send_window: Bytes that the peer takes.
+        receive_window: Bytes that the peer may send.
         headed: Whether the head from the peer has come.
         ready: The streams of the connection that have something to send. The stream adds itself.
     """
@@ -68,25 +70,28 @@ class Stream:
         "state",
         "tunnel",
         "unread",
-        "unreturned",
     )
 
     def __init__(
-        self, number: int, send_window: int, ready: dict[int, "Stream"], *, headed: bool = True
+        self,
+        number: int,
+        send_window: int,
+        receive_window: int,
+        ready: dict[int, "Stream"],
+        *,
+        headed: bool = True,
     ) -> None:
         self.state = StreamState.OPEN
         self.headed = headed
         self.number = number
         self.send_window = send_window
-        self.receive_window = WINDOW
+        self.receive_window = receive_window
         self.left: int | None = None
         """Bytes of the body that are still due by Content-Length; None: there is no Content-Length."""
         self.size = 0
         """Bytes of the body that have come."""
         self.unread = 0
         """Bytes that have come and that nobody has taken."""
-        self.unreturned = 0
-        """Bytes that were taken, and that the peer has not been told of."""
         self.queued = 0
         """Bytes of a body that wait for the peer."""
         self.head_only = False
@@ -138,6 +143,11 @@ class Stream:
     def held(self) -> bool:
         """Whether so much waits for the peer that no more should be read from the other side."""
         return self.queued >= HELD_ABOVE
+
+    @property
+    def lingers(self) -> bool:
+        """Whether the whole answer is sent, and the request has not ended."""
+        return self.state is StreamState.SENT
 
     @property
     def begun(self) -> bool:

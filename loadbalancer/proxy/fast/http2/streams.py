@@ -13,9 +13,9 @@ from loadbalancer.proxy.fast.http2.frames import (
 from loadbalancer.proxy.fast.http2.output import FIRST_WINDOW, Output
 from loadbalancer.proxy.fast.http2.stream import WINDOW, Stream, StreamState
 
-CONNECTION_WINDOW: Final = 1024 * 1024
-"""Bytes of all request bodies of a connection that the client may send before replicas take them. It bounds
-the memory that one client can occupy."""
+SHARED: Final = 4 * WINDOW
+"""Bytes that the open streams share as their windows, so that a few uploads are fast, and many occupy little
+memory. No stream gets more than `WINDOW`, or less than its first window."""
 
 REMEMBERED: Final = 512
 """Number of closed streams whose end is remembered, so that late frames of them are told from wrong ones."""
@@ -34,19 +34,24 @@ class Streams:
 
     Args:
         output: What goes out to the peer.
-        window: Bytes of all received bodies together that the peer may send before they are taken.
+        most: Maximum number of open streams.
+        first_window: Bytes of a body that the peer may send on a new stream.
     """
 
-    def __init__(self, output: Output, window: int = CONNECTION_WINDOW) -> None:
+    def __init__(self, output: Output, most: int, first_window: int) -> None:
         self.open: dict[int, Stream] = {}
         """The open streams by their numbers."""
         self.last = 0
         """Number of the last stream that was opened."""
         self._output = output
         self._ends: dict[int, _End] = {}
-        self._window = self._receive_window = window
+        self._first_window = first_window
+        # The connection's window has room for those of all streams, and for what `give_back` holds back. So
+        # streams that stall cannot use it up.
+        self._window = WINDOW + sum([self._share(streams) for streams in range(1, most + 1)])
+        self._receive_window = self._window
         self._unreturned = 0
-        output.control.append(window_update(0, window - FIRST_WINDOW))
+        output.control.append(window_update(0, self._window - FIRST_WINDOW))
 
     def add(self, number: int, *, headed: bool = True) -> Stream:
         """Open a stream.
@@ -56,7 +61,9 @@ class Streams:
             headed: Whether the head from the peer has come.
         """
         output = self._output
-        stream = self.open[number] = Stream(number, output.first_window, output.ready, headed=headed)
+        stream = self.open[number] = Stream(
+            number, output.first_window, self._first_window, output.ready, headed=headed
+        )
         return stream
 
     # -- windows -----------------------------------------------------------------------------------------
@@ -85,16 +92,21 @@ class Streams:
             return  # all its bytes were given back when it ended
         stream.unread -= size
         self.give_back(size)
-        stream.unreturned += size
-        if stream.unreturned >= WINDOW // 2 and stream.state is not StreamState.RECEIVED:
-            self._output.control.append(window_update(stream.number, stream.unreturned))
-            stream.receive_window += stream.unreturned
-            stream.unreturned = 0
+        if stream.state is not StreamState.RECEIVED:
+            share = self._share(len(self.open))
+            more = share - stream.receive_window - stream.unread
+            if more >= share // 2:
+                self._output.control.append(window_update(stream.number, more))
+                stream.receive_window += more
+
+    def _share(self, streams: int) -> int:
+        """Return the window of a stream among so many."""
+        return max(self._first_window, min(WINDOW, SHARED // streams))
 
     def give_back(self, size: int) -> None:
         """Let the peer send as many bytes again on any stream."""
         self._unreturned += size
-        if self._unreturned >= self._window // 2:
+        if self._unreturned >= WINDOW:
             self._output.control.append(window_update(0, self._unreturned))
             self._receive_window += self._unreturned
             self._unreturned = 0
@@ -123,6 +135,13 @@ class Streams:
         if stream.state is not StreamState.CLOSED:
             self._output.control.append(rst_stream(stream.number, code))
             self._forget(stream, _End.RESET_BY_US)
+
+    def drop(self, stream: Stream, *, ends: bool) -> None:
+        """Drop what has come of a request that is answered. `ends`: whether that was the last of it."""
+        if ends:
+            self._forget(stream, _End.WHOLE)
+        else:
+            self.consumed(stream, stream.unread)
 
     def withdraw(self, stream: Stream) -> None:
         """End a stream that the peer does not know of. RST_STREAM would end the connection (section 6.4)."""

@@ -16,7 +16,7 @@ import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
-from loadbalancer.proxy.fast.http2 import client_side, pool, replica_side, stream, streams
+from loadbalancer.proxy.fast.http2 import pool, replica_side, stream, streams
 from loadbalancer.proxy.fast.http2.connection import Http2Connection
 from loadbalancer.proxy.fast.http2.frames import PREFACE
 from loadbalancer.proxy.fast.http2.replica_connection import ReplicaConnection
@@ -174,7 +174,7 @@ def played(made: tuple[list[Asked], ...], seed: int, *, http2: bool, faults: flo
     play = Play(seed, http2=http2, faults=faults)
     with ExitStack() as smaller:
         smaller.enter_context(patch.object(pool, "MAX_CONNECTIONS", 2))  # so that requests wait for a place
-        for module in (client_side, replica_side, stream, streams):
+        for module in (replica_side, stream, streams):
             smaller.enter_context(patch.object(module, "WINDOW", WINDOW))
         smaller.enter_context(patch.object(stream, "HELD_ABOVE", HELD_ABOVE))
         run(play.run([*made]))

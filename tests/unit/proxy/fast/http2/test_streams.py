@@ -12,10 +12,11 @@ from hypothesis import strategies as st
 
 from loadbalancer.errors import BodyTooLargeError, HeadTooLargeError, LoadBalancerError
 from loadbalancer.proxy.fast.client_side import Received
+from loadbalancer.proxy.fast.http2.client_side import MAX_STREAMS
 from loadbalancer.proxy.fast.http2.fields import write_fields
 from loadbalancer.proxy.fast.http2.frames import MAX_FRAME, PREFACE
 from loadbalancer.proxy.fast.http2.side import SideState
-from loadbalancer.proxy.fast.http2.stream import Stream
+from loadbalancer.proxy.fast.http2.stream import WINDOW, Stream
 from loadbalancer.proxy.fast.request_head import Request
 from loadbalancer.proxy.headers import Header
 from loadbalancer.proxy.limits import Limits
@@ -123,14 +124,18 @@ def test_a_body_beyond_the_limit_is_refused_once_and_dropped() -> None:
     assert made.streams.open[1].unread == 10
 
 
-def test_the_rest_of_a_request_is_not_wanted_after_its_answer() -> None:
-    """RFC 9113, section 8.1: RST_STREAM with NO_ERROR."""
-    made = side()
-    stream, _, _ = first(made.receive(headers(1, POST, ends=False), 0.0))
-    stream.send_head(OK)
-    stream.send_end([])
-    seen = output(made)
-    assert (seen.ended, seen.reset, made.streams.open) == ([1], {1: 0}, {})
+def test_streams_that_stall_cannot_use_up_the_window_of_the_connection() -> None:
+    """Each takes the largest window that it can get, and fills it."""
+    made = side(begun=False)
+    made.receive(PREFACE + frame(SETTINGS), 0.0)
+    for number_ in range(1, 2 * MAX_STREAMS, 2):
+        stream, _, _ = first(made.receive(headers(number_, POST, ends=False), 0.0))
+        for _ in range(2):
+            made.streams.consumed(stream, stream.unread)
+            while size := min(stream.receive_window, MAX_FRAME):
+                assert made.receive(frame(DATA, 0, number_, bytes(size)), 0.0)
+    assert made.state is SideState.OPEN
+    assert sum(stream.unread for stream in made.streams.open.values()) < 10 << 20
 
 
 def test_an_answer_is_framed_with_as_few_frames_as_can_be() -> None:
@@ -186,6 +191,8 @@ def test_the_client_may_send_as_much_again_as_was_taken() -> None:
     made = side()
     stream, _, _ = first(made.receive(headers(1, POST, ends=False), 0.0))
     part = frame(DATA, PADDED, 1, b"\x07" + b"x" * 16_000 + b"\0" * 7)
+    made.streams.consumed(stream, 0)
+    assert output(made).windows == {1: WINDOW - 65_535}, "a stream alone gets the largest window"
     for _ in range(16):
         made.receive(part, 0.0)
     assert output(made).windows == {}, "nothing was taken"
@@ -199,12 +206,12 @@ def test_the_client_may_send_as_much_again_as_was_taken() -> None:
 
 def test_a_stream_that_ends_gives_its_bytes_back_to_the_connection() -> None:
     made = side()
-    for number_ in range(1, 41, 2):
+    for number_ in range(1, 401, 2):
         made.receive(headers(number_, POST, ends=False), 0.0)
-        made.receive(frame(DATA, 0, number_, b"x" * 16_000) * 10, 0.0)
+        made.receive(frame(DATA, 0, number_, b"x" * 16_000) * 4, 0.0)
         made.receive(frame(RST, 0, number_, number(8)), 0.0)
         output(made)
-    assert made.state is SideState.OPEN, "20 times 160,000 bytes are more than the connection's window"
+    assert made.state is SideState.OPEN, "200 times 64,000 bytes are more than the connection's window"
 
 
 def test_no_stream_is_accepted_while_the_connection_drains() -> None:

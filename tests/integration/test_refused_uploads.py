@@ -1,0 +1,50 @@
+"""curl gets the status of an upload over HTTP/2 that is refused before its end."""
+
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import trustme
+
+from tests.fuzzing import TIMES
+from tests.harness import PATIENCE, LoadBalancer, replica
+
+pytestmark = pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
+
+REFUSAL = b"HTTP/1.1 401 Unauthorized\r\nContent-Length: 2\r\n\r\nno"
+SIZES = (60_000, 300_000, 1_000_000, 30_000_000)
+
+
+@pytest.fixture(scope="module")
+def lb(lane: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoadBalancer]:
+    both = tmp_path_factory.mktemp("tls") / "both.pem"
+    trustme.CA().issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(both)
+    with LoadBalancer(
+        *("--lane", lane, "--command", replica("scripted"), "--tls-cert", str(both), "--tls-key", str(both)),
+        *("--private", "/internal", "--max-body", str(SIZES[-1])),
+        replicas=1,
+    ) as running:
+        yield running
+
+
+@pytest.mark.parametrize(
+    ("path", "size", "status"),
+    [
+        *(("/x", size, "401") for size in SIZES),
+        *(("/internal", size, "404") for size in SIZES),
+        ("/x", SIZES[-1] + 1, "413"),
+    ],
+)
+def test_curl_gets_the_status(lb: LoadBalancer, tmp_path: Path, path: str, size: int, status: str) -> None:
+    with (tmp_path / "upload").open("wb") as file:
+        file.truncate(size)
+    curl = [
+        *("curl", "-sSk", "--noproxy", "*", "--http2", "-o", "/dev/null"),
+        *("-w", "%{http_version} %{http_code}", f"https://127.0.0.1:{lb.port}{path}"),
+        *("-H", f"X-Say: {REFUSAL.hex()}", "-H", "X-When: at-once"),
+    ]
+    for way in [("-T", file.name), ("--data-binary", f"@{file.name}")] * TIMES:
+        done = subprocess.run([*curl, *way], capture_output=True, text=True, timeout=PATIENCE)
+        assert (done.stdout, done.stderr) == (f"2 {status}", "")
