@@ -21,7 +21,8 @@ container, which the new active one notices.
 engine does not know which replica is ready, ejected or about to leave. So the ring is the same
 everywhere, `/rm` waits for the requests of all, a pause holds for all, and scaling counts the requests of
 all. Bounds on load hold for each load balancer alone. While nobody is active, the last rotation stays,
-and replicas that refuse connections leave it. A successor finds the replicas in the engine.
+and replicas that refuse connections leave it. A successor finds the replicas in the engine, and so does
+one that cannot reach the active one.
 
 **Admin paths.** The active one answers them, and the others pass them on (`relay`), all but `/lb/health`
 and `/lb/metrics`. Each listens on a port of its own for this, where a request has to show a key that is
@@ -34,6 +35,7 @@ The modules, in reading order:
 - `messages`: what load balancers tell each other.
 - `peers`: what the active one tells the others.
 - `link`: their side of it.
+- `lookout`: finds the replicas in the engine while there is no link.
 - `relay`: passes requests for admin paths on.
 - `own_admin`: the paths that each answers itself.
 """

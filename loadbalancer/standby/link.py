@@ -20,7 +20,7 @@ from loadbalancer.tasks import with_helpers
 from loadbalancer.telemetry.metrics import Metrics
 from loadbalancer.telemetry.tallies import Tallies
 from loadbalancer.workers.follower import Followers
-from loadbalancer.workers.messages import MAX_LINE, PULSE, Message
+from loadbalancer.workers.messages import MAX_LINE, PULSE, Message, Rotation, Send
 
 CONNECT_WITHIN = 1.0
 """Seconds for a connection to the active load balancer."""
@@ -70,6 +70,10 @@ class Link:
         self._clock = asyncio.get_running_loop().time
         self._followers: list[Followers] = []
         """Those whose rotations are in use; the last follow the present connection."""
+        self._own: Followers | None = None
+        """Follow the rotations that this load balancer has found itself."""
+        self.connected = False
+        """Whether there is a connection to the active load balancer."""
 
     async def follow(self, holder: Holder) -> str:
         """Follow the holder of the claim until the connection ends.
@@ -102,15 +106,34 @@ class Link:
         self._election.passed(min(self._clock() - began, 2 * CONNECT_WITHIN))
         return reason
 
+    def go_by(self, rotation: Rotation) -> None:
+        """Publish a rotation that does not come from the active load balancer, until one does."""
+        if self._own is None or self._followers[-1:] != [self._own]:
+            self._own = self._new_followers(lambda notice: None)
+            self._own.left_alone()
+        self._publish(self._own, rotation)
+
     def end(self) -> None:
         """Retire the upstreams that came from the active load balancer, because others are in use now."""
         former, self._followers = self._followers, []
         for followers in former:
             followers.retire_all()
 
+    def _new_followers(self, send: Send) -> Followers:
+        return Followers(self._directory, send, lambda served: _Uncounted(served.metrics))
+
+    def _publish(self, followers: Followers, rotation: Rotation) -> None:
+        """Publish a rotation, and retire the upstreams that other followers have of its service."""
+        followers.follow(rotation)
+        if followers not in self._followers:
+            self._followers = [*self._followers[-1:], followers]
+        for former in self._followers[:-1]:
+            former.retire(rotation.service)
+
     async def _exchange(self, holder: Holder, socket: Socket) -> str:
         outbox: asyncio.Queue[Message] = asyncio.Queue()
-        followers = Followers(self._directory, outbox.put_nowait, lambda served: _Uncounted(served.metrics))
+        followers = self._new_followers(outbox.put_nowait)
+        self.connected = True
         self._election.heard()
         try:
             return await with_helpers(
@@ -119,6 +142,7 @@ class Link:
                 self._report(followers, outbox),
             )
         finally:
+            self.connected = False
             followers.left_alone()
 
     async def _listen(self, holder: Holder, socket: Socket, followers: Followers) -> str:
@@ -141,11 +165,7 @@ class Link:
                     [one.service(lambda options: options).within(own) for one in news.services]
                 )
             if news.rotation is not None:
-                followers.follow(shifted(news.rotation, self._clock()))
-                if followers not in self._followers:
-                    self._followers = [*self._followers[-1:], followers]
-                for former in self._followers[:-1]:
-                    former.retire(news.rotation.service)
+                self._publish(followers, shifted(news.rotation, self._clock()))
 
     async def _send(self, socket: Socket, outbox: asyncio.Queue[Message]) -> None:
         while True:

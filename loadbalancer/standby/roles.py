@@ -1,7 +1,8 @@
 """Plays the role that the election gives to this load balancer: it keeps the replicas running, or stands by.
 
-Two tasks do this. `election` looks at the claim to the fleet, takes it when it is time, and begins or ends
-the term of this load balancer as the active one. `link` follows another one that is active.
+Three tasks do this. `election` looks at the claim to the fleet, takes it when it is time, and begins or ends
+the term of this load balancer as the active one. `link` follows another one that is active, and `lookout`
+stands in for it while that one cannot be reached.
 """
 
 import asyncio
@@ -11,7 +12,7 @@ from typing import Protocol
 import structlog
 from hypercorn.typing import ASGIFramework, ASGIReceiveCallable, ASGISendCallable, Scope
 
-from loadbalancer.directory import Directory
+from loadbalancer.directory import Directory, Served
 from loadbalancer.errors import BackendError, DeposedError, EngineAwayError
 from loadbalancer.fleet.backends.claim import Claim, Holder
 from loadbalancer.fleet.backends.engine import Fence, engine_call
@@ -19,6 +20,7 @@ from loadbalancer.fleet.waiting import Interruption, first_of
 from loadbalancer.publication import Publication
 from loadbalancer.standby.election import Election, Role
 from loadbalancer.standby.link import Link
+from loadbalancer.standby.lookout import Lookout
 from loadbalancer.standby.peers import Peers
 from loadbalancer.standby.relay import Relay
 from loadbalancer.tasks import Jobs, Service, result_of
@@ -34,6 +36,9 @@ LOOK_WITHIN = 5.0
 
 HAND_OVER_WITHIN = 5.0
 """Seconds that a load balancer which ends waits for a successor."""
+
+BLIND_AFTER, SURVEY = 2.0, 0.5
+"""Seconds without a link after which the engine is asked for the replicas, and between two such questions."""
 
 OWN_PATHS = ("/lb/health", "/lb/metrics")
 """The admin paths that a load balancer answers itself while it stands by."""
@@ -108,7 +113,11 @@ class Roles:
         """Set when the election has to take a step at once."""
         self._beginnings = Jobs(BackendError)
         self._endings = Jobs()
-        self._services = [Service(self._elect, "election"), Service(self._follow, "link")]
+        self._services = [
+            Service(self._elect, "election"),
+            Service(self._follow, "link"),
+            Service(self._look_out, "lookout"),
+        ]
         self.turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         """Resolved when another load balancer has the claim, or this one is active; then replaced."""
 
@@ -364,3 +373,27 @@ class Roles:
                 log.debug("nobody knows whether the active load balancer lives", reason=str(error))
             self._news.set()
             await first_of(turn, timeout=STEP)
+
+    @property
+    def _blind(self) -> bool:
+        """Whether another load balancer is active, and this one has no link to it."""
+        return self.other is not None and not self._link.connected
+
+    async def _look_out(self) -> None:
+        lookout, seen_at = Lookout(self._claim), self._clock()
+
+        async def survey(served: Served) -> None:
+            try:
+                rotation = await lookout.rotation(served)
+            except BackendError as error:
+                log.debug("the engine does not show the replicas", reason=str(error))
+                return
+            if self._blind:
+                self._link.go_by(rotation)
+
+        while True:
+            await asyncio.sleep(SURVEY)
+            if not self._blind:
+                seen_at = self._clock()
+            elif self._clock() - seen_at >= BLIND_AFTER:
+                await asyncio.gather(*map(survey, self._directory.services.values()))

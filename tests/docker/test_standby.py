@@ -23,6 +23,18 @@ pytestmark = pytest.mark.usefixtures("images")
 
 TOKEN = {"Authorization": "Bearer sesame"}
 
+WITHOUT_LINK = """
+import os, runpy
+from loadbalancer.standby.link import Link
+
+async def follow(self, holder, follow=Link.follow):
+    return "no route" if os.path.exists({cut!r}) else await follow(self, holder)
+
+Link.follow = follow
+runpy.run_module("loadbalancer", run_name="__main__")
+"""
+"""A load balancer that does not reach the active one while a file exists."""
+
 
 @contextmanager
 def pair(
@@ -153,7 +165,7 @@ def test_the_tasks_of_several_load_balancers_are_resumed(fleet: str, tmp_path: P
     env = {"PYTHONPATH": str(tmp_path), "AGENT": str(tmp_path)}
     with pair(fleet, env=env) as (active, standby), loading(standby.ask) as statuses:
         for lb in (active, standby):
-            for name in ("election", "link", "server for standbys"):
+            for name in ("election", "link", "lookout", "server for standbys"):
                 kill_task(lb, tmp_path, name)
         active.kill()
         eventually(lambda: health(standby) == "serving (active)", "the other one takes over")
@@ -201,3 +213,24 @@ def test_a_service_that_came_later_is_served_by_all_and_taken_over(fleet: str) -
         assert "SECRET=kept" in docker("inspect", "--format", "{{.Config.Env}}", after)
     assert containers(f"{fleet}.{name}") == []
     forget(f"{fleet}.{name}")
+
+
+@pytest.mark.parametrize("options", [(), ("--workers", "2")], ids=["alone", "workers"])
+def test_one_that_cannot_follow_finds_the_replicas_in_the_engine(
+    fleet: str, tmp_path: Path, options: tuple[str, ...]
+) -> None:
+    cut = tmp_path / "cut"
+    cut.touch()
+    blind = DockerBalancer(fleet, "--standby", *options, replicas=0)
+    blind.replace_program("-c", WITHOUT_LINK.format(cut=str(cut)))
+    with DockerBalancer(fleet, "--standby") as active, blind:
+        blind.wait_for("the active load balancer cannot be followed")
+        eventually(lambda: blind.ask() == 200, "it has found the replicas")
+        assert active.call("POST", "/lb/deploy", {"bake": 0}).status == 202
+        active.wait_for("deployment done")
+        eventually(lambda: containers(fleet) == active.names, "the former containers are gone")
+        eventually(lambda: blind.ask() == 200, "it has found the new ones")
+        with loading(blind.ask) as statuses:
+            cut.unlink()
+            eventually(lambda: any(requests_by_replica(active).values()), "it follows again, and reports")
+        assert set(statuses) == {200}

@@ -342,7 +342,7 @@ class FakeEngine:
         filters = json.loads(request.query.get("filters", "{}"))
         wanted = [text.partition("=") for text in filters.get("label", ())]
         found = []
-        for one in self.containers.values():
+        for one in reversed(self.containers.values()):
             if request.query.get("all", "0").lower() in ("0", "false") and one.status != "running":
                 continue
             if not all(
@@ -359,6 +359,7 @@ class FakeEngine:
                     "Labels": one.labels,
                     "ImageID": IMAGE,
                     "State": one.status,
+                    "HostConfig": {"NetworkMode": one.host.get("NetworkMode", "none")},
                     "NetworkSettings": {"Networks": one.networks},
                 }
             )

@@ -3,13 +3,14 @@
 The end of the active one is in `tests/docker/test_standby.py`: the election is the same.
 """
 
+import copy
 import json
 import signal
 import time
 from collections import defaultdict
 
 from tests.harness import eventually
-from tests.swarm.engines import PATIENCE, Anchor, Load, SwarmLoadBalancer
+from tests.swarm.engines import IMAGE, PATIENCE, Anchor, Load, SwarmLoadBalancer, host_pid
 
 
 def changes(anchor: Anchor, since: float) -> dict[str, list[str]]:
@@ -54,3 +55,30 @@ def test_another_load_balancer_takes_the_services_over(anchor: Anchor) -> None:
         assert load.failures == []
         # If two of them changed the services, there would be more.
         assert changes(anchor, began) == {"Server-1": ["remove", "create"]}
+
+
+def test_one_that_cannot_reach_the_active_one_serves_through_a_deployment(anchor: Anchor) -> None:
+    # They look for each other at 127.0.0.1, and each has a network namespace of its own.
+    docker, apart = anchor.engines.docker, copy.copy(anchor)
+    container = docker("run", "--detach", "--init", "--network", anchor.name, IMAGE, "sleep", "infinity")
+    apart.pid = host_pid(container)
+    try:
+        with (
+            SwarmLoadBalancer(anchor, "--standby", replicas=2) as active,
+            SwarmLoadBalancer(apart, "--standby", "--heartbeat-timeout", "1", replicas=0) as blind,
+        ):
+            blind.wait_for("the active load balancer cannot be followed")
+            eventually(lambda: blind.call("GET", "/home").status == 200, "it has found them", PATIENCE)
+            with Load(blind) as load:
+                assert active.call("POST", "/lb/deploy", {"bake": 0}).status == 202
+                active.wait_for("deployment done")
+                eventually(
+                    lambda: (
+                        {blind.call("GET", "/home").body for _ in range(30)} == {b"Server-1 2", b"Server-2 2"}
+                    ),
+                    "the new replicas get all requests",
+                    PATIENCE,
+                )
+            assert load.failures == []
+    finally:
+        docker("rm", "--force", container)

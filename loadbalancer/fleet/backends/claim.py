@@ -16,6 +16,7 @@ from typing import Any, Self
 
 from aiodocker import Docker
 
+from loadbalancer.fleet.backends.base import Instance
 from loadbalancer.fleet.backends.engine import unless_missing
 from loadbalancer.fleet.backends.processes import ENDED, fields_of
 
@@ -103,6 +104,14 @@ class Claim(ABC):
     @abstractmethod
     async def is_alive(self, holder: Holder) -> bool:
         """Whether a holder may be alive: False only if the engine, or the kernel, knows that it is not."""
+
+    @abstractmethod
+    async def running(self, fleet: str) -> list[Instance]:
+        """Return the instances that the holder runs, the oldest first. Nothing is watched or changed.
+
+        Args:
+            fleet: The fleet of one of its services.
+        """
 
     async def close(self) -> None:
         """Disconnect from the engine. The claim stays."""

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from loadbalancer import __version__
-from loadbalancer.fleet.backends.base import ReplicaSpec
+from loadbalancer.fleet.backends.base import Instance, ReplicaSpec
 from loadbalancer.fleet.backends.facts import facts_of, fill_in
 from loadbalancer.fleet.backends.network import ReplicaNetwork
 from loadbalancer.fleet.token import FleetToken
@@ -102,6 +102,14 @@ def replica_in(labels: dict[str, str]) -> ReplicaSpec | None:
     if not (hostname and number.isascii() and number.isdigit() and int(number) >= 1):
         return None
     return ReplicaSpec(hostname, int(number))
+
+
+def instance_at(host: str, id: str, labels: dict[str, str]) -> Instance | None:
+    """Describe what runs at an address by its labels, without its variables; None: it is no replica."""
+    spec, version = replica_in(labels), Version.from_label(labels.get(LABEL_SPEC, ""), {})
+    if spec is None or version is None or not host:
+        return None
+    return Instance(spec, version, id=id, host=host, port=version.spec.port)
 
 
 def labels_of(details: dict[str, Any]) -> dict[str, str]:

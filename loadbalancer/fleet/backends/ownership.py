@@ -16,6 +16,7 @@ from typing import Any
 import structlog
 
 from loadbalancer.fleet.backends import compose, network
+from loadbalancer.fleet.backends.base import Instance
 from loadbalancer.fleet.backends.claim import (
     CONTAINER,
     Claim,
@@ -24,7 +25,7 @@ from loadbalancer.fleet.backends.claim import (
     may_be_alive,
     process_holder,
 )
-from loadbalancer.fleet.backends.container import LABEL, labels_of
+from loadbalancer.fleet.backends.container import LABEL, instance_at, labels_of
 from loadbalancer.fleet.backends.engine import connect, engine_call, opened, unless_missing
 from loadbalancer.routing.upstream import authority
 
@@ -158,6 +159,17 @@ class VolumeClaim(Claim):
         """Ask the engine for its container, or the kernel for its process."""
         async with engine_call(f"look for the load balancer of the fleet '{self._fleet}'"):
             return await may_be_alive(self._docker, holder)
+
+    async def running(self, fleet: str) -> list[Instance]:
+        """List the containers, each with its address on the network that it was created on."""
+        async with engine_call("list the replicas"):
+            listed = await self._docker.containers.list(filters={"label": [f"{LABEL}={fleet}"]})
+        found = []
+        for one in reversed(listed):  # An engine lists the newest first.
+            endpoint = one["NetworkSettings"]["Networks"].get(one["HostConfig"]["NetworkMode"], {})
+            host = endpoint.get("IPAddress") or endpoint.get("GlobalIPv6Address", "")
+            found.append(instance_at(host, one.id, one["Labels"]))
+        return [one for one in found if one is not None]
 
     def _volume(self, number: int) -> str:
         # The number comes first, because the name of a fleet may end with one. Earlier releases had none.

@@ -160,7 +160,7 @@ class SwarmBackend(Backend):
                 self._homes.keep(home)
                 instance = Instance(home.spec, version)
                 used = await self._network(version.spec)
-                if task is None or network.address_on(task, used) is None:
+                if task is None or network.address_on(task, used.id) is None:
                     self._instances[instance] = home
                     instance.began(home.service, "", 0)
                     instance.ended(reasons.UNSEEN)
@@ -321,7 +321,7 @@ class SwarmBackend(Backend):
 
     def _watch(self, instance: Instance, home: Home, task: dict[str, Any], used: ReplicaNetwork) -> None:
         """Note where an instance runs, and watch its task."""
-        address = network.address_on(task, used) or ""
+        address = network.address_on(task, used.id) or ""
         if not address and task["Status"]["State"] not in ENDED:
             raise BackendError(f"{home.spec.hostname} has no address on the network '{used.name}'")
         home.task = task["ID"]

@@ -12,6 +12,7 @@ from typing import Any
 from aiodocker import Docker
 from aiodocker.exceptions import DockerError
 
+from loadbalancer.fleet.backends.base import Instance
 from loadbalancer.fleet.backends.claim import (
     CONTAINER,
     Claim,
@@ -20,13 +21,14 @@ from loadbalancer.fleet.backends.claim import (
     may_be_alive,
     process_holder,
 )
-from loadbalancer.fleet.backends.container import LABEL
+from loadbalancer.fleet.backends.container import LABEL, instance_at
 from loadbalancer.fleet.backends.engine import CONFLICT, opened, unless_missing
 from loadbalancer.fleet.backends.network import address_for_others, find_ourselves
 from loadbalancer.fleet.backends.swarm.calls import OUT_OF_SEQUENCE, swarm_call
+from loadbalancer.fleet.backends.swarm.network import address_on
 from loadbalancer.fleet.backends.swarm.placement import Node
 from loadbalancer.fleet.backends.swarm.service import STACK
-from loadbalancer.fleet.backends.swarm.tasks import how_it_ended, is_leaving
+from loadbalancer.fleet.backends.swarm.tasks import container_of, how_it_ended, is_leaving
 from loadbalancer.routing.upstream import authority
 
 TASK = "task"
@@ -138,6 +140,20 @@ class ConfigClaim(Claim):
                 if holder.where != self._ours.where:  # Another engine has its container.
                     return holder.where in nodes and nodes[holder.where].state != "down"
             return await may_be_alive(self._docker, holder)
+
+    async def running(self, fleet: str) -> list[Instance]:
+        """List the tasks that should run, each with its address on its first network."""
+        ours = {"label": f"{LABEL}={fleet}"}
+        async with swarm_call("list the replicas"):
+            services = await self._docker.services.list(filters=ours)
+            tasks = await self._docker.tasks.list(filters={**ours, "desired-state": "running"})
+        labels = {one["ID"]: one["Spec"]["Labels"] for one in services}
+        found = []
+        for task in sorted(tasks, key=lambda task: str(task["CreatedAt"])):
+            host = address_on(dict(task), task["Spec"]["Networks"][0]["Target"]) or ""
+            if container_of(dict(task)):
+                found.append(instance_at(host, task["ID"], labels.get(task["ServiceID"], {})))
+        return [one for one in found if one is not None]
 
     async def _find(self) -> dict[str, Any] | None:
         async with swarm_call(f"read who runs the fleet '{self._fleet}'"):

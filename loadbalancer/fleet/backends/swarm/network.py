@@ -66,9 +66,9 @@ async def find_overlay(docker: Docker, name: str) -> ReplicaNetwork:
     return found
 
 
-def address_on(task: dict[str, Any], network: ReplicaNetwork) -> str | None:
+def address_on(task: dict[str, Any], network_id: str) -> str | None:
     """The address of a task on a network, from its inspection; None if it has none yet."""
     for attachment in task.get("NetworksAttachments") or ():
-        if attachment["Network"]["ID"] == network.id and attachment.get("Addresses"):
+        if attachment["Network"]["ID"] == network_id and attachment.get("Addresses"):
             return str(attachment["Addresses"][0]).partition("/")[0]
     return None
