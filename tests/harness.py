@@ -124,14 +124,14 @@ class LoadBalancer:
     Args:
         options: Options of `serve`; the port and the log format are added. The replicas are those of
             `tests/replicas/plain.py`, unless the options name others.
-        replicas: Number of replicas; `with` waits until all are up.
+        replicas: Number of replicas; `with` waits until all are up. None: a file has all services.
         env: Variables to add to the environment.
     """
 
     patience = PATIENCE
     """Seconds after which a wait for it fails."""
 
-    def __init__(self, *options: str, replicas: int = 3, env: Mapping[str, str] | None = None) -> None:
+    def __init__(self, *options: str, replicas: int | None = 3, env: Mapping[str, str] | None = None) -> None:
         self.port = free_port()
         if not {"--command", "--config", "--backend"} & {*options} and "LB_COMMAND" not in (env or {}):
             options = ("--command", replica("plain"), *options)
@@ -143,11 +143,16 @@ class LoadBalancer:
         self._ended = False
         self._argv = [
             *(sys.executable, "-m", "loadbalancer", "serve"),
-            *("--port", str(self.port), "--replicas", str(replicas), "--log-format", "json", *options),
+            *("--port", str(self.port), "--log-format", "json"),
+            *(() if replicas is None else ("--replicas", str(replicas))),
+            *options,
         ]
         state = tempfile.mkdtemp()
         weakref.finalize(self, shutil.rmtree, state, ignore_errors=True)
-        ours = {"XDG_STATE_HOME": state, "LB_HEARTBEAT_TIMEOUT": HEARTBEAT_TIMEOUT}
+        ours = {
+            "XDG_STATE_HOME": state,
+            "LB_HEARTBEAT_TIMEOUT": "" if replicas is None else HEARTBEAT_TIMEOUT,
+        }
         self._env = {**os.environ, **ours, **(env or {})}
         self._preloaded = sys.platform == "linux" and not any(name.startswith("PYTHON") for name in env or {})
         """Whether it can start from a process that has its modules loaded."""

@@ -5,7 +5,7 @@ as a deployment. So options that did not change never undo a deployment by hand,
 was rolled back for a fault is tried again.
 """
 
-from loadbalancer.service.version import Pairs, ServiceSpec
+from loadbalancer.service.version import Pairs, ServiceSpec, Version
 
 OPTIONS = {
     "image": "--image",
@@ -40,6 +40,19 @@ PAIRS = ("env", "labels", "log_options")
 def differing(told: ServiceSpec, now: ServiceSpec) -> list[str]:
     """Name the options that differ between two descriptions of a service."""
     return [option for name, option in OPTIONS.items() if getattr(told, name) != getattr(now, name)]
+
+
+def between(older: Version, newer: Version) -> list[str]:
+    """Name what differs between two versions. Of variables only the names are told."""
+    changes = [f"another {option}" for option in differing(older.spec, newer.spec) if option != "--env"]
+    if older.image == newer.image and older.image_id != newer.image_id:
+        changes.append("another build of the image")
+    before, after = dict(older.spec.env), dict(newer.spec.env)
+    for name in sorted(before.keys() | after.keys()):
+        if before.get(name) != after.get(name):
+            how = "added" if name not in before else "changed" if name in after else "removed"
+            changes.append(f"variable {name} {how}")
+    return changes or ["a restart"]
 
 
 def apply(told: ServiceSpec, now: ServiceSpec, running: ServiceSpec) -> ServiceSpec:

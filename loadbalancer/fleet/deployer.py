@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
+from itertools import zip_longest
 from typing import Any, Protocol
 
 import structlog
@@ -24,6 +25,7 @@ from loadbalancer.errors import (
 from loadbalancer.fleet.backends.base import Backend, Instance
 from loadbalancer.fleet.beforehand import Beforehand
 from loadbalancer.fleet.board import Board
+from loadbalancer.fleet.changed_options import between
 from loadbalancer.fleet.deployment import BAKE, Decider, Plan, Replace, Seen, Stage
 from loadbalancer.fleet.deployment_request import DeploymentRequest
 from loadbalancer.fleet.document import KEPT, Document, Progress
@@ -299,6 +301,8 @@ class Deployer:
         """Return the versions that `roll_back` can go to, and those of the replicas, the newest first."""
         good = {version.number for version in self.good}
         present = Counter(replica.version.number for replica in self._board.members())
+        known = [one for one in self.versions if one.number in good or present[one.number]]
+        known.sort(key=lambda version: version.number, reverse=True)
         return [
             KnownVersion(
                 one.number,
@@ -308,9 +312,9 @@ class Deployer:
                 one.number == self.version.number,
                 one.number in good,
                 present[one.number],
+                between(older, one) if older else [],
             )
-            for one in sorted(self.versions, key=lambda version: version.number, reverse=True)
-            if one.number in good or present[one.number]
+            for one, older in zip_longest(known, known[1:])
         ]
 
     def describe(self) -> DeploymentState:

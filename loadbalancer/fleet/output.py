@@ -112,7 +112,7 @@ class OutputReader:
         with suppress(BackendError, TimeoutError):  # They only add to a reason. `read` tells of such errors.
             async with asyncio.timeout(READ_WITHIN):
                 for _, instance in self._instances(hostname):
-                    async for lines in instance.output(OUTPUT_LINES, False):
+                    async for lines in (instance.own_output or instance.output)(OUTPUT_LINES, False):
                         said += lines
         return last_words(said)
 
@@ -144,7 +144,7 @@ class OutputReader:
 def _output(instance: Instance, heartbeats: bool) -> Output:
     if heartbeats:
         return instance.output
-    return without_heartbeats(instance.output, instance.version.spec.heartbeat_path)
+    return instance.own_output or without_heartbeats(instance.output, instance.version.spec.heartbeat_path)
 
 
 def _end(queue: "asyncio.Queue[Lines | None]") -> None:

@@ -101,6 +101,7 @@ class KnownVersion:
         current: Whether replicas that join get it.
         good: Whether it has served, so that `rollback` goes to it.
         replicas: The number of replicas that have it.
+        changes: What differs from the next older one of the list, without the values of variables.
     """
 
     version: int
@@ -110,6 +111,7 @@ class KnownVersion:
     current: bool
     good: bool
     replicas: int
+    changes: list[str]
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,7 @@ The modules, in reading order:
 - `admin_paths`: the paths that the load balancer answers itself.
 - `service`: what belongs to one service, and the table that finds it.
 - `private_paths`: paths that no client reaches.
+- `error_page`: failures as a page for browsers.
 - `max_forwards`: requests that end here.
 - `router`: a replica, another, or waiting for one.
 - `route`: the attempts of one request.
