@@ -16,11 +16,13 @@ services:
       LB_FLEET: ${COMPOSE_PROJECT_NAME}
       LB_TLS_CERT: # one value a line
       LB_TLS_KEY: # one value a line
+      LB_TLS_LOCAL:
       LB_HTTP_PORT:
       LB_HSTS:
       LB_ACME_EMAIL:
       LB_ACME_HOST: # one value a line
       LB_ACME_DIRECTORY:
+      LB_ACME_PROFILE:
       LB_ACME_ROOT:
       LB_ACME_FOLDER:
       LB_REPLICAS:

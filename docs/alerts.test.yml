@@ -131,3 +131,34 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, process: worker}
             exp_annotations: {summary: The worker process of a has too little CPU}
+  - name: one certificate is not renewed, and another has expired
+    interval: 1m
+    input_series:
+      - {series: 'lb_certificate_state{instance="a", certificate="shop.example", state="failing"}', values: '1x40'}
+      - {series: 'lb_certificate_state{instance="a", certificate="shop.example", state="ending"}', values: '_x40 1x40'}
+      - {series: 'lb_certificate_state{instance="a", certificate="blog.example", state="expired"}', values: '1x80'}
+      - {series: 'lb_certificate_state{instance="a", certificate="docs.example", state="valid"}', values: '1x80'}
+    alert_rule_test:
+      - {eval_time: 30m, alertname: CertificateNotRenewed, exp_alerts: []}
+      - eval_time: 70m
+        alertname: CertificateNotRenewed
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, certificate: shop.example}
+            exp_annotations:
+              summary: The certificate shop.example of a is not renewed
+              description: /lb/certificates has its end and the reason.
+      - eval_time: 5m
+        alertname: NoValidCertificate
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a, certificate: blog.example, state: expired}
+            exp_annotations: {summary: The certificate blog.example of a is expired}
+  - name: a service that sleeps is not compared with another one
+    interval: 15s
+    input_series:
+      - {series: 'lb_replicas{instance="a", service="shop", state="up"}', values: '3x60'}
+      - {series: 'lb_replicas_wanted{instance="a", service="shop"}', values: '3x60'}
+      - {series: 'lb_replicas{instance="a", service="blog", state="up"}', values: '0x60'}
+      - {series: 'lb_replicas_wanted{instance="a", service="blog"}', values: '0x60'}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: NoReplicaInRotation, exp_alerts: []}
+      - {eval_time: 10m, alertname: ReplicasMissing, exp_alerts: []}

@@ -10,14 +10,14 @@ groups:
         annotations:
           summary: The load balancer {{ $labels.instance }} does not answer
       - alert: NoReplicaInRotation
-        expr: lb_replicas{state="up"} == 0 and on (instance) lb_replicas_wanted > 0
+        expr: lb_replicas{state="up"} == 0 and on (instance, service) lb_replicas_wanted > 0
         for: 15s
         labels: {severity: critical}
         annotations:
           summary: No replica of {{ $labels.instance }} takes requests
           description: Requests wait, and get 503 after --queue-timeout. /lb/replicas has the reason of each replica.
       - alert: ReplicasMissing
-        expr: lb_replicas{state="up"} < on (instance) group_left lb_replicas_wanted
+        expr: lb_replicas{state="up"} < on (instance, service) group_left lb_replicas_wanted
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -43,7 +43,7 @@ groups:
         annotations:
           summary: "One in a hundred requests to {{ $labels.instance }} takes {{ $value | humanizeDuration }} or more"
       - alert: RequestsWait
-        expr: min_over_time(lb_requests_waiting[1m]) > 0 and on (instance) lb_pause_left_seconds == 0
+        expr: min_over_time(lb_requests_waiting[1m]) > 0 and on (instance, service) lb_pause_left_seconds == 0
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -67,3 +67,16 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.process }} process of {{ $labels.instance }} has too little CPU"
+      - alert: CertificateNotRenewed
+        expr: max without (state) (lb_certificate_state{state=~"failing|ending"})
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate {{ $labels.certificate }} of {{ $labels.instance }} is not renewed"
+          description: /lb/certificates has its end and the reason.
+      - alert: NoValidCertificate
+        expr: lb_certificate_state{state=~"expired|missing"}
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The certificate {{ $labels.certificate }} of {{ $labels.instance }} is {{ $labels.state }}"

@@ -7,7 +7,7 @@ import asyncio
 import random
 from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass, field
 from typing import Any
 
 import structlog
@@ -18,6 +18,8 @@ from loadbalancer.admin.applying import Applied
 from loadbalancer.admin.guard import Guard
 from loadbalancer.admin.recorder import record_without_end
 from loadbalancer.admin.services import split
+from loadbalancer.certificates.overview import Certificates
+from loadbalancer.certificates.standing import CertificateState
 from loadbalancer.configuration import (
     DEFAULT,
     Change,
@@ -59,6 +61,7 @@ class Common:
         shutdown: Tells when to stop, and when to hurry.
         rng: Source of names, of random choices and of jitter.
         others: Returns the requests that other load balancers send to the replicas of a service, for scaling.
+        certificates: The certificates for HTTPS.
     """
 
     configuration: Configuration
@@ -67,6 +70,7 @@ class Common:
     shutdown: Shutdown
     rng: random.Random
     others: Callable[[str], Demand] = lambda service: Demand()
+    certificates: Certificates = field(default_factory=Certificates)
 
     def follow_file(self) -> None:
         """Serve the services that the file of options has now, while another load balancer keeps them."""
@@ -113,7 +117,9 @@ class Active:
             if served.service.described
         }
         guard = Guard(settings.admin_token, identify)
-        self._whole = Whole(guard, self._keepers, self.apply_file, common.directory.collected)
+        self._whole = Whole(
+            guard, self._keepers, self.apply_file, common.directory.collected, common.certificates
+        )
 
     async def apply_file(self, table: Mapping[str, Any] | None, check: bool = False) -> Applied:
         """Bring this load balancer to what a file of options says.
@@ -340,6 +346,7 @@ class Active:
             sender.start()
             self._stack.push_async_callback(sender.stop)
             self._stack.push_async_callback(webhook.flush, WEBHOOK_PATIENCE)
+        self._stack.enter_context(common.certificates.telling(self._tell_of))
         recording = Service(
             lambda: record_without_end(
                 lambda: [keeper.recorder for keeper in self._keepers.values()],
@@ -396,6 +403,11 @@ class Active:
                 log.error("options not applied", reason=str(error))
 
         self._readings.start(apply(), "file of options")
+
+    def _tell_of(self, certificate: CertificateState) -> None:
+        """Publish an event of a certificate: in `/lb/events`, and so to the webhook."""
+        keeper = self._keepers[self._common.directory.first.service.name]
+        keeper.events.publish({"event": "certificate", **asdict(certificate)})
 
     def _hurry(self) -> None:
         for keeper in self._unfinished:

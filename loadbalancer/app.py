@@ -22,7 +22,7 @@ from hypercorn.typing import ASGIFramework
 from loadbalancer import open_files
 from loadbalancer.active import Active, Common
 from loadbalancer.admin.exposure import REMEDY, exposure
-from loadbalancer.certificates.parts import certificate_of, proofs_by_http, renewing
+from loadbalancer.certificates.parts import certificates_of, proofs_by_http, renewing
 from loadbalancer.configuration import Configuration, ServiceSettings
 from loadbalancer.directory import Directory
 from loadbalancer.errors import BackendError
@@ -111,19 +111,22 @@ async def _run(configuration: Configuration, port: Port, shutdown: Shutdown) -> 
     """
     settings, rng = configuration.settings, new_rng()
     common = Common(configuration, settings, Directory(configuration.services, rng), shutdown, rng)
-    certificate = certificate_of(settings)
     # Signals that came during the start are obeyed as soon as this function waits.
-    if certificate is not None and settings.tls_cert:
-        shutdown.on_hangup = certificate.reload
     if configuration.file is not None:
         shutdown.on_config = common.follow_file
     async with AsyncExitStack() as stack:
+        certificates = common.certificates = await stack.enter_async_context(
+            certificates_of(settings, lambda: common.directory.hosts)
+        )
+        common.directory.metrics.registry.register(certificates)
+        if settings.https:
+            shutdown.on_hangup = certificates.retry
         await stack.enter_async_context(_plain_port(settings))
         with _queueing(port):
-            front = await stack.enter_async_context(_build(common, certificate))
+            front = await stack.enter_async_context(_build(common, certificates.in_use))
         if not shutdown.asked.is_set():
             _log_serving(settings)
-            async with renewing(settings, certificate, lambda: front.directory.hosts):
+            async with renewing(settings, certificates):
                 await front.serve(port.listeners, port.claim, shutdown)
     if shutdown.reason:
         raise BackendError(shutdown.reason)
@@ -162,7 +165,7 @@ def _queueing(port: Port) -> Iterator[None]:
 
 
 def _log_serving(settings: Settings) -> None:
-    scheme = "https" if settings.tls_cert or settings.acme_email else "http"
+    scheme = "https" if settings.https else "http"
     url = f"{scheme}://{authority(settings.host, settings.port)}"
     log.info("serving", url=url, backend=settings.effective_backend())
     if reason := exposure(settings):
@@ -316,7 +319,7 @@ def _state_file(settings: Settings) -> Path:
     folder = state_folder()
     host, port = quote(settings.host, safe=""), settings.port
     file, former = folder / f"{settings.fleet}-{host}-{port}.json", folder / f"{settings.fleet}-{port}.json"
-    if not file.exists():
+    if not os.path.exists(file):  # Whoever reads it says why it cannot be read.
         with contextlib.suppress(OSError):  # Its name was without the host at first.
             former.rename(file)
     return file

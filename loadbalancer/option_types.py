@@ -9,7 +9,7 @@ from typing import Annotated, Any, get_args
 from pydantic import AfterValidator, BeforeValidator, Field, SecretStr
 from yarl import URL
 
-from loadbalancer.hostnames import canonical
+from loadbalancer.hostnames import canonical, is_address
 
 HASH_ON = re.compile(r"request-id|client-ip|path|(header|cookie|query):[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 
@@ -175,6 +175,11 @@ def _https_url(value: str) -> str:
 
 
 def _acme_host(value: str) -> str:
+    if is_address(value.strip()):
+        address = ip_address(value.strip().strip("[]"))
+        if address.is_unspecified or "%" in value:
+            raise ValueError("must be the address by which clients reach this machine")
+        return str(address)
     name = canonical(value)
     if name.startswith("*."):
         raise ValueError(

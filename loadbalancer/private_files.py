@@ -1,6 +1,8 @@
 """Writes files that only their owner can read, in one step: keys, and what should run with its secrets."""
 
 import os
+import pwd
+import shlex
 from pathlib import Path
 
 
@@ -32,3 +34,36 @@ def write(file: Path, data: bytes) -> None:
 def make_folder(folder: Path) -> None:
     """Make a folder that only its owner can open, unless it exists. May raise `OSError`."""
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+
+
+def why_not(file: Path, error: OSError) -> str:
+    """Say why one of our own files cannot be used, and what to do if it is somebody else's."""
+    if not isinstance(error, PermissionError):
+        return error.strerror or str(error)
+    reason = denied(error)
+    for place in (file, *file.parents):
+        try:
+            owner = place.stat().st_uid
+        except OSError:
+            continue
+        if owner == os.geteuid():
+            break
+        # Never a folder further up, which may be one of the system.
+        folder = shlex.quote(str(file.parent))
+        remedy = f"mkdir -p {folder} && chown -R {os.geteuid()} {folder}"
+        if place in file.parent.parents and not os.access(place, os.X_OK):
+            remedy = f"chown -R {os.geteuid()} {shlex.quote(str(place))}, if it is for this program alone"
+        return f"{reason}; {place} belongs to {_user(owner)}. As root: {remedy}"
+    return reason
+
+
+def denied(error: PermissionError) -> str:
+    """Say to whom a permission is denied: in a container that is another user than people think."""
+    return f"{error.strerror} for {_user(os.geteuid())}, as whom the load balancer runs"
+
+
+def _user(uid: int) -> str:
+    try:
+        return f"{pwd.getpwuid(uid).pw_name} (uid {uid})"
+    except KeyError:
+        return f"uid {uid}"

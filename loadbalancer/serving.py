@@ -96,8 +96,8 @@ class Front:
                 self.directory.obeyed = supervisor.pause_obeyed
                 if self.records is not None:
                     shutdown.on_reopen = _reopening(self.records, supervisor)
-                if self.certificate is not None and self.settings.tls_cert:
-                    shutdown.on_hangup = _renewal(self.certificate, supervisor)
+                if self.certificate is not None:
+                    self.certificate.on_renewal = supervisor.renew
                 announcing = Service(lambda: _announce(supervisor, claim, len(listeners)), "announcement")
                 announcing.start()
                 try:
@@ -148,14 +148,6 @@ class Front:
         finally:
             # A client that does not read its answer delays the end; its connection breaks with the loop.
             await server.stop(CUT_OFF_WITHIN)
-
-
-def _renewal(certificate: Certificate, supervisor: Supervisor) -> Callable[[], None]:
-    def renew() -> None:
-        if certificate.reload():
-            supervisor.renew(certificate)
-
-    return renew
 
 
 def _reopening(records: Records, supervisor: Supervisor) -> Callable[[], None]:

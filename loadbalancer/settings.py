@@ -60,6 +60,9 @@ class Settings(ServiceOptions):
     tls_key: PemFiles = Field(
         (), description="PEM file with the private key of each certificate, in their order; SIGHUP reloads it"
     )
+    tls_local: bool = Field(
+        False, description="HTTPS for localhost and all other hosts, by an authority of this machine"
+    )
     http_port: int = Field(
         0, ge=0, le=65535, description="port for plain HTTP beside HTTPS: it sends clients there; 0: none"
     )
@@ -74,12 +77,13 @@ class Settings(ServiceOptions):
         description="address for an account at a certificate authority, whose terms of service it accepts; "
         "the certificates of all hosts are then ordered and renewed",
     )
-    acme_host: AcmeHosts = Field(
-        (), description="host that gets a certificate with --acme-email; no wildcard"
-    )
+    acme_host: AcmeHosts = Field((), description="host or IP address that gets a certificate; no wildcard")
     acme_directory: HttpsUrl = Field(
         "https://acme-v02.api.letsencrypt.org/directory",
         description="URL of the authority's directory (default: Let's Encrypt)",
+    )
+    acme_profile: str = Field(
+        "", description="the authority's profile of certificates; addresses get shortlived by themselves"
     )
     acme_root: str = Field(
         "", description="PEM file with the root that the authority's own server is trusted by"
@@ -301,6 +305,11 @@ class Settings(ServiceOptions):
             update={name: getattr(self, name) for name in (*HEARTBEAT, "upstream_protocol")}
         )
 
+    @property
+    def https(self) -> bool:
+        """Whether clients come by HTTPS."""
+        return bool(self.tls_cert or self.acme_email or self.tls_local)
+
     def without_secrets(self) -> dict[str, Any]:
         """Return the options for a worker, which needs no secret, as values that JSON can represent."""
         return self.model_dump(mode="json", exclude=set(SECRETS))
@@ -312,6 +321,7 @@ class Settings(ServiceOptions):
 
 SHARED = frozenset(
     (
+        *("tls_local", "acme_profile"),
         *("http_port", "acme_email", "acme_host", "acme_directory", "acme_root", "acme_folder"),
         *("host", "port", "tls_cert", "tls_key", "backend", "fleet", "standby", "lane", "workers"),
         *("admin_paths", "trusted_proxies", "proxy_protocol", "via", "head_timeout", "idle_timeout"),

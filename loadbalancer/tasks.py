@@ -117,6 +117,17 @@ class Service:
         _log_fault(task, resumes_in=pause)
 
 
+@contextlib.asynccontextmanager
+async def running(work: Callable[[], Coroutine[Any, Any, None]], name: str) -> AsyncIterator[None]:
+    """Run a `Service` for the duration of a `with` block."""
+    service = Service(work, name)
+    service.start()
+    try:
+        yield
+    finally:
+        await service.stop()
+
+
 class Jobs:
     """Work of one owner that is done once, each piece in a task of its own.
 

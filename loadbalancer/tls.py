@@ -7,18 +7,26 @@ as PEM text, so that a worker that starts later does not depend on the files.
 import os
 import ssl
 import tempfile
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Self
 
-import structlog
-
-log = structlog.get_logger("loadbalancer")
+from loadbalancer.private_files import denied
 
 PROTOCOLS = ["h2", "http/1.1"]
 """The protocols for ALPN (RFC 7301), the preferred one first."""
+
+_OTHER_KEY = "the key is that of another certificate"
+_NO_PEM = "a whole certificate and its private key are expected, as PEM text (-----BEGIN …)"
+_REASONS = {
+    "KEY_VALUES_MISMATCH": _OTHER_KEY,
+    "NO_CERTIFICATE_ASSIGNED": _OTHER_KEY,
+    "PEM_LIB": _NO_PEM,
+    None: _NO_PEM,
+}
+"""The usual reasons of OpenSSL, in words."""
 
 
 class CertificateError(Exception):
@@ -84,6 +92,8 @@ class Certificate:
         self._current = self.context = new_context(pairs[0])
         """The context for new connections. Each handshake goes on with the current one."""
         self._pairs = pairs
+        self.on_renewal: Callable[[Certificate], None] = lambda certificate: None
+        """Called after `renew`."""
 
         def go_on(tls: ssl.SSLObject, name: str | None, _context: ssl.SSLContext) -> int | None:
             chosen = self._choose(name or "")
@@ -99,10 +109,13 @@ class Certificate:
         """The pairs in use: the last valid ones."""
         return self._pairs
 
-    def is_for(self, host: str) -> bool:
-        """Whether a pair in use is known to be for a host."""
-        del host  # nobody has read the names
-        return False
+    async def follow(self) -> None:
+        """Take up the certificates that come by themselves, until cancelled. This class has none."""
+
+    def renew(self, pairs: Sequence[KeyPair]) -> None:
+        """Use other pairs, also in the workers; see `replace`."""
+        self.replace(pairs)
+        self.on_renewal(self)
 
     def replace(self, pairs: Sequence[KeyPair]) -> None:
         """Use other pairs for new connections.
@@ -122,25 +135,12 @@ class Certificate:
         del name  # the one certificate is for all
         return self._current
 
-    def reload(self) -> bool:
-        """Read all files again. If a pair cannot be used, the current ones stay, and the log says why.
-
-        Returns:
-            Whether the pairs were replaced.
-        """
-        try:
-            self.replace([KeyPair.read(pair.cert_file, pair.key_file) for pair in self._pairs])
-        except CertificateError as error:
-            log.error("certificate not reloaded", reason=str(error))
-            return False
-        for pair in self._pairs:
-            log.info("certificate reloaded", cert=pair.cert_file)
-        return True
-
 
 def _read(file: str) -> bytes:
     try:
         return Path(file).read_bytes()
+    except PermissionError as error:
+        raise CertificateError(f"cannot read {file}: {denied(error)}") from None
     except OSError as error:
         raise CertificateError(f"cannot read {file}: {error.strerror}") from None
 
@@ -165,7 +165,7 @@ def new_context(pair: KeyPair, protocols: Sequence[str] = PROTOCOLS) -> ServerCo
         with _as_file(pair.cert) as cert, _as_file(pair.key) as key:
             context.load_cert_chain(cert, key, password=_no_password)
     except ssl.SSLError as error:
-        why = (error.reason or str(error)).lower().replace("_", " ")
+        why = _REASONS.get(error.reason) or error.reason.lower().replace("_", " ")
         files = " with ".join(dict.fromkeys((pair.cert_file, pair.key_file)))
         raise CertificateError(f"cannot use {files}: {why}") from None
     except OSError as error:

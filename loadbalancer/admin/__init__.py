@@ -16,6 +16,7 @@ The modules, in reading order:
 - `health`: `/lb/health`.
 - `output`: `/lb/logs`.
 - `events`: `/lb/events`.
+- `certificates`: `/lb/certificates`.
 - `ring`: `/lb/ring`.
 - `recorder`: the traffic, once a second.
 - `page`: the files of `/lb/`, which are in the folder of the same name.

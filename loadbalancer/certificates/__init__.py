@@ -1,15 +1,21 @@
-"""Certificates that come by themselves, from an authority by ACME (RFC 8555), and are renewed.
+"""Certificates: those that come by themselves and are renewed, the user's own, and how all of them are doing.
 
-`by_name` chooses the certificate of a connection, in each process that serves clients. `renewal` orders
-certificates, in the control plane. The two share nothing but the `folder`, and so do several load balancers.
+Each process that serves clients chooses the certificate of a connection; the control plane orders them. They
+share nothing but the folder, and so do several load balancers.
 
-The modules, in reading order:
-
-- `parts`: makes the others from the settings.
-- `schedule`: when a certificate is ordered, and how the host is proved. Pure.
-- `renewal`: orders certificates.
-- `authority`: talks ACME.
-- `folder`: keeps the files that all load balancers and workers share.
-- `by_name`: chooses the certificate of a connection.
+- `schedule`: decides, purely, when a certificate is ordered, and how its host is proved.
+- `standing`: says, purely, how a certificate is doing.
 - `pem`: reads and makes certificates.
+- `folder`: the files.
+- `held`: the last good content of each.
+- `by_name`: chooses the certificate of a connection.
+- `renewal`: orders certificates.
+- `authority`: issues them by ACME (RFC 8555).
+- `local`: issues them on this machine.
+- `by_hand`: reads the user's own.
+- `overview`: shows all of them, as a list, as metrics and as events.
+- `parts`: makes these from the settings.
+
+The **subject** of a certificate is what it is ordered for: a host, or all IP addresses with commas in
+between. These share one, because a client that comes by an address does not say by which.
 """

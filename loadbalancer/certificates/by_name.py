@@ -1,138 +1,100 @@
 """Chooses the certificate of a connection by the name of the host that the client asks for (SNI, RFC 6066).
 
-Those by hand come first, and then those from the folder. A file in the folder is looked at when a client asks
-for its host, at most once a second, so each process notices by itself that a certificate was renewed. One
-that was good stays in use until another good one is there, whatever happens to the file.
+Those by hand come first, and then those from the folder. Each process looks at the folder once a second, so
+it notices by itself that a certificate was renewed, and has each one before the first client asks for it.
 """
 
+import asyncio
 import ssl
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
-
-import structlog
+from collections.abc import Sequence
 
 from loadbalancer.certificates import pem
 from loadbalancer.certificates.folder import Folder
-from loadbalancer.certificates.schedule import Challenge, Validity
-from loadbalancer.hostnames import canonical, covers
-from loadbalancer.tls import Certificate, CertificateError, KeyPair, ServerContext, new_context
+from loadbalancer.certificates.held import Held, Usable, load
+from loadbalancer.certificates.schedule import Challenge, hosts_in
+from loadbalancer.hostnames import canonical, covers, is_address
+from loadbalancer.surroundings import wall_time
+from loadbalancer.tls import Certificate, KeyPair, ServerContext, new_context
 
 LOOK_EVERY = 1.0
-"""Seconds between two looks at one file."""
+"""Seconds between two looks at the folder."""
 
 PROOF = "acme-tls/1"
 """The protocol of an authority that looks for a proof (RFC 8737, section 6.2)."""
-
-log = structlog.get_logger("loadbalancer")
-
-
-@dataclass(slots=True)
-class _Held:
-    """A certificate from the folder.
-
-    Args:
-        context: The context with the last good one; None: there was none.
-        version: Identifies the content of the file that it is from.
-        looked: When the file was looked at last.
-        fault: Why it could not be used then, as the log has said; empty: it could.
-    """
-
-    context: ServerContext | None = None
-    version: tuple[int, ...] = ()
-    looked: float = 0.0
-    fault: str = ""
 
 
 class CertificateByName(Certificate):
     """The certificates of all hosts.
 
     Args:
-        pairs: Certificates and their keys. The first one is for clients that name no host.
-        by_hand: Whether they are the user's own. Each then serves the hosts that it names, and the first one
-            all without another. Otherwise nobody trusts them.
-        folder: Has the other certificates, and the proofs for the authority; None: there are no others.
-        clock: Tells the time, in seconds from any starting point.
+        pairs: The user's own certificates and their keys, perhaps none. Each serves the hosts that it names,
+            and the first one all without another.
+        held: Has the other certificates, and the proofs for the authority; None: there are no others.
+        addresses: The subject for clients that name no host; empty: there is none.
     """
 
-    def __init__(
-        self, pairs: Sequence[KeyPair], by_hand: bool, folder: Folder | None, clock: Callable[[], float]
-    ) -> None:
-        super().__init__(pairs)
-        self._by_hand = by_hand
-        self._folder = folder
-        self._clock = clock
-        self._held: dict[str, _Held] = {}
-        self._own = self._with_names(pairs)
-        if folder is not None:
-            self.context.validation = self._for_proofs(folder)
+    def __init__(self, pairs: Sequence[KeyPair], held: Held | None, addresses: str = "") -> None:
+        untrusted = pem.self_signed("localhost", wall_time)
+        self._untrusted = KeyPair(untrusted, untrusted)
+        """For clients that name no host, such as health checks, if there is no other."""
+        super().__init__([self._untrusted])
+        self._held = held
+        self._addresses = addresses
+        self.replace(pairs)
+        if held is not None:
+            self.context.validation = self._for_proofs(held.folder)
 
-    def is_for(self, host: str) -> bool:
-        """See `Certificate.is_for`."""
-        return self._for(host) is not None
+    def is_for(self, subject: str) -> bool:
+        """Whether a certificate by hand is for a subject."""
+        return self._by_hand(subject) is not None
 
     def replace(self, pairs: Sequence[KeyPair]) -> None:
         """See `Certificate.replace`."""
-        own = self._with_names(pairs)
-        super().replace(pairs)
-        self._own = own
+        own = [load(pair) for pair in pairs]
+        # `_current` has no names, because it serves the hosts that no certificate is for.
+        super().replace(pairs or [self._untrusted])
+        self._own, self._pairs = own, pairs
 
-    def _with_names(self, pairs: Sequence[KeyPair]) -> list[ServerContext]:
-        """Make the contexts for the hosts that the certificates by hand name.
+    async def follow(self) -> None:
+        """See `Certificate.follow`."""
+        while self._held is not None:
+            await self.look()
+            await asyncio.sleep(LOOK_EVERY)
 
-        `_current` has no names, because it serves the hosts that no certificate is for.
-        """
-        if not self._by_hand:
-            return []
-        contexts = [new_context(pair) for pair in pairs]
-        for context, pair in zip(contexts, pairs, strict=True):
-            context.names = _read(pair)[0]
-        return contexts
-
-    def _for(self, host: str) -> ServerContext | None:
-        """Return the context with the certificate by hand for a host; None: there is none."""
-        fitting = [context for context in self._own if covers(context.names or (), host)]
-        # One with the name itself precedes a wildcard.
-        return max(fitting, key=lambda context: host in (context.names or ()), default=None)
+    async def look(self) -> None:
+        """Read the files that are new or have changed, one in each turn of the loop."""
+        if (held := self._held) is None:
+            return
+        for subject in filter(None, (self._addresses, *held.folder.hosts())):
+            if held.last(subject) is not held.look(subject):
+                await asyncio.sleep(0)
 
     def _choose(self, name: str) -> ServerContext | None:
-        default = self._current if self._by_hand or not name else None
+        if not name or is_address(name):
+            found = self._for(self._addresses) if self._addresses else None
+            return found.context if found is not None else self._current
         try:
-            host = canonical(name)
+            found = self._for(canonical(name))
         except ValueError:
-            return default
-        return self._for(host) or self._from_folder(host) or default
+            found = None
+        if found is not None:
+            return found.context
+        return self._current if self._own else None
 
-    def _from_folder(self, host: str) -> ServerContext | None:
-        """Return the context with the certificate of a host; None: there is none."""
-        if self._folder is None:
-            return None
-        held, now = self._held.get(host), self._clock()
-        if held is not None and now - held.looked < LOOK_EVERY:
-            return held.context
-        file = self._folder.certificate(host)
-        try:
-            status = file.stat()
-        except OSError:  # There is none yet, or it was removed: then the last one stays in use.
-            return held.context if held is not None else None
-        if held is None:
-            held = self._held[host] = _Held()
-        held.looked = now
-        version = (status.st_mtime_ns, status.st_ino, status.st_size)
-        if version != held.version:
-            try:
-                held.context = load(KeyPair.read_both(str(file)), host)[0]
-            except CertificateError as error:
-                if held.fault != str(error):
-                    in_use = "the last good one" if held.context is not None else "none"
-                    log.error("certificate not usable", host=host, reason=str(error), in_use=in_use)
-                held.fault = str(error)
-            else:
-                held.version, held.fault = version, ""
-        return held.context
+    def _for(self, subject: str) -> Usable | None:
+        found = self._by_hand(subject)
+        if found is None and self._held is not None:
+            return self._held.last(subject) or self._held.look(subject)
+        return found
+
+    def _by_hand(self, subject: str) -> Usable | None:
+        fitting = [one for one in self._own if all(covers(one.names, host) for host in hosts_in(subject))]
+        # One with the name itself precedes a wildcard.
+        return max(fitting, key=lambda one: subject in one.names, default=None)
 
     def _for_proofs(self, folder: Folder) -> ssl.SSLContext:
         """Make the context for an authority that looks for a proof."""
-        context = new_context(self.pairs[0], [PROOF])
+        context = new_context(self._untrusted, [PROOF])
 
         def show(tls: ssl.SSLObject, name: str | None, _context: ssl.SSLContext) -> int | None:
             proof = folder.read_proof(Challenge.TLS, name or "")
@@ -143,27 +105,3 @@ class CertificateByName(Certificate):
 
         context.sni_callback = show
         return context
-
-
-def load(pair: KeyPair, host: str) -> tuple[ServerContext, Validity]:
-    """Load the key and the certificate of a host.
-
-    Returns:
-        The context for its clients, and the time in which the certificate is valid.
-
-    Raises:
-        CertificateError: They cannot be used for the host.
-    """
-    context = new_context(pair)
-    context.names, validity = _read(pair)
-    if not covers(context.names, host):
-        names = ", ".join(sorted(context.names))
-        raise CertificateError(f"{pair.cert_file} has a certificate for {names}, not for {host}")
-    return context, validity
-
-
-def _read(pair: KeyPair) -> tuple[frozenset[str], Validity]:
-    try:
-        return pem.read(pair.cert)
-    except ValueError as error:  # OpenSSL has accepted it, but cryptography is stricter.
-        raise CertificateError(f"cannot read {pair.cert_file}: {error}") from None

@@ -7,7 +7,10 @@
 | `HOST.json` | the orders so far, so that a restart does not repeat them too soon |
 | `HOST.lock` | empty; whoever orders a certificate for the host holds a lock on it |
 | `account.key` | the private key of the account at the authority |
+| `root.key`, `root.crt` | of the local authority instead: its key with its certificate, and that alone |
 | `challenges/` | the proofs for the authority, during an order |
+
+The certificate for IP addresses has `addresses+HASH` in place of `HOST`.
 
 Only the owner can read the files. Each is written in one step, so a reader sees the old or the new one. A
 folder belongs to one authority: its name is that of the authority's host.
@@ -18,13 +21,17 @@ import os
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from hashlib import sha256
 from pathlib import Path
 
 from loadbalancer import private_files
-from loadbalancer.certificates.schedule import Attempts, Challenge
+from loadbalancer.certificates.schedule import Attempts, Challenge, hosts_in
+from loadbalancer.hostnames import is_address
 
 _TOKEN = re.compile(r"[A-Za-z0-9_.-]{1,250}")
 """The name of a proof: a token (RFC 8555, section 8.3) or a host. It has no `/`."""
+
+_ADDRESSES = "addresses+"
 
 
 class FolderError(Exception):
@@ -44,7 +51,16 @@ class Folder:
 
     def certificate(self, host: str) -> Path:
         """The file of a host's key and certificate."""
-        return self.path / f"{host}.pem"
+        return self._file(host, "pem")
+
+    def hosts(self) -> list[str]:
+        """List the names that have a file of a certificate; none if the folder cannot be read."""
+        try:
+            files = os.listdir(self.path)
+        except OSError:
+            return []
+        hosts = (file.removesuffix(".pem") for file in files if file.endswith(".pem"))
+        return [host for host in hosts if not host.startswith(_ADDRESSES)]
 
     def keep(self, host: str, pem: bytes) -> None:
         """Write the key and the certificate of a host.
@@ -66,12 +82,12 @@ class Folder:
         except FileNotFoundError:
             pass
         except OSError as error:
-            raise FolderError(f"cannot rename {file}: {error.strerror}") from None
+            raise FolderError(f"cannot rename {file}: {private_files.why_not(file, error)}") from None
 
     def attempts(self, host: str) -> Attempts:
         """Read the orders so far. A missing or damaged file counts as none."""
         try:
-            return Attempts.model_validate_json(self._attempts(host).read_bytes())
+            return Attempts.model_validate_json(self._file(host, "json").read_bytes())
         except (OSError, ValueError):
             return Attempts()
 
@@ -81,18 +97,23 @@ class Folder:
         Raises:
             FolderError: They cannot be written.
         """
-        write(self._attempts(host), attempts.model_dump_json().encode())
+        write(self._file(host, "json"), attempts.model_dump_json().encode())
 
     def account(self, new: bytes) -> bytes:
-        """Return the key of the account.
+        """Return the key of the account; see `secret`."""
+        return self.secret("account.key", new)
+
+    def secret(self, name: str, new: bytes) -> bytes:
+        """Return a key that is made once.
 
         Args:
+            name: The name of its file.
             new: The key to keep if there is none yet.
 
         Raises:
             FolderError: It can be neither read nor written.
         """
-        file = self.path / "account.key"
+        file = self.path / name
         with self.locked(".account", wait=True):
             try:
                 return file.read_bytes()
@@ -100,7 +121,22 @@ class Folder:
                 write(file, new)
                 return new
             except OSError as error:
-                raise FolderError(f"cannot read {file}: {error.strerror}") from None
+                raise FolderError(f"cannot read {file}: {private_files.why_not(file, error)}") from None
+
+    def publish(self, name: str, data: bytes) -> None:
+        """Write a file without a secret, whose copies everybody can read.
+
+        Raises:
+            FolderError: It cannot be written.
+        """
+        file = self.path / name
+        with self.locked(".account", wait=True):
+            with suppress(OSError):
+                if file.read_bytes() == data:
+                    return
+            write(file, data)
+            with suppress(OSError):  # Some file systems have no modes.
+                file.chmod(0o644)
 
     @contextmanager
     def locked(self, host: str, *, wait: bool = False) -> Iterator[bool]:
@@ -116,12 +152,12 @@ class Folder:
         Raises:
             FolderError: The folder cannot be written.
         """
-        file = self.path / f"{host}.lock"
+        file = self._file(host, "lock")
         try:
             private_files.make_folder(self.path)
             descriptor = os.open(file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:
-            raise FolderError(f"cannot write {file}: {error.strerror}") from None
+            raise FolderError(f"cannot write {file}: {private_files.why_not(file, error)}") from None
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
             ours = True
@@ -143,7 +179,10 @@ class Folder:
 
         Raises:
             FolderError: It cannot be written.
+            ValueError: The authority has sent something else as the name.
         """
+        if not _TOKEN.fullmatch(name) or name.startswith("."):
+            raise ValueError(f"{name[:80]!r} cannot be the name of a proof")
         file = self._challenges / challenge.value / name
         write(file, data)
         try:
@@ -166,8 +205,10 @@ class Folder:
         except OSError:
             return None
 
-    def _attempts(self, host: str) -> Path:
-        return self.path / f"{host}.json"
+    def _file(self, subject: str, kind: str) -> Path:
+        if is_address(hosts_in(subject)[0]):
+            subject = _ADDRESSES + sha256(subject.encode()).hexdigest()[:12]
+        return self.path / f"{subject}.{kind}"
 
 
 def write(file: Path, data: bytes) -> None:
@@ -179,4 +220,4 @@ def write(file: Path, data: bytes) -> None:
     try:
         private_files.write(file, data)
     except OSError as error:
-        raise FolderError(f"cannot write {file}: {error.strerror}") from None
+        raise FolderError(f"cannot write {file}: {private_files.why_not(file, error)}") from None

@@ -1,117 +1,183 @@
-"""Makes what serves HTTPS from the settings. For one certificate by hand it needs no other module here."""
+"""Makes what serves HTTPS from the settings. Plain HTTP imports neither `cryptography` nor `acme`."""
 
-import asyncio
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import asynccontextmanager
+from functools import cache, partial
+from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import structlog
 from yarl import URL
 
+from loadbalancer.certificates.by_hand import ByHand
+from loadbalancer.certificates.folder import Folder
+from loadbalancer.certificates.overview import Certificates
+from loadbalancer.certificates.schedule import Challenge, hosts_in
+from loadbalancer.hostnames import canonical, is_address
 from loadbalancer.settings import Settings, state_folder
 from loadbalancer.surroundings import new_rng, wall_time
-from loadbalancer.tasks import Jobs, Service
-from loadbalancer.tls import Certificate, KeyPair
+from loadbalancer.tasks import Jobs, running
+from loadbalancer.tls import Certificate, CertificateError, KeyPair
 
 if TYPE_CHECKING:
-    from loadbalancer.certificates.folder import Folder
+    from loadbalancer.certificates.by_name import CertificateByName
+    from loadbalancer.certificates.renewal import Issuer
+
+Hosts = Callable[[], Collection[str]]
+"""Returns the hosts that are served. They may change."""
+
+log = structlog.get_logger("loadbalancer")
 
 
-def certificate_of(settings: Settings) -> Certificate | None:
-    """Make the certificate that clients are served with; None: plain HTTP.
+@asynccontextmanager
+async def certificates_of(settings: Settings, hosts: Hosts) -> AsyncIterator[Certificates]:
+    """Make the certificates of the control plane. Nothing is ordered before `renewing`.
 
     Raises:
-        CertificateError: The certificate that the options name cannot be used.
+        CertificateError: No client could be served: no certificate can be used, and none is ordered.
     """
-    if settings.tls_cert:
-        files = zip(settings.tls_cert, settings.tls_key, strict=True)
-        return certificate_with(settings, [KeyPair.read(cert, key) for cert, key in files])
-    if not settings.acme_email:
-        return None
-    from loadbalancer.certificates import pem
+    if not settings.https:
+        yield Certificates()
+        return
+    by_hand = ByHand(settings)
+    if not _orders(settings):
+        if not by_hand.pairs:
+            raise CertificateError("; ".join(by_hand.faults.values()))
+        yield Certificates(certificate_with(settings, by_hand.pairs), by_hand)
+        return
+    from loadbalancer.certificates.by_name import CertificateByName
+    from loadbalancer.certificates.held import Held
+    from loadbalancer.certificates.renewal import Renewal
 
-    placeholder = pem.self_signed("localhost", wall_time)
-    return certificate_with(settings, [KeyPair(placeholder, placeholder)])
+    held, jobs = Held(folder_of(settings)), Jobs()
+    in_use = CertificateByName(by_hand.pairs, held, _addresses(settings))
+    renewal = Renewal(
+        subjects_of(settings, hosts, in_use),
+        held,
+        partial(_issuer, settings, held.folder),
+        wall_time,
+        new_rng(),
+        jobs,
+        source="local" if settings.tls_local else "acme",
+    )
+    try:
+        yield Certificates(in_use, by_hand, renewal)
+    finally:
+        await jobs.cancel()
+
+
+@asynccontextmanager
+async def renewing(settings: Settings, certificates: Certificates) -> AsyncIterator[None]:
+    """Look after the certificates for the duration of a `with` block."""
+    if certificates.in_use is None:
+        yield
+        return
+    if settings.tls_local:
+        from loadbalancer.certificates.local import ROOT
+
+        await certificates.settle()  # They need no proof, so the first client can have one.
+        log.info(
+            "certificates are signed here",
+            root=str(folder_of(settings).path / ROOT),
+            remedy="clients have to trust this root: docs/https.md#on-your-own-machine",
+        )
+    async with running(certificates.run, "certificates"), following(certificates.in_use):
+        yield
+
+
+@asynccontextmanager
+async def following(certificate: Certificate | None) -> AsyncIterator[None]:
+    """Use the certificates that come into the folder, for the duration of a `with` block."""
+    if certificate is None:
+        yield
+        return
+    async with running(certificate.follow, "folder of certificates"):
+        yield
 
 
 def certificate_with(settings: Settings, pairs: Sequence[KeyPair]) -> Certificate:
-    """Make the certificate of this process.
+    """Make what the clients of this process are served with.
 
     Args:
         settings: The options.
-        pairs: The certificates by hand, or one that nobody trusts. The first one is for clients that name no
-            host.
-
-    Raises:
-        CertificateError: A pair cannot be used.
+        pairs: Those of the certificates by hand that can be used.
     """
-    if not settings.acme_email and len(pairs) == 1:
+    if not _orders(settings) and len(settings.tls_cert) == 1:
         return Certificate(pairs)
     from loadbalancer.certificates.by_name import CertificateByName
+    from loadbalancer.certificates.held import Held
 
-    clock = asyncio.get_running_loop().time
-    folder = folder_of(settings) if settings.acme_email else None
-    return CertificateByName(pairs, bool(settings.tls_cert), folder, clock)
+    held = Held(folder_of(settings)) if _orders(settings) else None
+    return CertificateByName(pairs, held, _addresses(settings))
 
 
-def folder_of(settings: Settings) -> "Folder":
+def subjects_of(settings: Settings, hosts: Hosts, in_use: "CertificateByName") -> Callable[[], list[str]]:
+    """Return what lists the subjects that need a certificate. The log names each other host once."""
+    addresses = _addresses(settings)
+    always = [subject for subject in ("localhost" if settings.tls_local else "", addresses) if subject]
+
+    @cache
+    def is_subject(host: str) -> bool:
+        try:
+            if not host.startswith("*.") and canonical(host) == host:
+                return True
+        except ValueError:
+            pass
+        if host not in hosts_in(addresses) and not in_use.is_for(host):
+            log.warning(
+                "no certificate for this host",
+                host=host,
+                reason="hosts of services get one by themselves only if they are single names",
+                remedy="--acme-host names an address; --tls-cert and --tls-key take any certificate",
+            )
+        return False
+
+    return lambda: [one for one in (*always, *filter(is_subject, hosts())) if not in_use.is_for(one)]
+
+
+def folder_of(settings: Settings) -> Folder:
     """The folder of the certificates of one authority: those of a test server are not for clients."""
-    from loadbalancer.certificates.folder import Folder
-
     url = URL(settings.acme_directory)
     authority = url.host or "" if url.is_default_port() else f"{url.host}-{url.port}"
     place = Path(settings.acme_folder) if settings.acme_folder else state_folder() / "certificates"
-    return Folder(place / authority)
+    return Folder(place / ("local" if settings.tls_local else authority))
 
 
 def proofs_by_http(settings: Settings) -> Callable[[str], bytes | None]:
     """Return what finds the proofs that an authority looks for by plain HTTP, by their tokens."""
-    from loadbalancer.certificates.schedule import Challenge
-
-    folder = folder_of(settings)
-    return lambda token: folder.read_proof(Challenge.HTTP, token)
+    return partial(folder_of(settings).read_proof, Challenge.HTTP)
 
 
-@asynccontextmanager
-async def renewing(
-    settings: Settings, certificate: Certificate | None, hosts: Callable[[], Collection[str]]
-) -> AsyncIterator[None]:
-    """Order and renew certificates for the duration of a `with` block, if the options say so.
+def _orders(settings: Settings) -> bool:
+    return bool(settings.acme_email) or settings.tls_local
 
-    Args:
-        settings: The options.
-        certificate: What clients are served with. Hosts of the user's own certificate need no other.
-        hosts: Returns the hosts that are served. They may change.
-    """
-    if certificate is None or not settings.acme_email:
-        yield
-        return
-    from loadbalancer.certificates.renewal import Renewal
 
-    folder = folder_of(settings)
+def _addresses(settings: Settings) -> str:
+    """The subject of the certificate for IP addresses; empty: there is none."""
+    named = ("127.0.0.1", "::1", settings.host) if settings.tls_local else ()
+    found = {
+        ip_address(host.strip("[]").partition("%")[0])
+        for host in (*named, *settings.acme_host)
+        if is_address(host)
+    }
+    return ",".join(sorted(str(address) for address in found if not address.is_unspecified))
 
-    def issue(host: str, failures: int) -> bytes:
-        from loadbalancer.certificates.authority import Authority
 
-        authority = Authority(
-            directory=settings.acme_directory,
-            email=settings.acme_email,
-            root=settings.acme_root,
-            account_key=folder.account,
-            show=folder.proof,
-            clock=wall_time,
-            by_http=settings.http_port > 0,
-        )
-        return authority.issue(host, failures)
+def _issuer(settings: Settings, folder: Folder) -> "Issuer":
+    if settings.tls_local:
+        from loadbalancer.certificates.local import LocalAuthority
 
-    def without_one() -> list[str]:
-        return [host for host in hosts() if not certificate.is_for(host)]
+        return LocalAuthority(folder, wall_time)
+    from loadbalancer.certificates.authority import Authority
 
-    jobs = Jobs()
-    service = Service(Renewal(without_one, folder, issue, wall_time, new_rng(), jobs).run, "certificates")
-    service.start()
-    try:
-        yield
-    finally:
-        await service.stop()
-        await jobs.cancel()
+    return Authority(
+        directory=settings.acme_directory,
+        email=settings.acme_email,
+        root=settings.acme_root,
+        account_key=folder.account,
+        show=folder.proof,
+        clock=wall_time,
+        by_http=settings.http_port > 0,
+        profile=settings.acme_profile,
+    )

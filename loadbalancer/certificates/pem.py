@@ -1,14 +1,20 @@
-"""Reads and makes certificates as PEM text. One certificate by hand does without it, and `cryptography`."""
+"""Reads and makes certificates as PEM text."""
+
+from base64 import urlsafe_b64encode
+from collections.abc import Sequence
+from ipaddress import ip_address
 
 from cryptography import x509
+from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import NameOID, ObjectIdentifier
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID, ObjectIdentifier
 
-from loadbalancer.certificates.schedule import Validity
+from loadbalancer.certificates.schedule import DAY, Validity
+from loadbalancer.hostnames import is_address
 from loadbalancer.surroundings import WallClock, date_of
 
-_DAY = 86400.0
+_TEN_YEARS = 3650 * DAY
 
 _ACME_IDENTIFIER = ObjectIdentifier("1.3.6.1.5.5.7.1.31")
 """The extension that proves a host (RFC 8737, section 6.1)."""
@@ -35,6 +41,20 @@ def read(chain: bytes) -> tuple[frozenset[str], Validity]:
     return _names(certificate), validity
 
 
+def identifier(chain: bytes) -> str:
+    """Return the name by which its authority knows a certificate (RFC 9773, section 4.1); empty: none."""
+    certificate = x509.load_pem_x509_certificate(chain)
+    try:
+        issuer = certificate.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value
+    except x509.ExtensionNotFound:
+        return ""
+    if issuer.key_identifier is None:
+        return ""
+    serial = certificate.serial_number
+    parts = issuer.key_identifier, serial.to_bytes(serial.bit_length() // 8 + 1, signed=True)
+    return ".".join(urlsafe_b64encode(part).decode().rstrip("=") for part in parts)
+
+
 def self_signed(host: str, clock: WallClock, proof: bytes = b"") -> bytes:
     """Make a certificate that nobody trusts, with its key.
 
@@ -47,18 +67,99 @@ def self_signed(host: str, clock: WallClock, proof: bytes = b"") -> bytes:
         The key and the certificate.
     """
     private = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "not a trusted certificate")])
-    now = clock()
-    made = (
-        x509.CertificateBuilder(name, name, private.public_key(), x509.random_serial_number())
-        .not_valid_before(date_of(now - _DAY))
-        .not_valid_after(date_of(now + 3650 * _DAY))
-        .add_extension(x509.SubjectAlternativeName([x509.DNSName(host)]), critical=False)
-    )
+    name = _name("not a trusted certificate")
+    made = _begin(name, name, private, clock(), _TEN_YEARS).add_extension(_hosts([host]), critical=False)
     if proof:
         octets = b"\x04\x20" + proof  # an OCTET STRING of 32 bytes, in DER
         made = made.add_extension(x509.UnrecognizedExtension(_ACME_IDENTIFIER, octets), critical=True)
-    return _encode(private) + made.sign(private, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+    return _encode(private) + _signed(made, private)
+
+
+def new_root(clock: WallClock) -> bytes:
+    """Make the key and the certificate of an authority."""
+    private = ec.generate_private_key(ec.SECP256R1())
+    own = x509.SubjectKeyIdentifier.from_public_key(private.public_key())
+    name = _name(f"loadbalancer local authority {own.digest[:4].hex()}")  # Browsers tell roots by name.
+    signs = x509.KeyUsage(
+        digital_signature=False,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        key_cert_sign=True,
+        crl_sign=True,
+        encipher_only=False,
+        decipher_only=False,
+    )
+    made = (
+        _begin(name, name, private, clock(), _TEN_YEARS)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(signs, critical=True)
+        .add_extension(own, critical=False)
+    )
+    return _encode(private) + _signed(made, private)
+
+
+class Root:
+    """An authority that signs certificates of servers.
+
+    Args:
+        text: What `new_root` has made.
+
+    Raises:
+        ValueError: It is something else.
+    """
+
+    def __init__(self, text: bytes) -> None:
+        key = serialization.load_pem_private_key(text, None)
+        if not isinstance(key, ec.EllipticCurvePrivateKey):
+            raise ValueError("the key is of another kind")
+        self._key = key
+        self._own = x509.load_pem_x509_certificate(text)
+        self.certificate = self._own.public_bytes(serialization.Encoding.PEM)
+        """What clients have to trust."""
+
+    def sign(self, hosts: Sequence[str], clock: WallClock, life: float) -> bytes:
+        """Make a key and its certificate, which is valid for hosts for `life` seconds."""
+        private = ec.generate_private_key(ec.SECP256R1())
+        issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
+        made = (
+            _begin(self._own.subject, _name(hosts[0][:64]), private, clock(), life)
+            .add_extension(_hosts(hosts), critical=False)
+            .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
+            .add_extension(issuer, critical=False)
+        )
+        return _encode(private) + _signed(made, self._key)
+
+    def has_signed(self, chain: bytes) -> bool:
+        """Whether a certificate is one of this authority."""
+        try:
+            x509.load_pem_x509_certificate(chain).verify_directly_issued_by(self._own)
+        except (ValueError, InvalidSignature):
+            return False
+        return True
+
+
+def _begin(
+    issuer: x509.Name, subject: x509.Name, key: ec.EllipticCurvePrivateKey, now: float, life: float
+) -> x509.CertificateBuilder:
+    """Begin a certificate. It is valid since yesterday, for clients whose clocks are behind."""
+    made = x509.CertificateBuilder(issuer, subject, key.public_key(), x509.random_serial_number())
+    return made.not_valid_before(date_of(now - DAY)).not_valid_after(date_of(now + life))
+
+
+def _name(text: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text)])
+
+
+def _hosts(hosts: Sequence[str]) -> x509.SubjectAlternativeName:
+    return x509.SubjectAlternativeName(
+        x509.IPAddress(ip_address(host)) if is_address(host) else x509.DNSName(host) for host in hosts
+    )
+
+
+def _signed(made: x509.CertificateBuilder, key: ec.EllipticCurvePrivateKey) -> bytes:
+    return made.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
 
 def _encode(key: ec.EllipticCurvePrivateKey) -> bytes:

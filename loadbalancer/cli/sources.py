@@ -239,18 +239,22 @@ def _check_https(settings: Settings, origin: Origin) -> None:
     for given, needed in (
         ("tls_cert", "tls_key"),
         ("tls_key", "tls_cert"),
-        ("acme_host", "acme_email"),
+        ("acme_profile", "acme_email"),
         ("acme_root", "acme_email"),
-        ("acme_folder", "acme_email"),
     ):
         if getattr(settings, given) and not getattr(settings, needed):
             raise SettingsError(f"{origin(given)}: has no effect without {option_name(needed)}")
+    for given in ("acme_host", "acme_folder"):
+        if getattr(settings, given) and not (settings.acme_email or settings.tls_local):
+            raise SettingsError(f"{origin(given)}: has no effect without --acme-email or --tls-local")
+    if settings.tls_local and settings.acme_email:
+        raise SettingsError(f"{origin('tls_local')}: --acme-email names another authority: take one of them")
     if len(settings.tls_key) != len(settings.tls_cert):
         raise SettingsError(
             f"{origin('tls_key')}: needs one key for each --tls-cert, in their order: "
             f"{len(settings.tls_cert)}, not {len(settings.tls_key)}"
         )
-    if settings.http_port and not (settings.tls_cert or settings.acme_email):
+    if settings.http_port and not settings.https:
         raise SettingsError(f"{origin('http_port')}: has no effect without HTTPS: --acme-email or --tls-cert")
     if settings.http_port == settings.port:
         raise SettingsError(f"{origin('http_port')}: {settings.port} is the port for HTTPS already")

@@ -21,7 +21,7 @@ from functools import partial
 import structlog
 import uvloop
 
-from loadbalancer.certificates.parts import certificate_with
+from loadbalancer.certificates.parts import certificate_with, following
 from loadbalancer.configuration import ServiceSettings
 from loadbalancer.directory import Directory
 from loadbalancer.proxy.accounting import Accounting
@@ -89,8 +89,9 @@ async def _serve(channel: socket.socket, listeners: Sequence[socket.socket]) -> 
         directory = Directory(described(served), new_rng())
         followers = Followers(directory, send)
         pairs = [one.pair() for one in begin.certificates]
-        certificate = certificate_with(settings, pairs) if pairs else None
+        certificate = certificate_with(settings, pairs) if settings.https else None
         async with (
+            following(certificate),
             recording(settings) as records,
             FastLane(
                 directory.table(records), settings, Accounting(directory.metrics, records), begin.admin

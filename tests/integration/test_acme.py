@@ -2,6 +2,7 @@
 
 import http.client
 import random
+import shutil
 import signal
 import ssl
 from collections.abc import Iterator
@@ -13,10 +14,12 @@ import trustme
 
 from loadbalancer.certificates.authority import Authority
 from loadbalancer.certificates.folder import Folder
+from loadbalancer.certificates.held import Held
 from loadbalancer.certificates.renewal import Renewal
 from loadbalancer.surroundings import wall_time
 from loadbalancer.tasks import Jobs
 from tests.harness import LoadBalancer, eventually, free_port, replica, request
+from tests.integration.test_certificates import listed
 from tests.pebble import INSTALLED, REASON, Pebble
 from tests.raw import secure
 
@@ -127,7 +130,9 @@ def test_a_damaged_file_costs_no_certificate(tmp_path: Path) -> None:
         eventually(told, "the log names the file")
         assert str(file) in lb.wait_for("certificate not usable", in_use="the last good one")["reason"]
 
+        lb.wait_for("certificate issued", count=2)
         lb.kill()
+        file.write_text("damaged")
         mark = lb.mark()
         lb.start()
         lb.wait_for("certificate issued", after=mark)
@@ -170,11 +175,11 @@ async def test_an_authority_that_is_away_for_a_day_costs_no_certificate(tmp_path
         by_http=True,
     )
     jobs = Jobs()
-    renewal = Renewal(lambda: ["example.com"], folder, authority.issue, clock, random.Random(1), jobs)
+    renewal = Renewal(lambda: ["example.com"], Held(folder), lambda: authority, clock, random.Random(1), jobs)
     file = folder.certificate("example.com")
 
     async def look() -> bytes:
-        renewal.look()
+        await renewal.look()
         await jobs.finish()
         return file.read_bytes()
 
@@ -186,7 +191,45 @@ async def test_an_authority_that_is_away_for_a_day_costs_no_certificate(tmp_path
     for hour in range(24):
         passed = 61 * DAY + hour * 3600
         assert await look() == first
-    assert 5 <= folder.attempts("example.com").failures <= 12
-    passed += DAY
+    assert folder.attempts("example.com").uncounted == 24
+    passed += 60
     with pebble:
         assert await look() != first
+
+
+def test_an_authority_that_comes_late_costs_seconds(tmp_path: Path) -> None:
+    lb = LoadBalancer("--acme-host", "example.com", "--acme-folder", str(tmp_path), replicas=0)
+    pebble = Pebble(tmp_path, free_port(), lb.port)
+    lb.add_options(*pebble.options)
+    with lb:
+        assert lb.wait_for("certificate not issued", count=2)["again_in"] <= 2
+        assert "there is none: the authority cannot be reached" in listed(lb)[0]["trouble"]
+        with pebble:
+            lb.wait_for("certificate issued")
+        assert listed(lb)[0]["state"] == "valid"
+
+
+def test_sighup_and_a_command_end_the_pause(tmp_path: Path) -> None:
+    with serving(tmp_path, "--acme-host", "example.com", refused=("example.com",)) as (lb, _, _):
+        lb.wait_for("certificate not issued", count=2)
+        lb.process.send_signal(signal.SIGHUP)
+        lb.wait_for("certificate not issued", count=3)
+        assert "the authority refuses" in listed(lb, retry=True)[0]["trouble"]
+        lb.wait_for("certificate not issued", count=4)
+
+
+@pytest.mark.parametrize("by_http", [True, False], ids=["http-01", "tls-alpn-01, workers"])
+def test_an_address_gets_a_certificate(tmp_path: Path, by_http: bool) -> None:
+    options = ("--acme-host", "127.0.0.1", "--workers", "1" if by_http else "2")
+    with serving(tmp_path, *options, by_http=by_http) as (lb, pebble, _):
+        lb.wait_for("certificate issued", host="127.0.0.1")
+        assert status(lb.port, "127.0.0.1", pebble.trust()) == 200
+    assert "certificate not issued" not in str(lb.records)
+
+
+def test_a_folder_that_is_removed_costs_no_client(tmp_path: Path) -> None:
+    with serving(tmp_path, "--acme-host", "example.com") as (lb, pebble, _):
+        lb.wait_for("certificate issued")
+        shutil.move(tmp_path / "certificates", tmp_path / "gone")
+        assert status(lb.port, "example.com", pebble.trust()) == 200
+        lb.wait_for("certificate issued", count=2)

@@ -1,5 +1,7 @@
 """Which certificate a client gets, and what files can do to the one in use."""
 
+import asyncio
+import shutil
 import ssl
 from pathlib import Path
 from typing import Any
@@ -7,30 +9,33 @@ from typing import Any
 import pytest
 import trustme
 
-from loadbalancer.certificates.by_name import LOOK_EVERY, PROOF, CertificateByName
+from loadbalancer.certificates.by_name import PROOF, CertificateByName
 from loadbalancer.certificates.folder import Folder
+from loadbalancer.certificates.held import Held
 from loadbalancer.certificates.schedule import Challenge
 from loadbalancer.tls import PROTOCOLS, KeyPair
 
 HOST = "a.example.com"
+ADDRESSES = "192.0.2.1,2001:db8::1"
 
 
 class Served:
-    """Certificates that a folder has, and the clock by which they are looked at."""
+    """Certificates that a folder has."""
 
     def __init__(self, path: Path, *, by_hand: bool = False) -> None:
         self.authority = trustme.CA()
         self.folder = Folder(path)
-        self.now = 100.0
         own = self.issue("own.example.com")
-        self.certificate = CertificateByName([KeyPair(own, own)], by_hand, self.folder, lambda: self.now)
+        self.certificate = CertificateByName(
+            [KeyPair(own, own)] if by_hand else [], Held(self.folder), ADDRESSES
+        )
 
     def issue(self, *names: str) -> bytes:
         return self.authority.issue_cert(*names).private_key_and_cert_chain_pem.bytes()
 
     def names(self, host: str | None, protocol: str = PROTOCOLS[0]) -> list[Any]:
         """Shake hands as a client does, and return the names in the certificate that it gets."""
-        self.now += LOOK_EVERY
+        asyncio.run(self.certificate.look())
         trust = ssl.create_default_context()
         self.authority.configure_trust(trust)
         trust.check_hostname = False
@@ -59,7 +64,8 @@ def test_each_host_has_its_own(served: Served) -> None:
     served.folder.keep(HOST, served.issue(HOST))
     assert served.names(HOST) == [HOST]
     assert served.names(HOST.upper()) == [HOST]
-    assert served.names(None) == ["own.example.com"]
+    with pytest.raises(ssl.SSLCertVerificationError, match=r"self.signed"):
+        served.names(None)
     with pytest.raises(ssl.SSLError):
         served.names("b.example.com")
 
@@ -115,3 +121,17 @@ def test_only_an_authority_sees_a_proof(served: Served) -> None:
         assert served.names(HOST) == [HOST]
     with pytest.raises(ssl.SSLError):
         served.names(HOST, PROOF)
+
+
+def test_a_host_that_nobody_has_visited_outlasts_the_folder(served: Served) -> None:
+    served.folder.keep(HOST, served.issue(HOST))
+    asyncio.run(served.certificate.look())
+    shutil.rmtree(served.folder.path)
+    assert served.names(HOST) == [HOST]
+
+
+def test_clients_that_name_no_host_get_the_one_for_the_addresses(tmp_path: Path) -> None:
+    served = Served(tmp_path, by_hand=True)
+    assert served.names(None) == ["own.example.com"]
+    served.folder.keep(ADDRESSES, served.issue(*ADDRESSES.split(",")))
+    assert served.names(None) == ["192.0.2.1", "2001:DB8:0:0:0:0:0:1"]

@@ -1,7 +1,9 @@
 """When certificates are ordered, and by which challenge."""
 
 import random
+from itertools import pairwise
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -65,3 +67,51 @@ def test_the_challenges_take_turns() -> None:
     assert [choose({tls, http}, failures) for failures in range(4)] == [http, tls, http, tls]
     assert [choose({tls}, failures) for failures in range(2)] == [tls, tls]
     assert choose((), 0) is None
+
+
+def orders(validity: Validity | None, start: float, end: float, *, counted: bool) -> list[float]:
+    """Return the times of all orders up to the first one after the end, if each fails."""
+    attempts, rng, times = Attempts(), random.Random(1), [start]
+    while times[-1] < end:
+        attempts = (attempts.failed if counted else attempts.not_reached)(times[-1], rng, reason="no")
+        times.append(next_order(validity, attempts, times[-1]))
+    return times
+
+
+def test_what_the_authority_has_not_counted_is_tried_after_seconds_and_then_each_minute() -> None:
+    assert orders(None, NOW, NOW + 10, counted=False)[-1] <= NOW + 15
+    pauses = [after - before for before, after in pairwise(orders(None, NOW, NOW + DAY, counted=False))]
+    assert all(45 <= pause <= 60 for pause in pauses[6:])
+
+
+def test_a_short_life_is_renewed_at_its_half() -> None:
+    assert next_order(Validity(NOW, NOW + 6 * DAY), Attempts(), NOW) == NOW + 3 * DAY
+
+
+@pytest.mark.parametrize("counted", [True, False])
+@pytest.mark.parametrize("life", [300, DAY, 6 * DAY, 90 * DAY])
+def test_no_pause_outlasts_a_certificate(life: float, counted: bool) -> None:
+    validity = Validity(NOW, NOW + life)
+    back = validity.ends - min(life / 50, 900)
+    assert orders(validity, validity.renewal, back, counted=counted)[-1] < validity.ends
+
+
+def test_the_end_of_a_certificate_breaks_no_limit() -> None:
+    times = orders(LIFE, LIFE.renewal, LIFE.ends + 30 * DAY, counted=True)
+    assert min(after - before for before, after in pairwise(times[5:])) >= 720
+    assert times[-1] - times[-2] == pytest.approx(DAY)
+
+
+def test_a_host_that_fails_for_months_is_tried_once_a_day() -> None:
+    times = [time for time in orders(None, NOW, NOW + 100 * DAY, counted=True) if time > NOW + 4 * DAY]
+    assert {round(after - before) for before, after in pairwise(times)} == {DAY}
+
+
+def test_advice_brings_a_renewal_forward_and_never_puts_it_off() -> None:
+    assert next_order(LIFE, Attempts(), NOW, NOW + DAY) == NOW + DAY
+    assert next_order(LIFE, Attempts(), NOW, NOW + 99 * DAY) == NOW + 60 * DAY
+
+
+def test_the_orders_of_earlier_releases_still_count() -> None:
+    attempts = Attempts.model_validate_json(f'{{"failures":3,"last":{NOW},"pause":500.0}}')
+    assert (next_order(None, attempts, NOW), attempts.trouble) == (NOW + 500, "earlier orders have failed")

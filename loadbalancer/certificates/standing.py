@@ -1,0 +1,104 @@
+"""How a certificate is doing, in the words that `status`, the page, events and metrics share. No I/O."""
+
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Literal
+
+from loadbalancer.certificates.schedule import DAY, Validity
+from loadbalancer.surroundings import date_of
+
+WARNING, WARNING_SHARE = 14 * DAY, 1 / 4
+"""A certificate is ending when less than both is left: these seconds, and this share of its life."""
+
+Source = Literal["acme", "local", "file"]
+
+RETRY = "`loadbalancer certificates --retry` or SIGHUP"
+REPLACE = f"put a good certificate and its key in place, then {RETRY}"
+MEND = f"docs/https.md#what-goes-wrong; {RETRY} tries again at once"
+
+
+class State(StrEnum):
+    """The state of a certificate."""
+
+    VALID = "valid"
+    ORDERING = "ordering"
+    """There is none yet, and nothing has failed."""
+    FAILING = "failing"
+    """There is one, but the next one cannot be had."""
+    ENDING = "ending"
+    """It should have been renewed by now."""
+    EXPIRED = "expired"
+    MISSING = "missing"
+    """There is none, and none can be had."""
+
+
+_WORDS = {
+    State.FAILING: "it cannot be renewed",
+    State.ENDING: "it ends soon",
+    State.EXPIRED: "it has expired",
+    State.MISSING: "there is none",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class CertificateState:
+    """A certificate: when it ends, when the next one is ordered, and what is wrong with it."""
+
+    name: str
+    hosts: list[str]
+    source: Source
+    state: State
+    ends: str | None
+    renews: str | None
+    trouble: str | None
+    remedy: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class Standing:
+    """What is known of a certificate.
+
+    Args:
+        name: Its subject, or the file of one by hand.
+        hosts: The hosts that it is for.
+        source: Where it comes from.
+        validity: Of the one in use; None: there is none, or it is one by hand whose dates cannot be read.
+        fault: Why the next one cannot be had; empty: nothing has failed.
+        renews: The time of the next order; None: none is planned.
+    """
+
+    name: str
+    hosts: list[str]
+    source: Source
+    validity: Validity | None
+    fault: str = ""
+    renews: float | None = None
+
+    def state(self, now: float) -> State:
+        """Return the state at a time."""
+        if self.validity is None and self.fault:
+            return State.MISSING
+        if self.validity is None:
+            return State.VALID if self.source == "file" else State.ORDERING
+        left = self.validity.ends - now
+        if left <= 0:
+            return State.EXPIRED
+        if left < min(WARNING, WARNING_SHARE * self.validity.life):
+            return State.ENDING
+        return State.FAILING if self.fault else State.VALID
+
+    def describe(self, now: float) -> CertificateState:
+        """Return what users see at a time."""
+        state = self.state(now)
+        trouble = ": ".join(filter(None, (_WORDS.get(state), self.fault))) or None
+        remedy = REPLACE if self.source == "file" else MEND
+        ends = written(self.validity.ends) if self.validity is not None else None
+        renews = written(self.renews) if self.renews is not None else None
+        return CertificateState(
+            self.name, self.hosts, self.source, state, ends, renews, trouble, remedy if trouble else None
+        )
+
+
+def written(time: float) -> str:
+    """Write a time as in RFC 3339, in UTC."""
+    return date_of(time).strftime("%Y-%m-%dT%H:%M:%SZ")

@@ -1,0 +1,111 @@
+"""What users see of their certificates, those with a mistake, and those for their own machine."""
+
+import http.client
+import json
+import signal
+import ssl
+from contextlib import closing
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trustme
+
+from tests.harness import PATIENCE, LoadBalancer, eventually
+from tests.raw import secure
+
+
+def ask(lb: LoadBalancer, path: str, method: str = "GET") -> http.client.HTTPResponse:
+    """Send a request, whatever the certificate is."""
+    anyone = ssl.create_default_context()
+    anyone.check_hostname, anyone.verify_mode = False, ssl.CERT_NONE
+    connection = http.client.HTTPSConnection("127.0.0.1", lb.port, context=anyone, timeout=PATIENCE)
+    connection.request(method, path, headers={"Connection": "close"})
+    return connection.getresponse()
+
+
+def listed(lb: LoadBalancer, *, retry: bool = False) -> Any:
+    """Return the list of the certificates."""
+    with ask(lb, "/lb/certificates/retry", "POST") if retry else ask(lb, "/lb/certificates") as answer:
+        return json.load(answer)["message"]["certificates"]
+
+
+def trusted(lb: LoadBalancer, host: str, trust: ssl.SSLContext) -> bool:
+    try:
+        secure(lb.port, host, trust).close()
+    except ssl.SSLError:
+        return False
+    return True
+
+
+def test_the_end_is_in_the_list_the_metrics_the_events_and_the_log(tmp_path: Path) -> None:
+    file = str(tmp_path / "old.pem")
+    old = trustme.CA().issue_cert("old.example", not_after=datetime.fromtimestamp(1e9, UTC))
+    old.private_key_and_cert_chain_pem.write_to_path(file)
+    with LoadBalancer("--tls-cert", file, "--tls-key", file, replicas=0) as lb:
+        lb.wait_for("certificate expired", cert=file)
+        (shown,) = listed(lb)
+        assert (shown["hosts"], shown["state"]) == (["old.example"], "expired")
+        assert shown["ends"] == "2001-09-09T01:46:40Z"
+        metrics = ask(lb, "/lb/metrics").read().decode()
+        assert (
+            f'lb_certificate_expiry_timestamp_seconds{{certificate="{file}",source="file"}} 1e+09' in metrics
+        )
+        assert f'lb_certificate_state{{certificate="{file}",state="expired"}} 1' in metrics
+        with closing(ask(lb, "/lb/events?recent=10")) as events:
+            assert b"it has expired" in next(line for line in events if b'"certificate"' in line)
+
+
+@pytest.mark.parametrize("workers", ["1", "2"])
+def test_one_with_a_mistake_is_told_and_the_others_serve(tmp_path: Path, workers: str) -> None:
+    authority, trust = trustme.CA(), ssl.create_default_context()
+    authority.configure_trust(trust)
+    first, second = tmp_path / "first.example", tmp_path / "second.example"
+
+    def issue(file: Path) -> None:
+        file.write_bytes(authority.issue_cert(file.name).private_key_and_cert_chain_pem.bytes())
+
+    issue(second)
+    options = [str(word) for file in (first, second) for word in ("--tls-cert", file, "--tls-key", file)]
+    with LoadBalancer(*options, "--workers", workers, replicas=0) as lb:
+        assert "No such file" in lb.wait_for("certificate missing", cert=str(first))["reason"]
+        assert [one["state"] for one in listed(lb)] == ["missing", "valid"]
+        assert trusted(lb, second.name, trust)
+
+        issue(first)
+        second.write_text("damaged")
+        mended, damaged = listed(lb, retry=True)
+        assert (mended["state"], damaged["state"]) == ("valid", "failing")
+        assert "as PEM text" in damaged["trouble"]
+        eventually(lambda: trusted(lb, first.name, trust), "the mended one is in use")
+        assert trusted(lb, second.name, trust), "the last good one stays"
+
+
+def test_one_that_only_openssl_can_read_serves(tmp_path: Path) -> None:
+    file = tmp_path / "odd.pem"
+    text = trustme.CA().issue_cert("odd.example").private_key_and_cert_chain_pem.bytes()
+    file.write_bytes(text.replace(b" CERTIFICATE-", b" TRUSTED CERTIFICATE-"))
+    with LoadBalancer("--tls-cert", str(file), "--tls-key", str(file), replicas=0) as lb:
+        assert [(one["state"], one["ends"]) for one in listed(lb)] == [("valid", None)]
+
+
+def test_https_on_ones_own_machine(tmp_path: Path) -> None:
+    def trust_in(root: str) -> ssl.SSLContext:
+        trust = ssl.create_default_context(cafile=root)
+        trust.verify_flags |= ssl.VERIFY_X509_STRICT
+        return trust
+
+    options = ("--tls-local", "--acme-folder", str(tmp_path))
+    with LoadBalancer(*options, replicas=0) as lb:
+        root = lb.wait_for("certificates are signed here")["root"]
+        trust = trust_in(root)
+        assert all(trusted(lb, host, trust) for host in ("localhost", "127.0.0.1", "::1"))
+        assert not trusted(lb, "shop.test", trust)
+    assert "PRIVATE" not in Path(root).read_text()
+    with LoadBalancer(*options, "--acme-host", "shop.test", "--workers", "2", replicas=0) as lb:
+        assert trusted(lb, "shop.test", trust), "the root stays"
+        Path(root).with_suffix(".key").unlink()
+        lb.process.send_signal(signal.SIGHUP)
+        lb.wait_for("certificate issued", host="localhost")
+        eventually(lambda: trusted(lb, "localhost", trust_in(root)), "the new root has signed")
