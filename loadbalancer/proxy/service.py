@@ -6,10 +6,11 @@ look up.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Self
 from urllib.parse import unquote_to_bytes
 
+from loadbalancer.answers import Answer, answer
 from loadbalancer.configuration import DEFAULT
 from loadbalancer.hostnames import named_in
 from loadbalancer.proxy.accounting import Accounting
@@ -104,7 +105,7 @@ class Services:
         ValueError: Two services have the same address.
     """
 
-    __slots__ = ("_hosts", "_wildcards", "alone", "every")
+    __slots__ = ("_hosts", "_hsts_of_all", "_wildcards", "alone", "every")
 
     def __init__(self, table: Iterable[tuple[Address, Service]]) -> None:
         hosts: dict[bytes, dict[bytes, Service]] = {}
@@ -117,6 +118,9 @@ class Services:
         self._wildcards = any(host.startswith(b"*") for host in hosts)
         self.every = tuple({service: None for paths in hosts.values() for service in paths.values()})
         """All services."""
+        told = {service.router.hsts for service in self.every}
+        self._hsts_of_all = told.pop() if len(told) == 1 else None
+        """What all services tell browsers. It holds where the host is unknown."""
         everywhere = hosts.get(b"", {}).get(b"")
         self.alone = everywhere if self.every == (everywhere,) else None
         """The only service, which is at every address; None: `find` tells."""
@@ -141,6 +145,25 @@ class Services:
         paths = self._hosts.get(host) or self._paths_of(host)  # The usual spelling has no port.
         return paths.whole or paths.find(target)
 
+    def at(self, host: bytes, target: bytes) -> Service | None:
+        """Return the service whose `--hsts` holds for an answer of our own; None: there is none.
+
+        Browsers remember it for a whole host, so for a path without a service another one of the host tells.
+        """
+        return self.find(host, target) or self._paths_of(host).widest
+
+    def secured(self, ours: Answer, scheme: str, host: bytes = b"", target: bytes = b"/") -> Answer:
+        """Return an answer of our own with what keeps its client on HTTPS."""
+        service = self.at(host, target)
+        hsts = service.router.hsts if service is not None else self._hsts_of_all
+        if hsts is None or scheme != "https":
+            return ours
+        return replace(ours, headers=(*ours.headers, (hsts[0].decode(), hsts[1].decode())))
+
+    def refusal(self, error: Exception, scheme: str) -> Answer:
+        """Return the answer to bytes that have not become a request."""
+        return self.secured(answer(error), scheme)
+
     def _paths_of(self, host: bytes) -> "_Paths":
         """Return the services for a host in an unusual spelling, or for one without an address of its own."""
         name = named_in(host)
@@ -155,10 +178,11 @@ class _Paths:
         services: Each with its path. The first that covers the path of a request counts.
     """
 
-    __slots__ = ("_services", "whole")
+    __slots__ = ("_services", "whole", "widest")
 
     def __init__(self, services: Sequence[tuple[bytes, Service]]) -> None:
         self._services = services
+        self.widest = services[-1][1] if services else None
         self.whole = services[0][1] if services and not services[0][0] else None
         """The service that has all paths; None: `find` tells."""
 

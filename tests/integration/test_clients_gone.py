@@ -161,8 +161,17 @@ def test_the_same_with_tls(with_tls: LoadBalancer) -> None:
     check_ends(with_tls, tls, tls)
 
 
+@pytest.mark.parametrize("version", [b"1.0", b"1.1"])
+def test_a_quick_answer_reaches_a_client_that_ends_its_side_first(lb: LoadBalancer, version: bytes) -> None:
+    """As `printf … | nc -N` does."""
+    with connect(lb) as client:
+        client.sendall(b"GET /quick HTTP/%b\r\nHost: x\r\n\r\n" % version)
+        client.shutdown(socket.SHUT_WR)
+        assert statuses(read_all(client)) == [200]
+
+
 def test_an_option_serves_clients_that_end_their_side_first() -> None:
-    """As `printf … | nc` does. Without the option such a client has gone."""
+    """As `printf … | nc` does. Without the option such a client has gone after a second."""
     asked = b"GET /quick HTTP/1.1\r\nHost: x\r\n\r\n"
     with LoadBalancer("--half-close", "--command", replica("working"), replicas=1) as lb:
         for count in (1, 3):

@@ -23,7 +23,7 @@ def lb(lane: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoadBala
     trustme.CA().issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(both)
     with LoadBalancer(
         *("--lane", lane, "--command", replica("scripted"), "--tls-cert", str(both), "--tls-key", str(both)),
-        *("--private", "/internal", "--max-body", str(SIZES[-1])),
+        *("--private", "/internal", "--hsts", "60", "--max-body", str(SIZES[-1])),
         replicas=1,
     ) as running:
         yield running
@@ -48,3 +48,10 @@ def test_curl_gets_the_status(lb: LoadBalancer, tmp_path: Path, path: str, size:
     for way in [("-T", file.name), ("--data-binary", f"@{file.name}")] * TIMES:
         done = subprocess.run([*curl, *way], capture_output=True, text=True, timeout=PATIENCE)
         assert (done.stdout, done.stderr) == (f"2 {status}", "")
+
+
+@pytest.mark.parametrize("version", ["--http1.1", "--http2"])
+@pytest.mark.parametrize("path", ["/internal", "/rep", "/lb/nothing"])
+def test_our_own_answers_keep_browsers_on_https(lb: LoadBalancer, version: str, path: str) -> None:
+    curl = ["curl", "-sSki", "--noproxy", "*", version, f"https://127.0.0.1:{lb.port}{path}"]
+    assert b"strict-transport-security: max-age=60\r\n" in subprocess.check_output(curl, timeout=PATIENCE)

@@ -9,7 +9,6 @@ from typing import Any
 from hypercorn.events import Closed, Event, RawData, Updated
 from hypercorn.protocol.h11 import H2ProtocolAssumedError
 
-from loadbalancer.answers import answer
 from loadbalancer.errors import LoadBalancerError
 from loadbalancer.proxy.asgi.http1 import Http1
 from loadbalancer.proxy.asgi.http2 import Http2
@@ -21,8 +20,8 @@ from loadbalancer.proxy.fast.http2.frames import ErrorCode, goaway
 from loadbalancer.proxy.fast.login import Login
 from loadbalancer.proxy.fast.peer import Peer
 
-PACKET = 64 * 1024
-"""Maximum bytes that are read at once."""
+PACKET = 16 * 1024
+"""Maximum bytes that a turn of the loop takes of one connection."""
 
 
 class HypercornConnection(asyncio.StreamReaderProtocol):
@@ -65,7 +64,7 @@ class HypercornConnection(asyncio.StreamReaderProtocol):
             self.lane.admit(self)
         except LoadBalancerError as error:
             self.lane.accounting.refused(error.status)
-            refusal = own_answer(answer(error), close=True)
+            refusal = own_answer(self.lane.services.refusal(error, self.peer.scheme), close=True)
             self.write(goaway(0, ErrorCode.ENHANCE_YOUR_CALM, str(error)) if http2 else refusal)
             self.end()
         if http2:
@@ -88,24 +87,30 @@ class HypercornConnection(asyncio.StreamReaderProtocol):
                     self.lane.becomes(self, "http2")
                     await self._speaker.initiate()
                     await self._speaker.handle(RawData(error.data))
+                if len(data) == PACKET:
+                    await asyncio.sleep(0)
                 del data  # or an idle connection would keep it
                 await self.taken()
         self._client_ended()
 
     def _client_ended(self) -> None:
-        """The client sends no more. It waits only for the end of a tunnel, or with `--half-close`."""
+        """The client sends no more. It may wait for the end of a tunnel, or for its answer."""
         clients = [stream.client for stream in self._speaker.in_flight]
         tunnels = [client for client in clients if client.stage is Stage.TUNNEL]
-        waiting = [client for client in clients if client.request_whole and not client.endless]
-        self._last = self._writer.can_write_eof() and bool(
-            tunnels or (waiting and self.lane.limits.half_close)
-        )
+        self._last = self._writer.can_write_eof() and (bool(tunnels) or self._waits())
         if not clients:
             self._close()
         elif not self._last:
             self.abort()
         for client in tunnels:
             client.receive(b"", [])
+
+    def _waits(self) -> bool:
+        """Whether a client that has ended its side is taken to wait for an answer: see `Client.has_left`."""
+        may = self._writer.can_write_eof() and (
+            self.lane.limits.half_close or isinstance(self._speaker, Http1)
+        )
+        return may and not all(stream.client.has_left() for stream in self._speaker.in_flight)
 
     # -- for Hypercorn and the requests --------------------------------------------------------------------
 
@@ -221,4 +226,4 @@ class HypercornConnection(asyncio.StreamReaderProtocol):
     @property
     def gone(self) -> bool:
         """Whether the client has gone, although nobody has told so yet."""
-        return not self.lane.limits.half_close and has_ended(self.transport)
+        return not self.lane.limits.half_close and has_ended(self.transport) and not self._waits()

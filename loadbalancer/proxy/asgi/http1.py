@@ -13,7 +13,6 @@ from hypercorn.events import Event as ConnectionEvent
 from hypercorn.protocol.events import Body, Event, StreamClosed, Trailers
 from hypercorn.protocol.h11 import STREAM_ID, H2ProtocolAssumedError, H11Protocol, H11WSConnection
 
-from loadbalancer.answers import answer
 from loadbalancer.errors import BadRequestError, HeadTooLargeError, LoadBalancerError, UpstreamGarbledError
 from loadbalancer.proxy.asgi.stream import Head, HypercornStream, Owner, hypercorn_parts
 from loadbalancer.proxy.fast.answer_head import REASONS, AnswerHead, complete
@@ -183,7 +182,8 @@ class Http1(H11Protocol):
         if status_code == 431:
             error = self._too_large()
         self.lane.accounting.refused(error.status)
-        await self.send(RawData(own_answer(answer(error), close=True, head_only=self._parser.head_only)))
+        refusal = self.lane.services.refusal(error, self.lane.scheme)
+        await self.send(RawData(own_answer(refusal, close=True, head_only=self._parser.head_only)))
 
     def _too_large(self) -> HeadTooLargeError:
         return HeadTooLargeError(f"the head is longer than {self.lane.limits.head} bytes")

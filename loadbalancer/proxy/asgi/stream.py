@@ -136,7 +136,7 @@ class HypercornStream:
         writing, self._writing = self._writing, None
         if writing is not None:
             self._speaker.lane.cancel(writing)
-        self.client.abandon()
+        self.client.cancel()
 
     # -- for `ClientStream`: see `http2.stream.Stream` -------------------------------------------------------
 

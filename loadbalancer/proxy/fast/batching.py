@@ -1,4 +1,4 @@
-"""Writes to sockets, several in a row.
+"""What a socket gets of a turn of the loop: writes several in a row, and reads a bounded share.
 
 A write to a socket wakes the process at its other end if that process sleeps, and a wake-up costs about a
 tenth of the CPU time of a request. Between two writes, the process has handled the first and sleeps again. So
@@ -12,6 +12,13 @@ from typing import Any, Final
 
 BATCH: Final = 32
 """Maximum number of messages in a batch. The first waits until the last has come, which is about 0.4 ms."""
+
+
+SHARE: Final = 32 * 1024
+"""Bytes of chunks or frames that a turn takes of one connection. Each costs time, and they may be tiny."""
+
+FULL: Final = 250_000
+"""Bytes of a read that fills the buffer of the event loop, which would read on, 32 times in one turn."""
 
 
 class WriteBatch:
@@ -63,11 +70,15 @@ class BatchedTransport:
         batch: The batch of the lane.
     """
 
-    __slots__ = ("_batch", "_transport", "is_closing")
+    __slots__ = ("_batch", "_resting", "_transport", "held", "is_closing")
 
     def __init__(self, transport: asyncio.Transport, batch: WriteBatch) -> None:
         self._transport = transport
         self._batch = batch
+        self.held = False
+        """Whether no bytes are received for now."""
+        self._resting = 0
+        """Calls of `share` whose next turn is not over."""
         self.is_closing: Callable[[], bool] = transport.is_closing
         """Whether the connection is closed, or is being closed."""
 
@@ -104,13 +115,38 @@ class BatchedTransport:
         self._write_batch()
         self._transport.abort()
 
-    def pause_reading(self) -> None:
-        """Receive no more bytes for now."""
-        self._transport.pause_reading()
+    def hold(self, held: bool) -> None:
+        """Pause or resume receiving bytes."""
+        if held is self.held:
+            return
+        self.held = held
+        if self._resting or self._transport.is_closing():
+            return
+        if held:
+            self._transport.pause_reading()
+        else:
+            self._transport.resume_reading()
 
-    def resume_reading(self) -> None:
-        """Receive bytes again."""
-        self._transport.resume_reading()
+    def share(self, data: bytes, most: int, receive: Callable[[bytes], None]) -> bytes:
+        """Return the part of a large read that this turn takes, and read no more before the next turn.
+
+        Args:
+            data: The bytes that were read.
+            most: Maximum size of the part.
+            receive: Gets the others in the next turn.
+        """
+        if not self.held and not self._resting and not self._transport.is_closing():
+            self._transport.pause_reading()
+        self._resting += 1
+        asyncio.get_running_loop().call_soon(self._go_on, data[most:], receive)
+        return data[:most]
+
+    def _go_on(self, rest: bytes, receive: Callable[[bytes], None]) -> None:
+        if rest and not self._transport.is_closing():
+            receive(rest)
+        self._resting -= 1
+        if not self.held and not self._resting and not self._transport.is_closing():
+            self._transport.resume_reading()
 
     def get_extra_info(self, name: str) -> Any:
         """Information about the connection: see `asyncio.BaseTransport`."""

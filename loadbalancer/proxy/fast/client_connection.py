@@ -9,11 +9,11 @@ from typing import Any, Final
 
 from mypy_extensions import mypyc_attr
 
-from loadbalancer.answers import Answer, answer
+from loadbalancer.answers import Answer
 from loadbalancer.errors import HeadTimeoutError, LoadBalancerError
 from loadbalancer.proxy.delivery import LINGER, LINGER_IN_ALL, Ending, abort, has_ended
 from loadbalancer.proxy.fast.answer_head import AnswerHead
-from loadbalancer.proxy.fast.batching import BatchedTransport
+from loadbalancer.proxy.fast.batching import FULL, SHARE, BatchedTransport
 from loadbalancer.proxy.fast.bodies import Framing
 from loadbalancer.proxy.fast.client import NEWS, Client, ClientGoneError, Stage
 from loadbalancer.proxy.fast.client_side import END_OF_HEAD, ClientSide, ClientState, Received
@@ -46,8 +46,7 @@ async def converse(client: "ClientConnection") -> None:
     """Serve the requests of a connection, one after the other, until the client has gone."""
     with suppress(ClientGoneError):
         while True:
-            request = client.next_request() or await NEWS
-            await serve(client, request)
+            await serve(client, client.next_request() or await NEWS)
             client.finished()
 
 
@@ -63,7 +62,6 @@ class ClientConnection(Client):
     __slots__ = (
         "_ending",
         "_login",
-        "_paused",
         "_served",
         "_source",
         "_writer",
@@ -78,8 +76,6 @@ class ClientConnection(Client):
         self.peer: Peer
         self.transport: BatchedTransport
         self._source = source
-        self._paused = False
-        """Whether the client is not read at the moment."""
         self._served = False
         """Whether the connection has had a request."""
         self._login = Login()
@@ -114,6 +110,8 @@ class ClientConnection(Client):
     def data_received(self, data: bytes) -> None:
         """Find a request in the bytes, or pass a part of one on."""
         lane, side = self.lane, self.side
+        if len(data) > SHARE and (side.in_chunks or len(data) > FULL):
+            data = self.transport.share(data, SHARE if side.in_chunks else len(data), self.data_received)
         lane.tallies.received += len(data)
         try:
             if side.state is _IDLE and not self.write_held and self._login.upstream is None:
@@ -129,11 +127,7 @@ class ClientConnection(Client):
             self.defect(error)
 
     def eof_received(self) -> bool:
-        """The client sends no more, and so has gone.
-
-        It could still wait for an answer (RFC 9112, section 9.6). But almost always it has closed the whole
-        connection, which looks the same. So only `--half-close` lets a client wait, except in a tunnel.
-        """
+        """The client sends no more: see `Client.has_left`."""
         halves = self.transport.can_write_eof()  # asyncio cannot close one half of a TLS connection
         state = self.side.state
         if halves and state is _TUNNEL and self.replica is not None:
@@ -142,9 +136,10 @@ class ClientConnection(Client):
             self.resume(Answered())
             return True
         if state is _ANSWER or state is _BODY:
-            waits = halves and self.lane.limits.half_close and state is _ANSWER and not self.endless
-            self.half_closed = waits
-            if not waits:
+            self.half_closed = halves and state is _ANSWER and not self.has_left()
+            if self.half_closed:
+                self.lane.paused.add(self)
+            else:
                 self.fail(ClientGoneError())
                 self.transport.abort()
         elif halves:
@@ -251,10 +246,9 @@ class ClientConnection(Client):
         writer, lane = self._writer, self.lane
         if writer is None:
             keeps = self.request.keep_alive  # the request and its answer were usual
-            self.stage, self.collecting = _NONE, False
         else:
             keeps, self._writer = writer.keeps, None
-            self.clear()
+        self.clear()
         self._served = True
         if side.state is _CLOSED or side.state is _CLOSING:
             return
@@ -266,7 +260,7 @@ class ClientConnection(Client):
             self.deadline = lane.now + lane.limits.idle_timeout
         else:
             self._linger(LINGER_IN_ALL)
-        if self._paused:
+        if self.transport.held:
             self.regulate()
 
     # -- for `serve`: see `Client` -------------------------------------------------------------------------
@@ -275,7 +269,11 @@ class ClientConnection(Client):
     def gone(self) -> bool:
         """See `Client.gone`."""
         transport = self.transport
-        return not self.lane.limits.half_close and not transport.is_closing() and has_ended(transport)
+        if self.lane.limits.half_close or transport.is_closing():
+            return False
+        return (self.half_closed or has_ended(transport)) and (
+            not transport.can_write_eof() or self.has_left()
+        )
 
     @property
     def last(self) -> bool:
@@ -374,13 +372,11 @@ class ClientConnection(Client):
         if self.transport.is_closing():
             return
         pause = self.side.unread or self.must_wait
-        if pause is not self._paused:
-            self._paused = pause
+        if pause is not self.transport.held:
+            self.transport.hold(pause)
             if pause:
-                self.transport.pause_reading()
                 self.lane.paused.add(self)
-            else:
-                self.transport.resume_reading()
+            elif not self.half_closed:
                 self.lane.paused.discard(self)
 
     # -- ends ----------------------------------------------------------------------------------------------
@@ -402,7 +398,13 @@ class ClientConnection(Client):
             self.fail(error)
         else:
             self.lane.accounting.refused(error.status)
-            self._write(own_answer(answer(error), close=True, head_only=self.side.head_only))
+            self._write(
+                own_answer(
+                    self.lane.services.refusal(error, self.peer.scheme),
+                    close=True,
+                    head_only=self.side.head_only,
+                )
+            )
             self._close(unread=True)
 
     def _close(self, *, unread: bool = False) -> None:
@@ -416,7 +418,7 @@ class ClientConnection(Client):
             unread: Whether the client has sent, or may still send, bytes that are not read.
         """
         side = self.side
-        unread = unread or side.state is _BODY or side.state is _REST or self._paused or side.unread
+        unread = unread or side.state is _BODY or side.state is _REST or self.transport.held or side.unread
         if self.transport.is_closing():
             return
         side.stop_reading()

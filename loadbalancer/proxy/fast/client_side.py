@@ -140,6 +140,11 @@ class ClientSide:
         """Whether the buffer has bytes after the current request."""
         return bool(self._buffer) and self.state is not ClientState.HEAD
 
+    @property
+    def in_chunks(self) -> bool:
+        """Whether the next bytes are chunks of a body."""
+        return isinstance(self._body, ChunkedReader)
+
     def begun(self, data: bytes) -> bytes:
         """Return the beginning of a head, with the next bytes."""
         return self._buffer + data

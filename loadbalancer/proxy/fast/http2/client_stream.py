@@ -5,12 +5,12 @@ from typing import Any, Final, Protocol
 
 from mypy_extensions import mypyc_attr
 
-from loadbalancer.answers import Answer, answer, encode
+from loadbalancer.answers import Answer, encode
 from loadbalancer.errors import LoadBalancerError, UpstreamGarbledError
 from loadbalancer.proxy.delivery import LINGER
 from loadbalancer.proxy.fast.answer_head import AnswerHead, complete
 from loadbalancer.proxy.fast.bodies import ChunkedReader
-from loadbalancer.proxy.fast.client import Client, ClientGoneError, Stage
+from loadbalancer.proxy.fast.client import Client, ClientGoneError, Stage, log_pause
 from loadbalancer.proxy.fast.client_side import END_OF_HEAD
 from loadbalancer.proxy.fast.common import Common
 from loadbalancer.proxy.fast.http2.frames import ErrorCode
@@ -138,7 +138,8 @@ class ClientStream(Client):
         if self._stream.lingers:
             self._connection.reset(self._stream, ErrorCode.NO_ERROR)  # nobody needs the rest of the request
         elif self.stage is Stage.NONE:
-            self._connection.reset(self._stream, ErrorCode.CANCEL)  # the client does not take the answer
+            log_pause(self.limits.idle_timeout)
+            self._connection.reset(self._stream, ErrorCode.CANCEL)
         else:
             self.run_out()
 
@@ -152,9 +153,9 @@ class ClientStream(Client):
 
     def refuse(self, error: LoadBalancerError) -> None:
         """Answer with an error, because the head is no request that can be served."""
-        self.answer(answer(error))
+        self.answer(self.lane.services.refusal(error, self.lane.scheme))
 
-    def abandon(self) -> None:
+    def cancel(self) -> None:
         """The client has cancelled the request, or its connection has ended."""
         self.fail(ClientGoneError())
 

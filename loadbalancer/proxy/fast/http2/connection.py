@@ -8,6 +8,8 @@ from enum import Enum, auto
 from typing import Any
 
 from loadbalancer.proxy.delivery import Ending, has_ended
+from loadbalancer.proxy.fast.batching import SHARE, BatchedTransport
+from loadbalancer.proxy.fast.client import log_pause
 from loadbalancer.proxy.fast.client_side import Received
 from loadbalancer.proxy.fast.common import Common
 from loadbalancer.proxy.fast.http2.client_side import Http2ClientSide
@@ -50,6 +52,7 @@ class Http2Connection(Http2Shell):
         self._requests = Http2ClientSide(peer, lane.limits, lane.ids, lane.read_usual)
         """The side of the connection, which finds the requests."""
         super().__init__(self._requests, transport)
+        self._reading = BatchedTransport(transport, lane.batch)
         self._clients: dict[Stream, ClientStream] = {}
         self.deadline = -math.inf
         """While there are streams, which have deadlines of their own, each check calls `expired`."""
@@ -71,6 +74,8 @@ class Http2Connection(Http2Shell):
     # -- asyncio.Protocol --------------------------------------------------------------------------------
 
     def data_received(self, data: bytes) -> None:
+        if len(data) > SHARE:
+            data = self._reading.share(data, SHARE, self.data_received)
         self.lane.tallies.received += len(data)
         if self.side.state is SideState.CLOSED:
             return
@@ -139,6 +144,9 @@ class Http2Connection(Http2Shell):
                 self.drain()
             case _Waiting.END if not self._ending.over(self.lane.due, self._transport):
                 self._until = self._ending.keep(self.lane.now)
+            case _Waiting.SPACE:
+                log_pause(self.lane.limits.idle_timeout)
+                self.abort()
             case _:
                 self.abort()
 
@@ -234,7 +242,7 @@ class Http2Connection(Http2Shell):
         if len(self._clients) != len(self.side.streams.open):
             open_streams = self.side.streams.open
             for stream in [stream for stream in self._clients if stream.number not in open_streams]:
-                self._clients.pop(stream).abandon()
+                self._clients.pop(stream).cancel()
 
     def _end_if_over(self) -> None:
         side, transport = self.side, self._transport
@@ -274,6 +282,6 @@ class Http2Connection(Http2Shell):
         self._clients.clear()
         for client in clients:
             try:
-                client.abandon()
+                client.cancel()
             except Exception as error:
                 self.lane.defect(error)

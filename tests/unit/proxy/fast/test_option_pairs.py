@@ -114,6 +114,10 @@ async def test_each_option_holds_beside_another(pair: tuple[str, str], http2: bo
         for target in private_targets(options):
             asked, answer = await exchange(lane, source, http2, target, [])
             assert (asked, answer.first) == (None, b"404"), target
+            assert answer[b"strict-transport-security"] == hsts
+        for target, status in [(b"/lb/x", b"502"), (b"/a#b", b"400")]:
+            _, answer = await exchange(lane, source, http2, target, [])
+            assert (answer.first, answer[b"strict-transport-security"]) == (status, hsts)
         for target, sent in [
             (b"/a/b/rep?q=/a", []),
             (b"/a%2Fb/rep?q=/a", FORGED[:1]),

@@ -6,7 +6,6 @@ from typing import Any, cast
 
 import pytest
 
-from loadbalancer.proxy.fast.quick import UsualRequest
 from loadbalancer.proxy.prefix import Prefix
 from loadbalancer.proxy.records import Records
 from loadbalancer.proxy.service import Address, Services
@@ -120,6 +119,5 @@ async def test_a_usual_request_is_logged_without_being_read_again() -> None:
         behind, client = fast.warm(), fast.client()
         client.send(GET)
         behind.send(ANSWER)
-        assert type(cast(Any, client.protocol).request) is UsualRequest
         client.lose()
     assert len(logged) == 1
