@@ -219,9 +219,11 @@ class Settings(ServiceOptions):
         60.0, description="maximum seconds until a replica begins or continues its answer"
     )
     head_timeout: Seconds = Field(15.0, description="maximum seconds to receive the head of a request")
-    idle_timeout: Seconds = Field(75.0, description="seconds after which an idle client connection is closed")
+    idle_timeout: Seconds = Field(
+        75.0, description="seconds after which an idle client connection is closed, also in a paused download"
+    )
     half_close: bool = Field(
-        False, description="answer clients that end their side first; default: they have gone"
+        False, description="let clients that end their side first wait for their answers; default: for 1 s"
     )
     tunnel_idle_timeout: SecondsOrZero = Field(
         0.0, description="seconds without data after which a tunnel or an event stream ends; 0: never"
