@@ -2,8 +2,8 @@
 
 Migrations of a database are the usual case: several replicas that migrate at the same time disturb each
 other, and a version whose migration fails must not replace one that serves. Nothing is recorded before the
-command has succeeded. So if the load balancer is killed meanwhile, the next one ends the command and goes on
-with the replicas as they are.
+command has succeeded. So if the load balancer is killed meanwhile, the command gets SIGTERM and its grace,
+and the next load balancer goes on with the replicas as they are.
 """
 
 import asyncio
@@ -109,7 +109,7 @@ async def run_once(backend: Backend, version: Version, grace: float, tell: Calla
     Raises:
         BackendError: It could not be started.
     """
-    one = Instance(BEFORE, version)
+    one = Instance(BEFORE, version, grace=grace)
 
     async def tell_all() -> None:
         ended = one.lost.done()

@@ -3,14 +3,16 @@
 import asyncio
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.backends.process import ProcessBackend
+from loadbalancer.fleet.backends.processes import is_group_alive
 from loadbalancer.fleet.beforehand import run_once
 from loadbalancer.service.version import ServiceSpec, Version
-from tests.harness import PATIENCE, LoadBalancer, free_port, replica, until
+from tests.harness import PATIENCE, LoadBalancer, eventually, free_port, replica, until
 from tests.integration.test_deploy import command
 
 NOTE = "sh -c 'echo applying $A in $SERVER_VERSION; exit $B'"
@@ -25,7 +27,7 @@ async def test_a_command_gets_what_a_replica_gets_and_may_end_in_peace() -> None
         return Version(number=4, spec=ServiceSpec(command=text, env=(("A", "x"), ("B", "3"))))
 
     async def has_begun() -> bool:
-        return any(one.lines._kept for one in backend._running.values())
+        return any(one.tail for one in backend._running.values())
 
     try:
         assert await run_once(backend, version("sh -c 'echo $A $PORT | cut -c 1-3'"), 5, said.extend) == ""
@@ -80,3 +82,18 @@ def test_serve_ends_with_the_reason_if_its_command_fails() -> None:
     assert ended.returncode == 1
     assert "the command of --before exited with code 1; last output: locked" in ended.stderr
     assert "replica starting" not in ended.stderr
+
+
+@pytest.mark.parametrize(("then", "grace"), [("exit", "600"), (":", "2")], ids=["it ends", "it goes on"])
+def test_a_command_gets_its_grace_when_the_load_balancer_is_killed(
+    tmp_path: Path, then: str, grace: str
+) -> None:
+    undone = tmp_path / "undone"
+    script = f'trap "echo undoing; sleep 0.1; touch {undone}; {then}" TERM; echo $$; '
+    script += "for _ in $(seq 600); do sleep 0.1; done"
+    with LoadBalancer("--stop-timeout", grace, replicas=1) as lb:
+        assert lb.call("POST", "/lb/deploy", {"before": f"sh -c '{script}'"}).status == 202
+        group = int(lb.wait_for("output", replica="before")["line"])
+        lb.kill()
+        eventually(lambda: not is_group_alive(group), "the command has ended")
+    assert undone.exists()

@@ -12,11 +12,13 @@ import sys
 import textwrap
 from collections.abc import AsyncIterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+from structlog.testing import capture_logs
 
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.backends import processes
+from loadbalancer.fleet.backends import machine, processes
 from loadbalancer.fleet.backends.base import Instance, ReplicaSpec
 from loadbalancer.fleet.backends.ports import PORTS, Ports, _can_bind, _claim
 from loadbalancer.fleet.backends.process import ProcessBackend
@@ -175,6 +177,39 @@ async def test_a_replica_that_ignores_sigterm_is_killed_after_the_grace(
     await backend.stop(instance, 0.3)
     assert asyncio.get_running_loop().time() - begun >= 0.3
     assert instance.lost.result().startswith("killed by SIGKILL")
+
+
+@pytest.mark.parametrize(
+    ("command", "killed"), [("{}", False), ("{} unmoved", True), ("sh -c '{} unmoved; exit'", True)]
+)
+async def test_the_log_says_who_had_to_be_killed(
+    backends: list[Opened], replica: str, command: str, killed: bool
+) -> None:
+    backend = await opened(backends, command.format(replica))
+    instance = await backend.launch()
+    await ask(instance)
+    with capture_logs() as records:
+        await backend.stop(instance, 0.3 if killed else PATIENCE)
+    assert [one["event"] for one in records].count("killed after --stop-timeout") == killed
+
+
+async def test_the_guard_forgets_the_group_of_a_start_that_has_failed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    program = tmp_path / "program"
+    program.write_text("#!/no/such/interpreter\n")
+    program.chmod(0o755)
+    backend = await opened([], str(program))
+    stranger = await asyncio.create_subprocess_exec("sleep", "600", start_new_session=True)
+    # The stranger stands for a later process that gets the id of the failed one.
+    monkeypatch.setattr(machine, "os", SimpleNamespace(getpid=lambda: stranger.pid))
+    try:
+        with pytest.raises(BackendError, match="cannot run"):
+            await backend.launch()
+    finally:
+        await backend.close()
+        stranger.terminate()
+    assert await stranger.wait() == -signal.SIGTERM
 
 
 async def test_a_second_stop_shortens_the_first(backends: list[Opened], replica: str) -> None:

@@ -1,32 +1,58 @@
-"""The guard process: kills the replica processes when the load balancer has ended in any way.
+"""The guard process: ends the replica processes when the load balancer has ended in any way.
 
 A load balancer that is killed cannot stop its replicas. It therefore runs this program beside it, joined by a
-pipe. The load balancer writes `+PGID` for each process group that it starts and `-PGID` for each group that
-has ended. When the pipe closes, the guard kills the groups that are left. It runs as a script and imports the
-standard library alone, so that it starts in a few milliseconds and stays small.
+pipe. The line `PORT PGID GRACE` tells of a process group, and `PORT` alone takes that back. The port names
+the group because the load balancer never learns the id of a process whose program could not be run.
+
+When the pipe closes, the guard kills the groups that are left: at once, or GRACE seconds after SIGTERM. It
+runs as a script and imports the standard library alone, so that it starts in a few milliseconds.
 """
 
-import contextlib
 import os
 import signal
 import sys
+import time
+
+POLL = 0.05
+"""Seconds between two looks at the groups that have got SIGTERM."""
 
 
 def main() -> None:
-    """Read process groups from standard input until it ends, then kill the groups that are left."""
+    """Read process groups from standard input until it ends, then end the groups that are left."""
     # Signals to all processes of a terminal, or of a name, must not end the guard before the load balancer.
     for ignored in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1):
         signal.signal(ignored, signal.SIG_IGN)
-    groups: set[int] = set()
+    groups: dict[str, tuple[int, float]] = {}
     for line in sys.stdin:
-        group = int(line[1:])
-        if line[0] == "+":
-            groups.add(group)
-        else:
-            groups.discard(group)
-    for group in groups:
-        with contextlib.suppress(ProcessLookupError, PermissionError):
-            os.killpg(group, signal.SIGKILL)
+        match line.split():
+            case port, group, grace:
+                groups[port] = int(group), float(grace)
+            case (port,):
+                groups.pop(port, None)
+    _end(dict(groups.values()))
+
+
+def _end(graces: dict[int, float]) -> None:
+    """End groups, each within its grace. One that has gone is forgotten: another may get its id."""
+    began = time.monotonic()
+    for group, grace in graces.items():
+        if grace:
+            _signal(group, signal.SIGTERM)
+    while graces:
+        for group, grace in tuple(graces.items()):
+            overdue = time.monotonic() - began >= grace
+            if not _signal(group, signal.SIGKILL if overdue else 0) or overdue:
+                del graces[group]
+        time.sleep(POLL)
+
+
+def _signal(group: int, number: int) -> bool:
+    """Send a signal to a group, and return whether there is such a group."""
+    try:
+        os.killpg(group, number)
+    except (ProcessLookupError, PermissionError):
+        return False
+    return True
 
 
 if __name__ == "__main__":

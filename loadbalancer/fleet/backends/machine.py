@@ -43,7 +43,8 @@ class Machine:
         self.ports = Ports(rng or new_rng())
         self.replicas: dict[str, dict[str, Running]] = {}
         """The processes of each fleet, by their ids."""
-        self._groups: set[int] = set()
+        self._groups: dict[int, str] = {}
+        """What the guard process was told, by the port of each group."""
         self._guard: subprocess.Popen[bytes] | None = None
         self._reaping: Service | None = None
 
@@ -66,33 +67,38 @@ class Machine:
             self._guard.stdin.close()
             await asyncio.to_thread(self._guard.wait)
 
-    def enroll(self) -> None:
+    def enroll(self, port: int, grace: float) -> None:
         """Tell the guard process of a new group.
 
         Its first process does so itself, before it runs the command: the load balancer may be killed at any
         moment.
+
+        Args:
+            port: The port that was taken for the group.
+            grace: Seconds between SIGTERM and SIGKILL if the load balancer is killed; 0: SIGKILL at once.
         """
         if self._guard is not None:
-            _write(self._guard, f"+{os.getpid()}\n")
+            _write(self._guard, f"{port} {os.getpid()} {grace}\n")
 
-    def joined(self, group: int) -> None:
+    def joined(self, port: int, group: int, grace: float) -> None:
         """Remember a group for the next guard process."""
-        self._groups.add(group)
+        self._groups[port] = f"{port} {group} {grace}\n"
 
-    def left(self, group: int) -> None:
-        """Forget a group that has ended."""
-        self._groups.discard(group)
+    def left(self, port: int) -> None:
+        """Forget a group that has ended or could not start, and free its port."""
+        self._groups.pop(port, None)
+        self.ports.release(port)
         self.look_after_guard()
         if self._guard is not None:
             with contextlib.suppress(BrokenPipeError):  # The next one is not told of this group.
-                _write(self._guard, f"-{group}\n")
+                _write(self._guard, f"{port}\n")
 
     def look_after_guard(self) -> None:
         """Start another guard process if it has ended."""
         if self._guard is not None and self._guard.poll() is not None:
             log.error("guard process failed, starting another", status=self._guard.returncode)
             self._guard = _start_guard()
-            _write(self._guard, "".join(f"+{group}\n" for group in self._groups))
+            _write(self._guard, "".join(self._groups.values()))
 
 
 def _start_guard() -> "subprocess.Popen[bytes]":
