@@ -47,3 +47,19 @@ def test_a_command_runs_once_in_a_container_like_that_of_a_replica(fleet: str, t
         assert [inspect(name)["Id"] for name in lb.names] == before
         assert deployment(lb)["state"] in ("idle", "rolled-back")
         assert len(notes.read_text().splitlines()) == 2, "replicas that serve need no command before"
+
+
+def test_the_next_load_balancer_serves_while_a_command_ends_in_its_grace(fleet: str, tmp_path: Path) -> None:
+    tmp_path.chmod(0o777)
+    undo = "touch told; until test -e go; do sleep 0.1; done; touch undone; exit"
+    command = f"""sh -c 'cd /data; trap "{undo}" TERM; touch begun; sleep 600 & wait'"""
+    with DockerBalancer(fleet, "--volume", f"{tmp_path}:/data", "--stop-timeout", "99", replicas=1) as lb:
+        assert lb.call("POST", "/lb/deploy", {"before": command}).status == 202
+        eventually((tmp_path / "begun").exists, "the command runs")
+        lb.kill()
+        lb.start()
+        eventually((tmp_path / "told").exists, "it has got SIGTERM")
+        assert lb.ask() == 200
+        assert lb.call("POST", "/lb/deploy", {"before": "test -e /data/undone", "bake": 0}).status == 202
+        (tmp_path / "go").touch()
+        assert ended(lb)["state"] == "done"

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 import pytest_asyncio
+from structlog.testing import capture_logs
 
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.backends.base import Instance, ReplicaSpec
@@ -280,3 +281,15 @@ async def test_a_missing_engine_gives_one_sentence(fleet: str, monkeypatch: pyte
     with pytest.raises(BackendError, match="the Docker Engine cannot be reached: is it running"):
         async with opened(fleet):
             pass
+
+
+async def test_the_log_says_who_had_to_be_killed(fleet: str) -> None:
+    async with opened(fleet) as backend:
+        obedient = await backend.launch()
+        unmoved = await backend.launch(command="""sh -c 'trap "" TERM; echo deaf; sleep 600'""")
+        async for _ in unmoved.output(1, True):
+            break
+        with capture_logs() as records:
+            await asyncio.gather(backend.stop(obedient, 60), backend.stop(unmoved, 1))
+    killed = [one["replica"] for one in records if one["event"] == "killed after --stop-timeout"]
+    assert killed == [unmoved.spec.hostname]

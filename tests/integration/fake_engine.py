@@ -350,6 +350,9 @@ class FakeEngine:
                 for name, equals, value in wanted
             ):
                 continue
+            sources = {bind.partition(":")[0] for bind in one.host.get("Binds", ())}
+            if not sources.issuperset(filters.get("volume", ())):
+                continue
             if "health" in filters and (one.health or {}).get("Status") not in filters["health"]:
                 continue
             found.append(
@@ -371,6 +374,8 @@ class FakeEngine:
             message = f'Conflict. The container name "/{name}" is already in use by container "{holder.id}".'
             return _refusal(409, message)
         made = self._make(name, await request.json())
+        for source in (bind.partition(":")[0] for bind in made.host.get("Binds", ()) if bind[0] != "/"):
+            self.volumes.setdefault(source, {"Id": new_id(), "Name": source, "Labels": None})
         return web.json_response({"Id": made.id, "Warnings": self.warnings}, status=201)
 
     async def _change(

@@ -33,6 +33,7 @@ Containers:
 - `images`: ids, pulling, and the images of former versions.
 - `credentials`: of registries, from `docker login`.
 - `network`: which one the replicas join.
+- `volumes`: which volume a name means in a Compose project.
 - `ourselves`: the container of the load balancer.
 - `compose`: what Docker Compose writes on it.
 - `deaths`: who has ended, and why.

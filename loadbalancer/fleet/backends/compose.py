@@ -9,6 +9,7 @@ from collections.abc import Mapping
 
 PROJECT = "com.docker.compose.project"
 SERVICE = "com.docker.compose.service"
+VOLUME = "com.docker.compose.volume"
 NUMBER = "com.docker.compose.container-number"
 """1, 2, 3 … within the service. The container that replaces another has its number."""
 

@@ -28,7 +28,7 @@ LABEL_RELEASE = "loadbalancer.release"
 def configuration(
     spec: ReplicaSpec, version: Version, fleet: str, network: ReplicaNetwork, token: FleetToken | None
 ) -> dict[str, Any]:
-    """The configuration of a container, in the words of the Engine API.
+    """The configuration of a container, in the words of the Engine API. `volumes` has its `Binds`.
 
     Args:
         spec: Who it is.
@@ -80,7 +80,6 @@ def _host_config(service: ServiceSpec, network: ReplicaNetwork) -> dict[str, Any
         "NetworkMode": network.name,
         # Without an init process, a program without a handler for SIGTERM would ignore it as process 1.
         "Init": True,
-        "Binds": [volume for volume in service.volumes if ":" in volume],
         "Tmpfs": {path: options for path, _, options in (one.partition(":") for one in service.tmpfs)},
         "ReadonlyRootfs": service.read_only,
         "Memory": service.memory,

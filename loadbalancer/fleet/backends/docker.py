@@ -8,6 +8,7 @@ which fleet it is, so that a later load balancer finds it. Reading order: `start
 import asyncio
 import math
 import re
+import signal
 from collections.abc import Callable, Collection, Container, Sequence
 from typing import Any
 
@@ -17,8 +18,8 @@ from aiodocker.containers import DockerContainer
 from aiodocker.exceptions import DockerError
 
 from loadbalancer.errors import BackendError, BadRequestError
-from loadbalancer.fleet.backends import engine, legacy, network, reasons
-from loadbalancer.fleet.backends.base import Backend, Instance
+from loadbalancer.fleet.backends import compose, engine, legacy, network, reasons
+from loadbalancer.fleet.backends.base import BEFORE, Backend, Instance
 from loadbalancer.fleet.backends.container import (
     LABEL,
     asked_before,
@@ -49,13 +50,18 @@ from loadbalancer.fleet.backends.memory import LABEL_DOCUMENT, Memory, VolumeShe
 from loadbalancer.fleet.backends.ourselves import OwnContainer
 from loadbalancer.fleet.backends.processes import are_stopped
 from loadbalancer.fleet.backends.refusals import explain
+from loadbalancer.fleet.backends.volumes import ProjectVolumes
 from loadbalancer.fleet.token import FleetToken
 from loadbalancer.service.version import ServiceSpec
 from loadbalancer.surroundings import new_token
+from loadbalancer.tasks import Jobs
 
 CONTAINER_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+")
 MAX_HOSTNAME = 63
 """The longest name that Docker accepts as the hostname of a container (`HOST_NAME_MAX` is 64 on Linux)."""
+
+STOP_TIMEOUT = 10
+"""Seconds that an engine gives to a container without a `StopTimeout`."""
 
 TOP_WITHIN = 1.0
 """Seconds for the engine to list the processes of a container. The next heartbeat waits for it."""
@@ -103,6 +109,9 @@ class DockerBackend(Backend):
         self._legacy_is_gone = False
         """Whether nothing is left of what an earlier release has written."""
         self._deaths: DeathWatch
+        self._volumes: ProjectVolumes
+        self._commands = Jobs()
+        """End the commands of `--before` that an earlier run has left."""
         self._leftovers = Leftovers(self._remove_start)
 
     # -- the operations (see `base.Backend`) ----------------------------------------------------------
@@ -125,11 +134,15 @@ class DockerBackend(Backend):
         self._deaths = DeathWatch(
             self._docker, f"{LABEL}={self._fleet}", self._contact, heeds_health=self._token is None
         )
+        project = labels_of(ours).get(compose.PROJECT, "") if ours else ""
+        earlier = await self._memory.read_earlier() if project else ""
+        self._volumes = ProjectVolumes(self._docker, self._fleet, project, earlier)
 
     async def close(self) -> None:
         """Finish the removals in the background, and disconnect from the engine."""
         if not hasattr(self, "_deaths"):
             return  # `open` has not succeeded
+        await self._commands.finish()
         await self._leftovers.close()
         await self._deaths.close()
         for used in () if self.shared else self._networks.values():
@@ -147,12 +160,13 @@ class DockerBackend(Backend):
             )
 
     async def resolve(self, spec: ServiceSpec) -> str | None:
-        """Find the networks, and the id of the image, which is pulled if that is wanted."""
+        """Find the networks and volumes, and the id of the image, which is pulled if that is wanted."""
         async with engine_call("use Docker"):
             await self._network(spec)
             for name in spec.networks[1:]:
                 await network.find_chosen(self._docker, name)
         self._doubt_unused_networks()
+        await self._volumes.binds(spec)
         return await find_image(self._docker, spec)
 
     async def has_successor(self) -> bool:
@@ -169,9 +183,13 @@ class DockerBackend(Backend):
         healthy = {one["Image"] for one in containers if health_of(one).status == HEALTHY}
         instances: list[tuple[int, Instance]] = []
         for details in containers:
+            await self._volumes.binds(versions[details["Id"]].spec)  # while a container shows which it uses
             spec = replica_of(details)
             if spec is None:
-                await remove_container(self._docker, details["Id"])
+                if details["State"]["Running"]:
+                    self._commands.start(self._end_command(details), "end of a former command")
+                else:
+                    await remove_container(self._docker, details["Id"])
                 continue
             instance = Instance(spec, versions[details["Id"]])
             await self._adopt(instance, details, healthy)
@@ -184,6 +202,8 @@ class DockerBackend(Backend):
     async def start(self, instance: Instance) -> None:
         """Create a container, start it, and ask for its address."""
         spec, version, start = instance.spec, instance.version, new_token(6)
+        if spec == BEFORE:
+            await self._commands.finish()  # Two migrations disturb each other.
         creating = asyncio.ensure_future(self._create(instance, start))
         try:
             async with engine_call(
@@ -234,7 +254,16 @@ class DockerBackend(Backend):
             patience = math.ceil(grace)
             async with engine_call("stop a replica", within=patience + CALL_WITHIN):
                 with unless_missing():
-                    await self._docker.containers.container(instance.id).stop(t=patience)
+                    container = self._docker.containers.container(instance.id)
+                    grace_ends = asyncio.get_running_loop().time() + grace
+                    await container.stop(t=patience)
+                    late = asyncio.get_running_loop().time() >= grace_ends
+                    if (
+                        late
+                        and (await container.show())["State"]["ExitCode"]
+                        == reasons.SIGNALLED + signal.SIGKILL
+                    ):
+                        instance.outstayed(grace)
         await remove_container(self._docker, instance.id)
         self._deaths.forget(instance, "stopped")
         self._doubt_unused_networks()
@@ -277,6 +306,15 @@ class DockerBackend(Backend):
             [legacy.Old(labels_of(one), environment_of(one)) for one in kind] for kind in kinds
         ]
         return legacy.document_of(records, sleeps, asked_before(await self._containers()))
+
+    async def _end_command(self, details: dict[str, Any]) -> None:
+        """Stop a command of an earlier run, with the grace that it was started with."""
+        try:
+            await self.stop(
+                Instance(BEFORE, id=details["Id"]), details["Config"].get("StopTimeout", STOP_TIMEOUT)
+            )
+        except BackendError as error:
+            log.warning("command left behind", reason=str(error))
 
     async def _adopt(self, instance: Instance, details: dict[str, Any], healthy: Container[str]) -> None:
         """Watch a container of an earlier run, unless it has ended or cannot serve.
@@ -324,6 +362,9 @@ class DockerBackend(Backend):
         spec, version = instance.spec, instance.version
         config = configuration(spec, version, self._fleet, await self._network(version.spec), self._token)
         config["Labels"][LABEL_START] = start
+        config["HostConfig"]["Binds"] = await self._volumes.binds(version.spec)
+        if spec == BEFORE:
+            config["StopTimeout"] = math.ceil(instance.grace)
         default = await self._log_default.find(config["Image"], start)
         options = log_options(dict(version.spec.log_options), default)
         config["HostConfig"]["LogConfig"] = {"Type": "", "Config": options}

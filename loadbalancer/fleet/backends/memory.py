@@ -13,7 +13,9 @@ from zlib import compress, decompress, error
 
 from aiodocker import Docker
 
+from loadbalancer import __version__
 from loadbalancer.errors import BackendError
+from loadbalancer.fleet.backends.container import LABEL_RELEASE
 from loadbalancer.fleet.backends.engine import engine_call, unless_missing
 
 LABEL_DOCUMENT = "loadbalancer.document"
@@ -31,11 +33,13 @@ class Kept:
         id: Its id or name.
         order: Its number.
         packed: The packed text.
+        release: The release that wrote it; empty: unknown, as up to 1.0.0.
     """
 
     id: str
     order: int
     packed: str = field(repr=False)
+    release: str = ""
 
 
 class Shelf(Protocol):
@@ -76,6 +80,12 @@ class Memory:
         except (ValueError, error):
             raise BackendError("what should run cannot be read: somebody has changed it") from None
 
+    async def read_earlier(self) -> str:
+        """Return the text if a release up to 1.0.0 wrote it; else an empty one. See `read`."""
+        async with engine_call("read what should run"):
+            kept = await self._shelf.kept()
+        return "" if any(one.release for one in kept) else await self.read()
+
     async def write(self, text: str) -> None:
         """Keep a text in place of the earlier one; an empty one only removes that.
 
@@ -115,13 +125,23 @@ class VolumeShelf:
             filters={"label": [f"{LABEL_DOCUMENT}={self._fleet}"]}
         )
         return [
-            Kept(one["Name"], order_of(one["Labels"]), one["Labels"].get(LABEL_TEXT, ""))
+            Kept(
+                one["Name"],
+                order_of(one["Labels"]),
+                one["Labels"].get(LABEL_TEXT, ""),
+                one["Labels"].get(LABEL_RELEASE, ""),
+            )
             for one in listed["Volumes"] or ()
         ]
 
     async def put(self, order: int, packed: str) -> None:
         """Create a volume."""
-        labels = {LABEL_DOCUMENT: self._fleet, LABEL_ORDER: str(order), LABEL_TEXT: packed}
+        labels = {
+            LABEL_DOCUMENT: self._fleet,
+            LABEL_ORDER: str(order),
+            LABEL_TEXT: packed,
+            LABEL_RELEASE: __version__,
+        }
         name = f"loadbalancer-document-{order}-{self._fleet}"
         await self._docker.volumes.create({"Name": name, "Labels": labels})  # type: ignore[no-untyped-call]
 

@@ -1,0 +1,66 @@
+"""The name of a volume in several Compose projects on one engine, also of earlier releases."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from loadbalancer.fleet.backends import compose
+from loadbalancer.fleet.backends.volumes import LABEL_PROJECT, Labels, meant
+from tests.harness import LoadBalancer
+from tests.integration.fake_engine import FakeEngine
+from tests.integration.test_docker_neighbours import compose_up
+from tests.releases import BEFORE_1_0, unpack
+
+
+@contextmanager
+def up(engine: FakeEngine, project: str, release: Path | None = None) -> Iterator[LoadBalancer]:
+    ours = compose_up(engine, project)
+    lb = engine.load_balancer("--fleet", project, "--volume", "data:/data:ro", ours=ours, replicas=1)
+    if release is not None:
+        lb.wrap("env", "--chdir", str(release))
+    with lb:
+        yield lb
+    engine.remove(ours)
+
+
+def volume_of(engine: FakeEngine, project: str) -> str:
+    """Start a project, and return the volume of a new replica, which the log has to name."""
+    with up(engine, project) as lb:
+        told: str = lb.wait_for("volume in use")["volume"]
+        assert engine.find(lb.state()["Server-1"]["id"]).host["Binds"] == [f"{told}:/data:ro"]
+    return told
+
+
+def test_each_project_has_its_own_volume(tmp_path: Path) -> None:
+    with FakeEngine(tmp_path) as engine:
+        assert [volume_of(engine, one) for one in ("shop", "staging")] == ["shop_data", "staging_data"]
+
+
+@pytest.mark.parametrize(("commit", "end"), [(BEFORE_1_0, "power cut"), ("00453e4", "down")])
+def test_a_fleet_of_an_earlier_release_keeps_its_volume(tmp_path: Path, commit: str, end: str) -> None:
+    with FakeEngine(tmp_path) as engine:
+        engine.volumes["shop_data"] = {"Id": "", "Name": "shop_data", "Labels": {compose.PROJECT: "shop"}}
+        with up(engine, "shop", unpack(commit, tmp_path)) as old:
+            if end == "power cut":
+                old.kill()
+                engine.kill("Server-1")
+        found = [volume_of(engine, project) for project in ("shop", "staging", "shop")]
+        assert found == ["data", "staging_data", "data"]
+
+
+@pytest.mark.parametrize(
+    ("volumes", "users", "chosen"),
+    [
+        pytest.param({"data": {}}, [], "data", id="made by hand, or left by a fleet"),
+        pytest.param({"data": {}}, ["blog"], "shop_data", id="of a neighbour"),
+        pytest.param({"data": {}}, ["blog", "shop"], "data", id="shared until now"),
+        pytest.param({"data": {compose.PROJECT: "blog"}}, ["blog"], "data", id="by its whole name"),
+        pytest.param({"data": {}, "shop_data": {}}, [], "shop_data", id="of the Compose file"),
+        pytest.param({"data": {}, "shop_data": {LABEL_PROJECT: "shop"}}, ["shop"], "shop_data", id="chosen"),
+        pytest.param({}, ["shop"], "shop_data", id="removed"),
+    ],
+)
+def test_which_volume_is_meant(volumes: dict[str, Labels], users: list[str], chosen: str) -> None:
+    assert meant("data", "shop", volumes, users) == chosen
