@@ -18,6 +18,10 @@ The modules, in reading order:
 - `events`: `/lb/events`.
 - `certificates`: `/lb/certificates`.
 - `ring`: `/lb/ring`.
+- `condition`: whether a service works, and what to do if not, purely.
+- `lookout`: gathers the facts for that, and logs changes.
+- `overview`: the same for the whole load balancer, purely.
+- `status`: `/lb/status`.
 - `recorder`: the traffic, once a second.
 - `page`: the files of `/lb/`, which are in the folder of the same name.
 - `bodies`: how long the body of a request may be.

@@ -4,12 +4,14 @@ They take the whole load balancer away, so it is healthy while any of its servic
 """
 
 import asyncio
+import json
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from quart import Quart, Response
 from quart_schema import document_response
 
+from loadbalancer.admin.condition import Condition
 from loadbalancer.admin.responses import respond, success
 from loadbalancer.admin.schemas import FailureAnswer, SentenceAnswer
 from loadbalancer.answers import failure
@@ -35,6 +37,8 @@ def health_of(source: SnapshotSource, trouble: str = "") -> Health:
     if snapshot.upstreams and snapshot.paused:
         left = max(0.0, snapshot.paused_until - asyncio.get_running_loop().time())
         return Health(True, f"paused: requests wait, at most {left:.0f} s more")
+    if snapshot.busy:
+        return Health(True, "busy: all replicas work on long requests, and others wait")
     if snapshot.upstreams:
         return Health(True, f"serving; no replica can be replaced: {trouble}" if trouble else "serving")
     if source.asleep and not trouble:
@@ -51,13 +55,19 @@ def together(services: Sequence[Health]) -> Health:
     return Health(True, f"{serving[0].sentence}; {down} of {len(services)} services cannot be served")
 
 
-def add_health(app: Quart, services: Callable[[], Sequence[Health]], role: str) -> None:
+def add_health(
+    app: Quart,
+    services: Callable[[], Sequence[Health]],
+    role: str,
+    examine: Callable[[], Condition] | None = None,
+) -> None:
     """Add `/lb/health`.
 
     Args:
         app: The application.
         services: Returns the health of each service that the present request asks about.
         role: The role of this load balancer; empty: there is only this one.
+        examine: Tells what is wrong, if the request asks about one service; None: nobody here knows.
     """
     suffix = f" ({role})" if role else ""
 
@@ -66,7 +76,14 @@ def add_health(app: Quart, services: Callable[[], Sequence[Health]], role: str) 
     @document_response(FailureAnswer, 503)
     async def health() -> Response:
         """Tell whether any service can be served, and whether requests are paused; and the role, if any."""
-        found = together(services())
+        asked = services()
+        found = together(asked)
         if found.serves:
-            return success(found.sentence + suffix)
-        return respond(failure(503, found.sentence + suffix, (("Retry-After", "1"),)))
+            response = success(found.sentence + suffix)
+        else:
+            response = respond(failure(503, found.sentence + suffix, (("Retry-After", "1"),)))
+        if len(asked) == 1 and examine is not None and (how := examine()).trouble:
+            # Programs compare the message, so these words stand beside it.
+            words = {"state": how.state, "trouble": how.trouble, "remedy": how.remedy}
+            response.set_data(json.dumps({**await response.get_json(), **words}))
+        return response

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable, Iterable
 
+from loadbalancer.admin.lookout import Lookout
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.telemetry.metrics import Metrics
 from loadbalancer.telemetry.rates import KEPT, STEP, Moment, Rates
@@ -44,11 +45,13 @@ class Recorder:
     """
 
     def __init__(self, fleet: Fleet, metrics: Metrics, clock: Callable[[], float] | None = None) -> None:
-        self._fleet = fleet
+        self.fleet = fleet
         self._metrics = metrics
         loop = asyncio.get_running_loop()
         self._clock = clock or loop.time
-        self._rates = Rates()
+        self.rates = Rates(None if metrics.totals() else self._clock())  # A standby has counted before.
+        self.lookout = Lookout(fleet, self.rates, metrics.tallies)
+        """Knows how the service is."""
         self.upcoming: asyncio.Future[Json] = loop.create_future()
         """Resolved with the event `traffic` at the next record, if there are listeners."""
         self._told = 0
@@ -59,7 +62,8 @@ class Recorder:
     def record(self) -> None:
         """Record once, and hand the record to all that wait for the next one."""
         metrics = self._metrics
-        self._rates.record(self._clock(), metrics.totals(), self._fleet.in_flight(), metrics.in_flight)
+        self.rates.record(self._clock(), metrics.totals(), self.fleet.in_flight(), metrics.in_flight)
+        self.lookout.look()
         if self.listeners:
             done, self.upcoming = self.upcoming, asyncio.get_running_loop().create_future()
             done.set_result(self._traffic())
@@ -67,10 +71,10 @@ class Recorder:
 
     def history(self) -> Json:
         """Return the event `history`: the records of the last minutes."""
-        moments = self._rates.history()
-        replicas = {name: list(map(_short, rates)) for name, rates in self._rates.histories().items()}
+        moments = self.rates.history()
+        replicas = {name: list(map(_short, rates)) for name, rates in self.rates.histories().items()}
         return {
-            "count": self._rates.count,
+            "count": self.rates.count,
             "interval": INTERVAL,
             "kept": KEPT,
             "step": STEP,
@@ -82,10 +86,10 @@ class Recorder:
         }
 
     def _traffic(self) -> Json:
-        replicas = {name: _row(moment) for name, moment in self._rates.by_replica().items()}
+        replicas = {name: _row(moment) for name, moment in self.rates.by_replica().items()}
         return {
-            "count": self._rates.count,
-            "whole": _row(self._rates.now()),
+            "count": self.rates.count,
+            "whole": _row(self.rates.now()),
             "replicas": replicas,
             "pause_left": self._pause_left(),
             "answers": self._metrics.answers(),
@@ -107,7 +111,7 @@ class Recorder:
         ]
 
     def _pause_left(self) -> float:
-        return round(self._fleet.pauser.left, 1)
+        return round(self.fleet.pauser.left, 1)
 
 
 def _row(moment: Moment) -> list[float | None]:

@@ -17,7 +17,9 @@ def success(message: Any, status: int = 200) -> Response:
         status: The HTTP status code.
     """
     body = json.dumps({"message": message, "status": "successful"}, ensure_ascii=False)
-    return respond(Answer(status, body.encode(), (("Content-Type", "application/json"),)))
+    return respond(
+        Answer(status, body.encode(errors="backslashreplace"), (("Content-Type", "application/json"),))
+    )
 
 
 def respond(ours: Answer) -> Response:

@@ -7,6 +7,7 @@ from hypercorn.typing import Scope
 from quart import Quart, Response, request
 from quart_schema import document_response, hide
 
+from loadbalancer.admin.recorder import Recorder
 from loadbalancer.admin.responses import success
 from loadbalancer.admin.schemas import ServicesAnswer
 from loadbalancer.configuration import ServiceSettings
@@ -30,6 +31,7 @@ class Kept(Protocol):
 
     service: ServiceSettings
     fleet: Fleet
+    recorder: Recorder
 
 
 def split(scope: Scope, names: Collection[str]) -> tuple[str, Scope]:

@@ -15,7 +15,9 @@ The modules, in reading order:
 - `options`: what their options share.
 - `admin_client`: talks to a running load balancer.
 - `deployment`: follows a deployment.
-- `status`: the live table.
+- `status`: prints the state, once or live.
+- `status_picture`: what it shows on a terminal.
+- `terminal`: tables and paragraphs for 80 columns.
 - `distribution`: the figures of `ring`.
 - `chart`: draws them.
 """

@@ -3,6 +3,8 @@
 import asyncio
 import json
 import os
+import re
+import ssl
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -13,6 +15,8 @@ from urllib.parse import quote, unquote
 import aiohttp
 import click
 from yarl import URL
+
+from loadbalancer.settings import state_folder
 
 CONNECT_TIMEOUT = 5.0
 """Maximum seconds to connect. The answer has no time limit, because containers may start slowly."""
@@ -25,6 +29,10 @@ SERVICES = "/lb/services/"
 
 class CommandError(click.ClickException):
     """The command failed. The text gives the reason."""
+
+
+class NotFoundError(CommandError):
+    """The load balancer has no such path."""
 
 
 class RefusedForNowError(CommandError):
@@ -122,15 +130,13 @@ async def _request(
     """Send a request, and turn failures of the connection into sentences, also those of the answer's body."""
     headers = {"Authorization": f"Bearer {token}"} if token else {}
     timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT)
-    context = click.get_current_context(silent=True)
-    checked = context is None or not context.meta.get(INSECURE)
     if SERVICES in url:
         path = path.removeprefix("/lb")
     try:
         async with (
             aiohttp.ClientSession(timeout=timeout, headers=headers) as session,
             session.request(
-                method, url.rstrip("/") + path, json=payload, allow_redirects=False, ssl=checked
+                method, url.rstrip("/") + path, json=payload, allow_redirects=False, ssl=_trust(url)
             ) as answer,
         ):
             yield answer
@@ -142,6 +148,21 @@ async def _request(
         raise CommandError(_why_not_reached(error, _shown(url))) from None
     except ValueError:  # of a header
         raise CommandError("the admin token has characters that cannot be sent") from None
+
+
+def _trust(url: str) -> ssl.SSLContext | bool:
+    """Return how a certificate is checked. For this machine, the authority of `--tls-local` counts, too."""
+    command = click.get_current_context(silent=True)
+    if command is not None and command.meta.get(INSECURE):
+        return False
+    root = state_folder() / "certificates" / "local" / "root.crt"
+    if not re.match(r"https://(localhost|127\.0\.0\.1|\[::1\])(:\d+)?(/|$)", url) or not os.access(
+        root, os.R_OK
+    ):
+        return True
+    trust = ssl.create_default_context()
+    trust.load_verify_locations(root)
+    return trust
 
 
 def _why_not_reached(error: Exception, url: str) -> str:
@@ -198,8 +219,12 @@ def _message_of(fetched: Fetched, url: str) -> Any:
         raise CommandError(
             f"{_shown(url)} is not such a load balancer: it answered {fetched.status}; see --url or LB_URL"
         ) from None
+    if status != "successful" and "this port speaks HTTPS" in str(message):
+        raise CommandError(f"{_shown(url)} speaks HTTPS: name it as https://HOST:PORT by --url or LB_URL")
     if fetched.status == HTTPStatus.UNAUTHORIZED:
         raise CommandError("the admin token is missing or wrong: name it by --token or LB_ADMIN_TOKEN")
+    if fetched.status == HTTPStatus.NOT_FOUND:
+        raise NotFoundError(str(message))
     if fetched.status == HTTPStatus.CONFLICT:
         raise RefusedForNowError(str(message))
     if status != "successful":

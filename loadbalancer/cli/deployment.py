@@ -8,6 +8,8 @@ from typing import Any
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TaskID, TextColumn, TimeElapsedColumn
 
+from loadbalancer.telemetry.printable import printable
+
 POLL = 0.25
 """Seconds between two looks at the deployment."""
 
@@ -128,7 +130,7 @@ def _runs_command(state: State) -> bool:
 def output(state: State) -> str:
     """Return the output of the command that failed before the first replacement; empty: none did."""
     before = state.get("before", {})
-    return "\n".join(before["output"]) if before.get("state") == "failed" else ""
+    return "\n".join(map(printable, before["output"])) if before.get("state") == "failed" else ""
 
 
 def _title(state: State) -> str:

@@ -12,10 +12,9 @@ from urllib.parse import quote, urlencode
 
 import click
 from rich.console import Console
-from rich.table import Table
 
 from loadbalancer import bundled
-from loadbalancer.cli import admin_client, chart, deployment, distribution
+from loadbalancer.cli import admin_client, chart, deployment, distribution, status_picture, terminal
 from loadbalancer.cli import status as live_status
 from loadbalancer.cli.options import DEFAULTS, from_environment
 from loadbalancer.fleet.deployment import BAKE, BATCH, CANARY
@@ -233,19 +232,48 @@ def deploy(
 @click.option("--json", "as_json", is_flag=True, help="Print the state once, as one JSON object.")
 @_of_service
 def status(once: bool, as_json: bool, url: str, token: str | None) -> None:
-    """Show the replicas, the last deployment and the scaling in a live table. Ctrl-C ends it."""
+    """Tell whether it works, and if not, what to do. Show the services or replicas until Ctrl-C."""
 
     def look() -> dict[str, Any]:
         return {
             "fleet": admin_client.call(url, "GET", "/lb/replicas", token),
             "deployment": admin_client.call(url, "GET", "/lb/deploy", token),
             "scaling": admin_client.call(url, "GET", "/lb/scaling", token),
+            "status": _status(url, token),
         }
 
+    named = bool(admin_client.service_of(url))
     if once or as_json or not sys.stdout.isatty():
-        live_status.show_once(look, as_json=as_json)
+        live_status.show_once(look, as_json=as_json, named=named)
     else:
-        live_status.show_live(look, admin_client.CommandError)
+        live_status.show_live(look, admin_client.CommandError, named=named)
+
+
+def _status(url: str, token: str | None) -> Any:
+    """Return the message of `/lb/status`; None: an earlier release runs still."""
+    try:
+        return admin_client.call(url, "GET", "/lb/status", token)
+    except admin_client.NotFoundError:
+        return None
+
+
+@operator_commands.command()
+@click.option(
+    "--retry", is_flag=True, help="First read the files again, and repeat the orders that have failed."
+)
+@_with_url
+def certificates(retry: bool, url: str, token: str | None) -> int:
+    """List the certificates and their ends. Exit status 1: one of them needs attention."""
+    method, path = ("POST", "/lb/certificates/retry") if retry else ("GET", "/lb/certificates")
+    known = admin_client.call(url, method, path, token)["certificates"]
+    console = Console()
+    for one in known:
+        console.print(terminal.text(status_picture.describe_certificate(one)), soft_wrap=True)
+        if one["trouble"]:
+            console.print(terminal.labelled(("why:", one["trouble"]), ("to do:", one["remedy"])))
+    if not known:
+        print("there is no certificate: `loadbalancer help https` has the options for HTTPS")
+    return int(any(one["trouble"] for one in known))
 
 
 @operator_commands.command(short_help="Go back to an earlier version.")
@@ -268,6 +296,9 @@ def versions(as_json: bool, url: str, token: str | None) -> None:
     if as_json:
         print(json.dumps(known))
         return
+    if sys.stdout.isatty():
+        Console().print(*map(status_picture.version, known["versions"]))
+        return
     rows: list[tuple[str, ...]] = [
         (
             str(one["version"]),
@@ -276,10 +307,11 @@ def versions(as_json: bool, url: str, token: str | None) -> None:
             str(one["replicas"]),
             one["since"] or "",
             "current" if one["current"] else "",
+            ", ".join(one.get("changes", ())),
         )
         for one in known["versions"]
     ]
-    _table("versions", ("version", "image", "command", "replicas", "since", ""), rows)
+    terminal.print_tabs(rows)
 
 
 def _variables(env: tuple[str, ...]) -> dict[str, str | None]:
@@ -363,7 +395,7 @@ def ring(
     if as_json:
         print(json.dumps(drawn.as_dict()))
         return
-    _table(
+    terminal.print_table(
         f"{drawn.ring}: {drawn.slots} slots, {drawn.virtual_servers} virtual servers each, "
         f"{requests} requests, peak-to-mean {drawn.peak_to_mean:.3f}",
         ("replica", "requests", "share of slots"),
@@ -404,19 +436,7 @@ def resume(url: str, token: str | None) -> None:
 
 def _show_members(message: Any) -> None:
     names = message["replicas"]
-    _table(f"{message['N']} replicas", ("hostname",), [(name,) for name in names])
-
-
-def _table(title: str, head: tuple[str, ...], rows: list[tuple[str, ...]]) -> None:
-    """Print a table on a terminal, and columns separated by tabs elsewhere."""
-    if not sys.stdout.isatty():
-        for row in rows:
-            print("\t".join(row))
-        return
-    table = Table(*head, title=title, title_justify="left")
-    for row in rows:
-        table.add_row(*row)
-    Console().print(table)
+    terminal.print_table(f"{message['N']} replicas", ("hostname",), [(name,) for name in names])
 
 
 @operator_commands.command(short_help="Bring the services to what a file says.")
@@ -457,6 +477,9 @@ def apply(file: Path, check: bool, url: str, token: str | None) -> None:
 @_with_url
 def services(url: str, token: str | None) -> None:
     """List the services, with their addresses and the number of their replicas."""
+    if sys.stdout.isatty() and (seen := _status(url, token)):
+        Console().print(status_picture.overview(seen))
+        return
     rows: list[tuple[str, ...]] = [
         (
             one["service"],
@@ -467,7 +490,7 @@ def services(url: str, token: str | None) -> None:
         )
         for one in admin_client.call(url, "GET", "/lb/services", token)["services"]
     ]
-    _table("services", ("service", "hosts", "paths", "up", "trouble"), rows)
+    terminal.print_table("services", ("service", "hosts", "paths", "up", "trouble"), rows)
 
 
 @operator_commands.command()

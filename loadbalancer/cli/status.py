@@ -1,4 +1,4 @@
-"""The table of `loadbalancer status`: the replicas and the last deployment of a running load balancer."""
+"""`loadbalancer status`: once or live for people, as JSON or as lines with tabs for programs."""
 
 import json
 import sys
@@ -9,21 +9,17 @@ from typing import Any
 
 from rich.console import Console, Group
 from rich.live import Live
-from rich.table import Table
-from rich.text import Text
+from rich.segment import SegmentLines
 
-from loadbalancer.cli import deployment
+from loadbalancer.cli import terminal
+from loadbalancer.cli.status_picture import picture, verdict
 
 POLL = 1.0
 """Seconds between two looks."""
 
-HEAD = (
-    *("hostname", "state", "version", "image", "in flight", "requests", "requests/s", "failures"),
-    *("restarts", "reason"),
-)
-
 Look = Callable[[], dict[str, Any]]
-"""Returns `fleet`, the message of `/lb/replicas`, `deployment`, that of `/lb/deploy`, and `scaling`."""
+"""Returns the messages of `/lb/replicas` as `fleet`, of `/lb/deploy` as `deployment`, and `scaling` and
+`status`. A load balancer of an earlier release has no `status`."""
 
 
 @dataclass
@@ -55,7 +51,7 @@ class Rates:
 
 
 def rows(replicas: list[dict[str, Any]], rates: dict[str, float | None]) -> list[tuple[str, ...]]:
-    """Make the cells of the table.
+    """Make the columns that programs read.
 
     Args:
         replicas: The rows of `/lb/replicas`.
@@ -78,29 +74,32 @@ def rows(replicas: list[dict[str, Any]], rates: dict[str, float | None]) -> list
     ]
 
 
-def show_once(look: Look, *, as_json: bool) -> None:
+def show_once(look: Look, *, as_json: bool, named: bool = False) -> None:
     """Print the state once: as JSON, as a table on a terminal, or as columns separated by tabs.
 
     Args:
         look: Asks for the state.
         as_json: Whether to print one JSON object.
+        named: Whether the user has named a service.
     """
     seen = look()
     if as_json:
         print(json.dumps(seen))
     elif sys.stdout.isatty():
-        Console().print(_picture(seen, {}))
+        Console().print(picture(seen, {}, named=named))
     else:
-        for row in rows(seen["fleet"]["replicas"], {}):
-            print("\t".join(row))
+        if (status := seen.get("status")) and status["level"] != "good":
+            Console(stderr=True).print(verdict(status, status["service"] if named else ""))
+        terminal.print_tabs(rows(seen["fleet"]["replicas"], {}))
 
 
-def show_live(look: Look, unreachable: type[Exception]) -> None:
+def show_live(look: Look, unreachable: type[Exception], *, named: bool = False) -> None:
     """Show the state until interrupted, also over a restart of the load balancer.
 
     Args:
         look: Asks for the state.
         unreachable: The error of `look` that means that the load balancer does not answer.
+        named: Whether the user has named a service.
 
     Raises:
         Exception: The first look has failed.
@@ -112,10 +111,12 @@ def show_live(look: Look, unreachable: type[Exception]) -> None:
         while True:
             if away is None:
                 rate = rates.of(seen["fleet"]["replicas"], time.monotonic())
-            picture = _picture(seen, {} if away else rate)
-            live.update(
-                Group(Text(f"away, trying again: {away}"), picture) if away else picture, refresh=True
-            )
+            shown = picture(seen, {} if away else rate, named=named)
+            if away:
+                shown = Group(
+                    terminal.text(f"{away}. Trying again; this was seen last:", "bold red"), "", shown
+                )
+            live.update(_on_one_screen(shown, live.console), refresh=True)
             time.sleep(POLL)
             try:
                 seen, away = look(), None
@@ -123,26 +124,10 @@ def show_live(look: Look, unreachable: type[Exception]) -> None:
                 away = error
 
 
-def _picture(seen: dict[str, Any], rates: dict[str, float | None]) -> Group:
-    fleet = seen["fleet"]
-    up = sum(each["state"] == "up" for each in fleet["replicas"])
-    table = Table(*HEAD, title=f"{up} of {fleet['desired']} replicas are up", title_justify="left")
-    for row in rows(fleet["replicas"], rates):
-        table.add_row(*map(Text, row))
-    lines = [deployment.describe(seen["deployment"])]
-    if seen["scaling"]["state"] != "off":
-        lines.append(describe_scaling(seen["scaling"]))
-    return Group(table, *map(Text, lines))
-
-
-def describe_scaling(scaling: dict[str, Any]) -> str:
-    """Tell in a line how N follows the load.
-
-    Args:
-        scaling: The message of `/lb/scaling`.
-    """
-    line = (
-        f"scaling: {scaling['state']}, {scaling['concurrency']} in flight, {scaling['had']} of "
-        f"{scaling['wanted']} replicas for {scaling['target']:g} each"
-    )
-    return f"{line}; {scaling['reason']}" if scaling["reason"] else line
+def _on_one_screen(shown: Group, console: Console) -> Group:
+    """A terminal cannot rewrite the lines that have left its screen."""
+    lines, room = console.render_lines(shown, pad=False), console.height - 1
+    if len(lines) <= console.height:
+        return shown
+    rest = terminal.text(f"{len(lines) - room} more lines: --once prints all", "bold")
+    return Group(SegmentLines(lines[:room], new_lines=True), rest)

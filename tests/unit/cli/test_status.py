@@ -8,6 +8,7 @@ from rich.live import Live
 
 from loadbalancer.cli import status
 from loadbalancer.cli.status import Rates, rows
+from loadbalancer.cli.status_picture import describe_scaling
 
 
 def row(hostname: str, requests: int, identifier: str | None = "a") -> dict[str, Any]:
@@ -70,5 +71,5 @@ def test_the_live_table_goes_on_while_the_load_balancer_is_away(monkeypatch: pyt
 def test_scaling_is_a_line() -> None:
     scaling = {"state": "panic", "concurrency": 40, "had": 2, "wanted": 8, "target": 5.0, "reason": None}
     line = "scaling: panic, 40 in flight, 2 of 8 replicas for 5 each"
-    assert status.describe_scaling(scaling) == line
-    assert status.describe_scaling({**scaling, "reason": "so it is"}) == f"{line}; so it is"
+    assert describe_scaling(scaling) == line
+    assert describe_scaling({**scaling, "reason": "so it is"}) == f"{line}; so it is"

@@ -1,0 +1,228 @@
+"""Does a service work, and if not, what should one do? Pure: facts in, words out.
+
+`loadbalancer status`, the page, `/lb/health` and the log all show these words. What a replica has written
+may hold secrets, so it stands apart, and `/lb/health` leaves it out.
+"""
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum
+from http import HTTPStatus
+
+from loadbalancer.fleet.backends import reasons
+from loadbalancer.fleet.names import command
+from loadbalancer.telemetry.rates import Traffic
+from loadbalancer.telemetry.tallies import Failure
+
+CRASHES, CRASHES_WITHIN = 3, 300
+"""A replica that goes down so often within so many seconds is in a crash loop."""
+
+FEWEST_ERRORS, NOTABLE = 3, 0.05
+"""The number, and the share, of failed requests from which on a service is impaired."""
+
+
+class State(StrEnum):
+    """How a service is, in one word."""
+
+    SERVING = "serving"
+    ASLEEP = "asleep"
+    STARTING = "starting"
+    PAUSED = "paused"
+    BUSY = "busy"
+    IMPAIRED = "impaired"
+    """Clients are served, and something needs attention."""
+    STOPPED = "stopped"
+    """N is 0."""
+    FAILING = "failing"
+    """Replicas are in rotation, and most requests fail."""
+    DOWN = "down"
+
+    @property
+    def is_outage(self) -> bool:
+        """Whether a fault keeps clients from being served."""
+        return self in (State.FAILING, State.DOWN)
+
+
+@dataclass(frozen=True, slots=True)
+class Condition:
+    """How a service is.
+
+    Args:
+        state: In one word.
+        trouble: What is wrong; empty: nothing.
+        remedy: What to do.
+        witness: The replica that shows the trouble; empty: none.
+        output: Its last lines that say something.
+    """
+
+    state: State
+    trouble: str = ""
+    remedy: str = ""
+    witness: str = ""
+    output: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Fault:
+    """A replica that is out of rotation for a reason, or has gone down lately.
+
+    Args:
+        hostname: Its hostname.
+        reason: Why, perhaps with its last output.
+        is_out: Whether it is out of rotation now.
+        crashes: How often it has gone down within `CRASHES_WITHIN`.
+    """
+
+    hostname: str
+    reason: str
+    is_out: bool = True
+    crashes: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Facts:
+    """What is known of a service.
+
+    Args:
+        service: Its name; empty: it is the one without a name.
+        wanted: N.
+        up: Replicas in rotation.
+        waits: Why requests wait: `PAUSED`, `BUSY` or `ASLEEP`; None: for none of these.
+        obstacle: Why no replica can be started or replaced; empty: nothing is known.
+        faults: Its replicas with a fault.
+        traffic: The requests of the last minute.
+        failure: The last failed request; None: none, or requests succeed again.
+        can_go_back: Whether an earlier version has served.
+        output: The last lines of the witness while it runs; empty: they were not read.
+    """
+
+    service: str = ""
+    wanted: int = 0
+    up: int = 0
+    waits: State | None = None
+    obstacle: str = ""
+    faults: Sequence[Fault] = ()
+    traffic: Traffic = field(default_factory=Traffic)
+    failure: Failure | None = None
+    can_go_back: bool = False
+    output: str = ""
+
+    def command(self, words: str) -> str:
+        """Quote a command for this service."""
+        return f"`{command(words, self.service)}`"
+
+
+_REMEDIES = (
+    (r"no space left|ENOSPC|disk is full|quota exceeded", "a disk is full: make room (`df -h` shows which)"),
+    (
+        r"out of memory|MemoryError|cannot allocate memory",
+        "it needs more memory: raise --memory, or free some",
+    ),
+    (
+        r"no module named|cannot find (module|package)|could not import",
+        "a module is missing: install it where the replicas run, or mend --command",
+    ),
+    (r"there is no program|cannot run|command not found", "install the program, or mend --command"),
+    (r"Docker Engine", "look after the engine: `systemctl status docker`"),
+    (r"--image|the image '", "check the name of the image, and build it or log in to its registry"),
+    (
+        r"port that is taken|it listens on (?!no port)",
+        "it uses a port of its own: write $PORT into --command",
+    ),
+    (
+        r"connection refused|ECONNREFUSED|(could not|cannot|can't) connect|connect call failed"
+        r"|service not known|name resolution|translate host name|ENOTFOUND",
+        "it cannot reach something that it needs, such as its database: start that, or mend its address",
+    ),
+    (r"permission denied|read-only file system", "it lacks a right: see the owner of the file, and --user"),
+    (r"no port yet", "it is slow to start, or waits for something: wait, or raise --start-timeout"),
+    (
+        r"--replica-port",
+        "check its address and --replica-port; if it is slow to start, raise --start-timeout",
+    ),
+    (r"killed by SIGKILL", "if nobody has killed it, the machine may lack memory: see `journalctl -k`"),
+    (r"heartbeat answered", "it says that it is not well: look at what it needs, and at --heartbeat-path"),
+    (r"no heartbeat within", "it hangs, or is slow: see --heartbeat-path and --heartbeat-timeout"),
+)
+"""What to do, by the words of a reason or of the last output. The first that fits counts."""
+
+
+def judge(facts: Facts) -> Condition:
+    """Tell how a service is. Of several troubles, the worst one counts."""
+    if not facts.up and facts.waits is not State.BUSY:
+        return _without_replicas(facts)
+    if facts.waits is State.PAUSED:
+        return Condition(State.PAUSED, "requests wait", f"{facts.command('resume')} ends the pause")
+    if facts.waits is State.BUSY:
+        return Condition(State.BUSY, "all replicas work on long requests, and others wait", _more(facts))
+    of_requests = _of_requests(facts)
+    if of_requests is not None and of_requests.state is State.FAILING:
+        return of_requests
+    if facts.obstacle:
+        trouble = f"no replica can be replaced: {facts.obstacle}"
+        return Condition(State.IMPAIRED, trouble, _remedy(facts, facts.obstacle))
+    if fault := _worst(facts):
+        lack = f"{facts.up} of {facts.wanted} replicas are in rotation: " if facts.up < facts.wanted else ""
+        return _of_fault(State.IMPAIRED, lack, fault, facts)
+    return of_requests or Condition(State.SERVING)
+
+
+def _without_replicas(facts: Facts) -> Condition:
+    lack = "no replica is in rotation: "
+    if facts.obstacle:
+        return Condition(State.DOWN, lack + facts.obstacle, _remedy(facts, facts.obstacle))
+    if fault := _worst(facts):
+        return _of_fault(State.DOWN, lack, fault, facts)
+    if facts.wanted:
+        return Condition(State.STARTING, lack + "the first ones start", "wait a moment")
+    if facts.waits is State.ASLEEP:
+        return Condition(State.ASLEEP)
+    return Condition(State.STOPPED, lack + "none is wanted", f"{facts.command('scale 1')} starts one")
+
+
+def _worst(facts: Facts) -> Fault | None:
+    """Return the fault that tells most. A single death that is over is none."""
+    present = [one for one in facts.faults if one.is_out or one.crashes >= CRASHES]
+    return max(present, key=lambda one: (bool(reasons.split(one.reason)[1]), one.crashes), default=None)
+
+
+def _of_fault(state: State, lack: str, fault: Fault, facts: Facts) -> Condition:
+    how, output = reasons.split(fault.reason)
+    output = output or facts.output
+    remedy = _remedy(facts, f"{how} {output}", fault.hostname)
+    if fault.crashes >= CRASHES:
+        how = f"{fault.hostname} has crashed {fault.crashes} times in {CRASHES_WITHIN // 60} minutes: {how}"
+    elif fault.hostname not in how:
+        how = f"{fault.hostname}: {how}"
+    return Condition(state, lack + how, remedy, fault.hostname, output)
+
+
+def _of_requests(facts: Facts) -> Condition | None:
+    """Tell of failed requests; None: they are few, or it is over."""
+    traffic, last = facts.traffic, facts.failure
+    if last is None or traffic.errors < max(FEWEST_ERRORS, NOTABLE * traffic.requests):
+        return None
+    trouble = f"{traffic.errors} of {traffic.requests} requests of the last minute have failed, the last"
+    if not last.replica:
+        return Condition(State.IMPAIRED, f"{trouble} because no replica was free", _more(facts))
+    remedy = _remedy(facts, facts.output, last.replica)
+    if last.status == HTTPStatus.GATEWAY_TIMEOUT:
+        remedy = f"it answers too late: see --response-timeout; {remedy}"
+    state = State.FAILING if 2 * traffic.errors > traffic.requests else State.IMPAIRED
+    return Condition(
+        state, f"{trouble} with {last.status} at {last.replica}", remedy, last.replica, facts.output
+    )
+
+
+def _more(facts: Facts) -> str:
+    return f"if this lasts, {facts.command('add 1')} adds a replica"
+
+
+def _remedy(facts: Facts, words: str, witness: str = "") -> str:
+    known = (remedy for pattern, remedy in _REMEDIES if re.search(pattern, words, re.IGNORECASE))
+    logs = f"{facts.command(f'logs -f {witness}')} shows all that it writes"
+    remedy = next(known, logs if witness else "the log of the load balancer tells more")
+    if facts.can_go_back and witness:
+        return f"{remedy}; if it came with this version, {facts.command('rollback')}"
+    return remedy

@@ -1,0 +1,117 @@
+"""Gathers the facts from which `condition` tells how a service is, and logs when that changes."""
+
+import asyncio
+from collections import deque
+from dataclasses import replace
+
+import structlog
+
+from loadbalancer.admin.condition import CRASHES_WITHIN, Condition, Facts, Fault, State, judge
+from loadbalancer.fleet.fleet import Fleet
+from loadbalancer.fleet.load import Load
+from loadbalancer.fleet.replica import Replica
+from loadbalancer.telemetry.rates import WINDOW, Rates
+from loadbalancer.telemetry.tallies import Failure, Tallies
+
+STEADY = 3
+"""Looks in a row after which the log tells of a trouble, or of its end. A quick replacement is no news."""
+
+log = structlog.get_logger("loadbalancer")
+
+
+class Lookout:
+    """Knows how one service is.
+
+    Args:
+        fleet: Its replicas.
+        rates: Its requests.
+        tallies: Has the last ones that have failed.
+    """
+
+    def __init__(self, fleet: Fleet, rates: Rates, tallies: Tallies) -> None:
+        self._fleet = fleet
+        self._rates = rates
+        self._tallies = tallies
+        self._clock = asyncio.get_running_loop().time
+        self._crashes: dict[str, list[float]] = {}
+        """When each replica has gone down lately."""
+        self._over: Failure | None = None
+        """The last failed request before a replica came up or was replaced, which may have mended it."""
+        self._looks: deque[bool] = deque([False] * STEADY, maxlen=STEADY)
+        """Whether there was a fault at each of the last looks."""
+        self._logged: set[State] = set()
+        """What the log has told since the service was last well."""
+        fleet.board.observers.append(self)
+
+    def replica_event(self, event: str, replica: Replica, reason: str | None = None) -> None:
+        """Count crashes: see `board.Observer`. Starts that fail in a row are one."""
+        if event == "hung" or (event == "down" and replica.downs == 1):
+            self._crashes[replica.hostname] = [*self._recent_crashes(replica), self._clock()]
+        elif event in ("replaced", "gone") or (event == "up" and replica.version != replica.fallen):
+            self._crashes.pop(replica.hostname, None)
+        if event in ("up", "replaced") and self._tallies.failures:
+            self._over = self._tallies.failures[-1]
+
+    def condition(self) -> Condition:
+        """Tell how the service is, by what is at hand."""
+        return judge(self._facts())
+
+    async def examine(self) -> Condition:
+        """Tell how the service is, and read the output of a running replica that shows the trouble."""
+        facts = self._facts()
+        found = judge(facts)
+        if found.output or not found.witness:
+            return found
+        return judge(replace(facts, output=await self._fleet.output.last_words(found.witness)))
+
+    def look(self) -> None:
+        """Log a trouble that lasts, and its end."""
+        found = self.condition()
+        self._looks.append(found.state.is_outage or found.state is State.IMPAIRED)
+        words = {
+            "service": self._fleet.name,
+            "reason": found.trouble,
+            "output": found.output,
+            "remedy": found.remedy,
+        }
+        said = {key: text for key, text in words.items() if text}
+        if all(self._looks) and found.state not in self._logged:
+            self._logged.add(found.state)
+            log.warning(f"service is {found.state}", **said)
+        elif self._logged and not any(self._looks):
+            self._logged.clear()
+            log.info(f"service is {found.state}", **said)
+
+    def _facts(self) -> Facts:
+        fleet, snapshot = self._fleet, self._fleet.snapshot
+        members = fleet.board.members()
+        waits = {
+            State.ASLEEP: fleet.publication.asleep,
+            State.PAUSED: snapshot.paused,
+            State.BUSY: snapshot.busy,
+        }
+        return Facts(
+            service=fleet.name,
+            wanted=len(members),
+            up=len(snapshot.upstreams),
+            waits=next((state for state, holds in waits.items() if holds), None),
+            obstacle=trouble if (trouble := fleet.trouble) and trouble != fleet.board.trouble else "",
+            faults=[self._fault(one, reason) for one in members if (reason := one.shown_reason)],
+            traffic=self._rates.traffic(),
+            failure=self._last_failure(),
+            can_go_back=any(one.number < fleet.deployer.version.number for one in fleet.deployer.good),
+        )
+
+    def _fault(self, replica: Replica, reason: str) -> Fault:
+        is_out = not replica.serves and replica.load is not Load.BUSY
+        return Fault(replica.hostname, reason, is_out, len(self._recent_crashes(replica)))
+
+    def _recent_crashes(self, replica: Replica) -> list[float]:
+        return [at for at in self._crashes.get(replica.hostname, ()) if self._clock() - at < CRASHES_WITHIN]
+
+    def _last_failure(self) -> Failure | None:
+        failures = self._tallies.failures
+        if not failures or failures[-1] is self._over:
+            return None
+        recent = self._rates.traffic(WINDOW)
+        return None if recent.requests and not recent.errors else failures[-1]

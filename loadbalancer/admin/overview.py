@@ -1,0 +1,177 @@
+"""Does the load balancer as a whole work? One verdict, then each problem with its remedy. Pure."""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from difflib import get_close_matches
+from enum import StrEnum
+
+from loadbalancer.admin.condition import Condition, State
+from loadbalancer.certificates import standing
+from loadbalancer.certificates.standing import CertificateState
+from loadbalancer.configuration import ServiceSettings
+from loadbalancer.hostnames import covers
+from loadbalancer.telemetry.rates import Traffic
+from loadbalancer.telemetry.tallies import Stray
+
+ALIKE = 0.8
+"""From which similarity on an address that no service has is taken for a mistake in that of a service."""
+
+
+class Level(StrEnum):
+    """How urgent something is, the worst first."""
+
+    BAD = "bad"
+    WARN = "warn"
+    GOOD = "good"
+
+
+_ORDER = list(Level).index
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """Something that a person should know. `services` are those that it concerns; none: all."""
+
+    level: Level
+    title: str
+    trouble: str
+    remedy: str
+    output: str = ""
+    services: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceRow:
+    """A service at a glance. `traffic` is that of the last minute; `certificate` is its worst one."""
+
+    service: str
+    addresses: list[str]
+    state: State
+    level: Level
+    N: int
+    up: int
+    version: int
+    traffic: Traffic
+    certificate: CertificateState | None
+
+
+def level_of(state: State) -> Level:
+    """Return how urgent the state of a service is."""
+    if state.is_outage:
+        return Level.BAD
+    return Level.GOOD if state in (State.SERVING, State.ASLEEP) else Level.WARN
+
+
+def addresses_of(service: ServiceSettings) -> list[str]:
+    """Write the addresses of a service; `*` is every host."""
+    return [(host or "*") + path for host, path in service.addresses]
+
+
+def certificate_of(
+    service: ServiceSettings, certificates: Sequence[CertificateState]
+) -> CertificateState | None:
+    """Return the certificate of a service that needs attention first; None: it has none."""
+    own = [one for one in certificates if _uses(service, one)]
+    return min(own, key=lambda one: (_ORDER(_level_of_certificate(one)), one.ends or ""), default=None)
+
+
+def problems_of(
+    services: Sequence[tuple[ServiceSettings, Condition]],
+    certificates: Sequence[CertificateState],
+    mistakes: Sequence[str],
+    strays: Sequence[Stray],
+) -> list[Problem]:
+    """List all problems, the worst first.
+
+    Args:
+        services: Each service, and how it is.
+        certificates: All certificates.
+        mistakes: Why the options are not, or not all, in force.
+        strays: The requests of the last minute that were for no service.
+    """
+    found = []
+    for service, how in services:
+        if how.trouble:
+            title = f"{service.name if len(services) > 1 else 'the service'} is {how.state}"
+            found.append(
+                Problem(level_of(how.state), title, how.trouble, how.remedy, how.output, (service.name,))
+            )
+    every = [service for service, _ in services]
+    found += _of_certificates(certificates, every)
+    remedy = "mend it, then `loadbalancer apply FILE` or SIGHUP"
+    found += [Problem(Level.BAD, "not all options are in force", mistake, remedy) for mistake in mistakes]
+    if strays:
+        found.append(_of_strays(strays, every))
+    return sorted(found, key=lambda one: _ORDER(one.level))
+
+
+def verdict_of(rows: Sequence[ServiceRow], problems: Sequence[Problem]) -> tuple[Level, str]:
+    """Answer in one line whether it works."""
+    level = problems[0].level if problems else Level.GOOD
+    broken = {name for one in problems if one.level is Level.BAD for name in one.services}
+    broken.update(row.service for row in rows if row.state in (State.STARTING, State.STOPPED, State.PAUSED))
+    but = "" if level is Level.GOOD else ", but something needs attention"
+    if len(rows) == 1:
+        (row,) = rows
+        up = (
+            "asleep until a request comes"
+            if row.state is State.ASLEEP
+            else f"{row.up} of {row.N} replicas are up"
+        )
+        return level, f"Not serving: {up}" if broken else f"Serving: {up}{but}"
+    if broken:
+        return (
+            level,
+            f"{len(broken)} of {len(rows)} services {'is' if len(broken) == 1 else 'are'} not serving",
+        )
+    return level, f"All {len(rows)} services are serving{but}"
+
+
+def _uses(service: ServiceSettings, certificate: CertificateState) -> bool:
+    return not service.hosts or any(covers(certificate.hosts, host) for host in service.hosts)
+
+
+def _level_of_certificate(certificate: CertificateState) -> Level:
+    if certificate.state in (standing.State.EXPIRED, standing.State.MISSING):
+        return Level.BAD
+    return Level.WARN if certificate.trouble else Level.GOOD
+
+
+def _of_certificates(
+    certificates: Sequence[CertificateState], services: Sequence[ServiceSettings]
+) -> Iterator[Problem]:
+    for one in certificates:
+        if one.trouble:
+            title = f"the certificate of {', '.join(one.hosts) or one.name} is {one.state}"
+            end = f" (valid until {one.ends[:10]})" if one.ends else ""
+            users = tuple(service.name for service in services if _uses(service, one))
+            trouble = f"{one.name}: {one.trouble}{end}"
+            yield Problem(_level_of_certificate(one), title, trouble, one.remedy or "", services=users)
+
+
+def _of_strays(strays: Sequence[Stray], services: Sequence[ServiceSettings]) -> Problem:
+    """Scanners ask for all kinds of addresses. So only one that resembles a service's needs attention."""
+    asked = Counter((one.host, one.path) for one in reversed(strays))
+    owners = {address: service for service in services for address in service.addresses}
+    frequent = [address for address, _ in asked.most_common(3)]
+    for host, path in frequent:
+        if near := _nearest(host, path, list(owners)):
+            name = owners[near].name
+            trouble = f"no service has the address '{host}{path}'; {name} has '{''.join(near)}'"
+            remedy = f"if {name} is meant, mend its `host` or `path`, then `loadbalancer apply FILE`"
+            return Problem(Level.WARN, "requests get 404", trouble, remedy, services=(name,))
+    trouble = f"no service has the address '{''.join(frequent[0])}'"
+    return Problem(
+        Level.GOOD, "requests get 404", trouble, "nothing, unless a service should have it as its `host`"
+    )
+
+
+def _nearest(host: str, path: str, addresses: Sequence[tuple[str, str]]) -> tuple[str, str] | None:
+    """Return the address of a service that differs a little, in its path or else in its host."""
+    paths = {one[1]: one for one in addresses if one[0] in ("", host)}
+    hosts = {one[0]: one for one in addresses if one[0] not in ("", host)}
+    for word, known in (("/".join(path.split("/")[:2]), paths), (host, hosts)):
+        if near := get_close_matches(word, known, 1, ALIKE):
+            return known[near[0]]
+    return None

@@ -1,0 +1,94 @@
+"""The endpoint `/lb/status`: what `loadbalancer status` and the top of the page show."""
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import asdict, dataclass
+from typing import Literal
+
+from quart import Quart, Response
+from quart_schema import document_response
+
+from loadbalancer.admin import overview
+from loadbalancer.admin.condition import Condition
+from loadbalancer.admin.overview import Level, Problem, ServiceRow
+from loadbalancer.admin.recorder import Recorder
+from loadbalancer.admin.responses import success
+from loadbalancer.certificates.standing import CertificateState
+from loadbalancer.configuration import DEFAULT, ServiceSettings
+from loadbalancer.surroundings import wall_time
+from loadbalancer.telemetry.rates import MINUTE, Traffic
+from loadbalancer.telemetry.tallies import Stray
+
+
+@dataclass(frozen=True, slots=True)
+class Known:
+    """What is known of the load balancer as a whole: see `overview.problems_of`."""
+
+    services: Sequence[tuple[ServiceSettings, Recorder]]
+    certificates: Sequence[CertificateState] = ()
+    mistakes: Sequence[str] = ()
+    strays: Iterable[Stray] = ()
+
+
+@dataclass
+class Status:
+    """Whether it works. `replicas` has the last minute of each replica of `service`, which the path means."""
+
+    level: Level
+    verdict: str
+    problems: list[Problem]
+    services: list[ServiceRow]
+    certificates: list[CertificateState]
+    service: str
+    replicas: dict[str, Traffic]
+
+
+@dataclass
+class StatusAnswer:
+    """Whether it works, and what to do if not."""
+
+    message: Status
+    status: Literal["successful"]
+
+
+def add_status_route(app: Quart, own: Recorder, know: Callable[[], Known]) -> None:
+    """Add `/lb/status` to the admin application.
+
+    Args:
+        app: The application.
+        own: Records the service of this application.
+        know: Returns what is known now.
+    """
+
+    @app.get("/lb/status")
+    @document_response(StatusAnswer)
+    async def status() -> Response:
+        """Tell whether all services work, and what to do if not."""
+        known = know()
+        conditions = await asyncio.gather(*(recorder.lookout.examine() for _, recorder in known.services))
+        judged = list(zip(known.services, conditions, strict=True))
+        rows = [_row(service, recorder, how, known.certificates) for (service, recorder), how in judged]
+        strays = [one for one in known.strays if wall_time() - one.at < MINUTE]
+        services = [(service, how) for (service, _), how in judged]
+        problems = overview.problems_of(services, known.certificates, known.mistakes, strays)
+        level, verdict = overview.verdict_of(rows, problems)
+        replicas = {one.hostname: own.rates.traffic_of(one.hostname) for one in own.fleet.board.replicas}
+        name = own.fleet.name or DEFAULT
+        return success(asdict(Status(level, verdict, problems, rows, [*known.certificates], name, replicas)))
+
+
+def _row(
+    service: ServiceSettings, recorder: Recorder, how: Condition, certificates: Sequence[CertificateState]
+) -> ServiceRow:
+    fleet = recorder.fleet
+    return ServiceRow(
+        service=service.name,
+        addresses=overview.addresses_of(service),
+        state=how.state,
+        level=overview.level_of(how.state),
+        N=fleet.size,
+        up=fleet.census()["up"],
+        version=fleet.deployer.version.number,
+        traffic=recorder.rates.traffic(),
+        certificate=overview.certificate_of(service, certificates),
+    )
