@@ -20,6 +20,7 @@ from itertools import chain
 from pathlib import Path
 from statistics import median
 
+from loadbalancer.settings import Settings
 from tests.chaos.by_hand import BY_HAND
 from tests.chaos.deployments import DEPLOYMENTS, REPLICAS, options_of
 from tests.chaos.engine import BreakableEngine
@@ -69,6 +70,7 @@ async def once(name: str, fault: Fault, backend: str, image: str) -> Outcome:
     """Inject a fault into a new system, so that no earlier fault affects the outcome."""
     deployment = name in DEPLOYMENTS
     options, replicas = (options_of(name), REPLICAS) if deployment else ((), 3)
+    options += ("--heartbeat-timeout", str(Settings.model_validate({}).heartbeat_timeout))  # the default
     if backend == "process":
         command = replica("released" if deployment else "odd")
         with LoadBalancer("--command", command, *options, replicas=replicas) as lb:
@@ -114,8 +116,9 @@ def row(fault: str, outcomes: Mapping[str, Sequence[Outcome]]) -> str:
 REPORT = """# Failed requests under faults
 
 `make chaos ARGS="--report docs/chaos.md"` injects the faults under load, and writes this page. The figures
-are from {cores} cores, {system}, Python {python}, with three replicas, default settings and {rate:g}
-idempotent requests a second in an open loop. Each row is the sum of its runs.
+are from {cores} cores, {system}, Python {python}, with three replicas and {rate:g} idempotent requests a
+second in an open loop. The settings are the defaults: a heartbeat each second, `--heartbeat-timeout 1`,
+`--max-fail-count 3`, `--response-timeout 60`, `--queue-timeout 2`. Each row is the sum of its runs.
 
 - *Failed* are the requests that the load balancer should have saved, and did not.
 - *Not 200* are all requests without a 200, by status or by the error of the client. Nobody can save requests
@@ -129,6 +132,8 @@ idempotent requests a second in an open loop. Each row is the sum of its runs.
 
 - **SIGSTOP.** Requests go to another replica once missed heartbeats have shown that theirs hangs. They get a
   504 only if `--response-timeout` ends earlier.
+- **A replica that hangs by itself** looks [busy](faults.md#busy-or-dead). The request that it works on gets a
+  504, one in each run. *Recovery* ends when its stand-in serves.
 - **Deployments** run with four replicas, 300 requests a second and 3 s to drain. *Recovery* is their length.
   *Failed* also counts WebSockets that ended before these 3 s, replicas missing in the rotation, and versions
   or containers that are left over. A version that answers 500 to a third does so while it is the canary.

@@ -14,7 +14,7 @@ from typing import Any
 from tests.chaos.engine import BreakableEngine
 from tests.chaos.load import Load
 from tests.docker.conftest import forget
-from tests.harness import LoadBalancer, eventually
+from tests.harness import LoadBalancer, eventually, request
 
 RATE = 100.0
 """Requests per second: enough to have requests in flight all the time, few enough for two shared cores."""
@@ -118,6 +118,21 @@ async def freeze_one(system: System) -> Outcome:
     failed = failures(load.outcomes(since=down))
     failed.update({k: n for k, n in failures(load.outcomes(until=down)).items() if k != "504"})
     return Outcome(load.outcomes(), failed, up - begun)
+
+
+async def hang_one(system: System) -> Outcome:
+    """Have a request block its replica for good, while the process looks alive. That request is lost."""
+    async with system.load() as load:
+        await calm()
+        mark, begun = system.lb.mark(), time.time()
+        blocking = asyncio.create_task(
+            asyncio.to_thread(request, system.lb.port, "GET", "/block", timeout=100)
+        )
+        up = await system.until("replica up", mark)
+        await calm()
+    lost = Counter([str((await blocking).status)])
+    await system.until("replica hung", mark)
+    return Outcome(load.outcomes() + lost, failures(load.outcomes()), up - begun)
 
 
 async def remove_busy(system: System) -> Outcome:
@@ -238,6 +253,7 @@ FAULTS: dict[str, Fault] = {
     "none": nothing,
     "SIGKILL of a replica": kill_one,
     "SIGSTOP of a replica": freeze_one,
+    "a replica hangs by itself": hang_one,
     "/rm of a replica with slow requests in flight": remove_busy,
     "/add and /rm in turn, 50 times": add_and_remove,
     "SIGKILL of all replicas at once": kill_all,

@@ -96,7 +96,8 @@ class Calls(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no type
 
 
 if __name__ == "__main__":
-    server = grpc.server(futures.ThreadPoolExecutor(32), handlers=(Calls(),))
+    threads = int(os.environ.get("GRPC_THREADS", "32"))
+    server = grpc.server(futures.ThreadPoolExecutor(threads), handlers=(Calls(),))
     server.add_insecure_port(f"127.0.0.1:{os.environ['PORT']}")
     server.start()
     server.wait_for_termination()

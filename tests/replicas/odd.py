@@ -10,6 +10,7 @@ import hashlib
 import json
 import os
 import socket
+import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from urllib.parse import parse_qs, urlsplit
@@ -198,6 +199,8 @@ async def kept_answer(request: Request, length: int, digest: str) -> bytes:
         while os.path.exists(request.query["while"]):  # noqa: ASYNC110, ASYNC240
             await asyncio.sleep(0.01)
         return answer(b"at last")
+    if path == "/block":
+        time.sleep(600)  # noqa: ASYNC251
     if path == "/slow":
         await asyncio.sleep(float(request.query["seconds"]))
         return answer(b"at last")

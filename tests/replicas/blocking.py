@@ -1,0 +1,30 @@
+"""A WSGI application that serves one request at a time, by itself or in gunicorn.
+
+`/slow?SECONDS` takes so long. `/until?FILE` adds a line to a file, and takes until that is removed.
+"""
+
+import os
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+from wsgiref.simple_server import WSGIServer, make_server
+
+
+def app(environ: dict[str, Any], start_response: Callable[..., object]) -> list[bytes]:
+    name, query = os.environ["HOSTNAME"], environ["QUERY_STRING"]
+    environ["wsgi.input"].read(int(environ.get("CONTENT_LENGTH") or 0))
+    if environ["PATH_INFO"] == "/slow":
+        time.sleep(float(query))
+    elif environ["PATH_INFO"] == "/until":
+        with Path(query).open("a") as file:
+            print(name, file=file)
+        while Path(query).exists():
+            time.sleep(0.02)
+    start_response("200 OK", [("Content-Length", str(len(name)))])
+    return [name.encode()]
+
+
+if __name__ == "__main__":
+    WSGIServer.request_queue_size = 1000
+    make_server(os.environ.get("HOST", "127.0.0.1"), int(os.environ["PORT"]), app).serve_forever()
