@@ -71,15 +71,15 @@ export const ACTIONS = {
     send: (values) => call("POST", "/lb/deploy", deployment(values)),
     done: (state) => `deployment ${state.id} has begun: ${state.state}`,
   }),
-  "roll-back": () => ({
+  "roll-back": (version) => ({
     question: {
       title: "Roll back",
-      text: "Every replica goes back to the version before.",
+      text: `Every replica goes back to ${version ? `version ${version}` : "the version before"}.`,
       confirm: "Roll back",
       danger: true,
     },
     doing: () => "Rolling back",
-    send: () => call("DELETE", "/lb/deploy"),
+    send: () => call("DELETE", version ? `/lb/deploy?version=${version}` : "/lb/deploy"),
     done: (state) => `deployment ${state.id}: ${state.state}`,
   }),
   pause: () => ({
@@ -125,9 +125,9 @@ function deployment({ image, command, env, batch, canary, bake }) {
   return body;
 }
 
-/** Carry out an action: ask, send, and tell the outcome. */
-export async function act(name, hostname) {
-  const action = ACTIONS[name](hostname);
+/** Carry out an action: ask, send, and tell the outcome. Its subject is a hostname or a version. */
+export async function act(name, subject) {
+  const action = ACTIONS[name](subject);
   const values = await ask(action.question);
   if (values === null) return;
   const line = element("li", { class: "doing", text: `${time(new Date())} ${action.doing(values)}…` });

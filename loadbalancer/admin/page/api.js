@@ -11,9 +11,9 @@ export class Refused extends Error {
 /** The name of the service that the page shows; empty: the first one, whose paths have no name. */
 export const service = location.pathname.match(/^\/lb\/services\/([^/]+)/)?.[1] ?? "";
 
-/** Return the path of the present service for one of the first. The session and the list are those of all. */
+/** Return the path of the present service for one of the first. The session is that of all. */
 export function ofService(path) {
-  return service && !/^\/lb\/(session|services)$/.test(path) ? path.replace("/lb/", `/lb/services/${service}/`) : path;
+  return service && path !== "/lb/session" ? path.replace("/lb/", `/lb/services/${service}/`) : path;
 }
 
 /** Times that a request without an answer is sent again, and the milliseconds before each. */

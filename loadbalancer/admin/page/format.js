@@ -64,3 +64,19 @@ export function element(name, attributes = {}, ...children) {
 export function setText(target, text) {
   if (target.textContent !== text) target.textContent = text;
 }
+
+/** Set the children of an element. What is the same stays, and with it the focus and the selection. */
+export function setChildren(target, children) {
+  children.forEach((child, index) => {
+    const old = target.childNodes[index];
+    if (!old) target.append(child);
+    else if (old.cloneNode().isEqualNode(child.cloneNode())) setChildren(old, [...child.childNodes]);
+    else old.replaceWith(child);
+  });
+  while (target.childNodes.length > children.length) target.lastChild.remove();
+}
+
+/** Make a sentence of a clause. A name at its beginning stays as it is. */
+export function sentence(text) {
+  return text.replace(/^[a-z](?=[a-z]* )/, (first) => first.toUpperCase()).replace(/[^.!?…]$/, "$&.");
+}

@@ -16,6 +16,7 @@ const SENTENCES = {
   readmitted: "is in rotation again",
   down: "is down",
   explained: "is down",
+  hung: "hung, and its stand-in stays",
   load: "reports its load",
   draining: "leaves",
   gone: "is gone",
@@ -31,6 +32,8 @@ export function add(event, id) {
     write(event.time, "Deployment", `${event.id}: ${event.state}, ${event.replaced} of ${event.total}`, event.reason, kindOf(event.state));
   } else if (event.event === "scaling") {
     write(event.time, "Scaling", `${event.before} → ${event.wanted} replicas`, event.reason, "");
+  } else if (event.event === "certificate") {
+    write(event.time, "Certificate", `${event.name} is ${event.state}`, event.trouble, event.trouble ? "bad" : "good");
   } else if (event.replica === undefined) {
     write(event.time, "Requests", `are ${event.event}`, event.reason, event.event === "paused" ? "warn" : "good");
   } else {

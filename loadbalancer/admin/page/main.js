@@ -6,7 +6,7 @@ import { Chart, redrawAll } from "./charts.js";
 import { Deployment, runs } from "./deployment.js";
 import { ask, asking } from "./dialog.js";
 import { addFailures, forget, showAnswers } from "./failures.js";
-import { milliseconds, number, setText, time } from "./format.js";
+import { milliseconds, number, sentence, setText, time } from "./format.js";
 import * as journal from "./journal.js";
 import { showOutput } from "./output.js";
 import { Ring } from "./ring.js";
@@ -151,7 +151,7 @@ function refreshRows() {
 
 function takeEvent(event, id) {
   journal.add(event, id);
-  if (event.event === "deployment") deployment.show(event);
+  if (event.event === "deployment") deployment.refresh(0);
   else if (event.event === "scaling") scaling.refresh();
   else if (event.event === "paused" || event.event === "resumed") {
     state.pauseLeft = event.event === "paused" ? Math.max(state.pauseLeft, 1) : 0;
@@ -159,7 +159,6 @@ function takeEvent(event, id) {
     const { rotates, tellsMore } = state.apply(event);
     if (rotates) ring.refresh();
     if (tellsMore) refreshRows();
-    if (event.event === "replaced") deployment.refresh();
   }
   show();
 }
@@ -187,7 +186,7 @@ async function askForToken() {
       button("sign-out").hidden = false;
       return;
     } catch (error) {
-      text = `${error.message[0].toUpperCase()}${error.message.slice(1)}.`;
+      text = sentence(error.message);
     }
   }
 }

@@ -1,7 +1,7 @@
 // The last lines that a replica has written, and those that come.
 
 import { open } from "./api.js";
-import { setText } from "./format.js";
+import { sentence, setText } from "./format.js";
 
 /** Lines that come first, and lines that are kept. */
 const [FIRST, MOST] = [200, 2000];
@@ -25,7 +25,7 @@ export async function showOutput(row) {
   setText(document.getElementById("output-title"), `Output of ${hostname}`);
   const version = row.version ? `, version ${row.version}${row.image ? ` (${row.image})` : ""}` : "";
   const reason = row.reason ? `. Last reason: ${row.reason}` : "";
-  setText(document.getElementById("output-facts"), `${row.state}${version}, ${row.address ?? "no address"}${reason}.`);
+  setText(document.getElementById("output-facts"), sentence(`It is ${row.state}${version}, ${row.address ?? "no address"}${reason}`));
   lines.replaceChildren();
   setText(state, "It has written nothing yet.");
   if (!dialog.open) dialog.showModal();

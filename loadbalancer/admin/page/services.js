@@ -1,29 +1,88 @@
-// The services of the load balancer: a line of links, if there are several.
+// Whether it works and what to do, in the words of /lb/status. With several services also their overview.
 
 import { call, service } from "./api.js";
-import { setText } from "./format.js";
+import { element, number, sentence, setChildren, setText } from "./format.js";
 
-/** Milliseconds between two looks at them. */
-const EVERY = 5000;
+/** Milliseconds between two looks. */
+const EVERY = 2000;
 
-const line = document.getElementById("services");
+const COLUMNS = {
+  Service: (one) => element("a", { href: `/lb/services/${one.service}/`, text: one.service }),
+  State: (one) => element("span", { class: "badge", "data-level": one.level, text: one.state }),
+  Address: address,
+  Replicas: (one) => `${one.up} of ${one.N}`,
+  Requests: (one) => number(one.traffic.requests),
+  Errors: ({ traffic: { errors } }) => element("span", { class: errors > 0 && "bad", text: number(errors) }),
+  Version: (one) => one.version,
+  Certificate: certificate,
+};
 
-/** Show the services from now on. */
+const find = (selector) => document.querySelector(selector);
+
+/** Show it from now on. */
 export async function showServices() {
-  const { services } = await call("GET", "/lb/services").catch(() => ({ services: null }));
-  if (services !== null) {
-    line.hidden = services.length < 2;
-    line.replaceChildren(...services.map((one, index) => link(one, index === 0)));
+  try {
+    show(await call("GET", "/lb/status"));
+  } catch (error) {
+    showVerdict("bad", `${sentence(error.message)} What stands below is old.`, []);
   }
   setTimeout(showServices, EVERY);
 }
 
-function link({ service: name, up, N, trouble }, first) {
-  const made = document.createElement("a");
-  made.href = `/lb/services/${name}/`;
-  made.dataset.state = up === 0 && N > 0 ? "down" : up < N ? "starting" : "up";
-  if (trouble) made.title = trouble;
-  if (name === service || (service === "" && first)) made.setAttribute("aria-current", "page");
-  setText(made, `${name}: ${up} of ${N}`);
-  return made;
+function show(status) {
+  const { services } = status;
+  const several = services.length > 1;
+  const overview = several && !service;
+  const own = services.find((one) => one.service === status.service);
+  const problems = status.problems.filter((one) => overview || !one.services.length || one.services.includes(own.service));
+  if (several && service) {
+    const level = problems[0]?.level ?? "good";
+    showVerdict(level, `${own.service}: ${own.up} of ${own.N} replicas are up`, problems);
+  } else {
+    showVerdict(status.level, status.verdict, problems);
+  }
+  document.body.classList.toggle("overview", overview);
+  find("#services").hidden = !overview;
+  if (overview) showTable(services);
+  const place = several ? [element("a", { href: "/lb/", text: `← ${status.verdict}` }), element("span", {}, `Address: ${address(own)}`)] : [];
+  if (own.certificate) place.push(element("span", {}, "Certificate: ", certificate(own)));
+  setChildren(find("#place"), place);
+  find("#place").hidden = !place.length;
+  setText(find("[data-value=failed]"), number(own.traffic.errors));
+}
+
+function showVerdict(level, text, problems) {
+  find("#verdict").dataset.level = level;
+  setText(find("#verdict-text"), text);
+  document.title = level === "bad" ? `⚠ ${text}` : "Load balancer";
+  setChildren(find("#problems"), problems.map(problem));
+}
+
+function problem({ level, title, trouble, output, remedy }) {
+  const steps = remedy.split("`").map((text, index) => (index % 2 ? element("code", { text }) : text));
+  return element(
+    "li",
+    { "data-level": level },
+    element("h3", { text: title }),
+    element("p", {}, element("b", { text: "Why: " }), trouble),
+    output && element("p", {}, element("b", { text: "Output: " }), element("samp", { text: output })),
+    element("p", {}, element("b", { text: "To do: " }), ...steps),
+  );
+}
+
+function showTable(services) {
+  const row = (cell) => element("tr", {}, ...Object.keys(COLUMNS).map(cell));
+  const cells = (one) => (title, index) => element(index ? "td" : "th", { "data-title": title }, COLUMNS[title](one));
+  setChildren(find("#services thead"), [row((text) => element("th", { text }))]);
+  setChildren(find("#services tbody"), services.map((one) => row(cells(one))));
+}
+
+function address(one) {
+  return one.addresses.join(", ") || "none yet";
+}
+
+function certificate({ certificate: one }) {
+  if (!one) return "none";
+  const end = one.ends ? `${one.state === "expired" ? "" : ", until"} ${one.ends.slice(0, 10)}` : "";
+  return element("span", { class: one.trouble && "bad", text: one.state + end });
 }

@@ -5,7 +5,7 @@ const ROTATES = new Set(["up", "down", "ejected", "readmitted", "gone", "drainin
 
 /** Events after which the rows are asked for again: they tell more than the event. */
 const TELLS_MORE = new Set(["up", "replaced", "down", "ejected", "readmitted", "explained", "load", "adopted", "draining",
-  "gone"]);
+  "gone", "hung"]);
 
 export class State {
   constructor() {

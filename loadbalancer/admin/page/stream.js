@@ -15,7 +15,7 @@ const HIDDEN = 60000;
 
 const NAMES = [
   "adopted", "starting", "up", "replaced", "missed", "ejected", "readmitted", "down", "explained", "load", "draining",
-  "gone", "deployment", "paused", "resumed", "scaling",
+  "gone", "deployment", "paused", "resumed", "scaling", "hung", "certificate",
 ];
 
 /**

@@ -22,7 +22,7 @@ const COLUMNS = [
   { key: "p99", title: "p99", value: (row, state) => load(row, state)[4] ?? 0, figure: true },
   { key: "age", title: "Age", value: (row) => -Date.parse(row.since), figure: true },
   { key: "minutes", title: "Last 5 minutes" },
-  { key: "reason", title: "Last reason", value: (row) => row.reason ?? "" },
+  { key: "reason", title: "Last reason" },
   { key: "actions", title: "Actions" },
 ];
 
@@ -35,7 +35,6 @@ export class Table {
   constructor(act) {
     this.body = document.getElementById("rows");
     this.rows = new Map();
-    this.longest = 0;
     this.sort = { column: COLUMNS[1], up: true };
     this.histories = {};
     this.waiting = [];
@@ -107,20 +106,9 @@ export class Table {
       row.drawHistory(this.histories[hostname] ?? []);
       changed = true;
     }
-    if (changed) {
-      this.order();
-      this.makeRoom();
-    }
+    if (changed) this.order();
     this.waiting = [...this.rows.values()];
     this.writeSome();
-  }
-
-  /** Make the column of the names as wide as the longest one, within the bounds of the style sheet. */
-  makeRoom() {
-    const longest = Math.max(0, ...[...this.rows.keys()].map((hostname) => hostname.length));
-    if (longest === this.longest) return;
-    this.longest = longest;
-    this.body.closest("table").style.setProperty("--longest-name", longest);
   }
 
   /** Write some rows now, and the others in the next frames. */
@@ -160,9 +148,10 @@ class Row {
     this.cells = {};
     this.element = element("tr", { "data-hostname": hostname });
     this.element.row = this;
-    for (const { key, figure } of COLUMNS) {
+    for (const { key, figure, title } of COLUMNS) {
       const cell = element(key === "hostname" ? "th" : "td", {
         scope: key === "hostname" ? "row" : null,
+        "data-title": title,
         class: [figure ? "figure" : "", key].join(" ").trim(),
       });
       this.cells[key] = cell;
@@ -170,7 +159,6 @@ class Row {
     }
     this.swatch = element("span", { class: "swatch", "aria-hidden": "true" });
     this.cells.hostname.append(this.swatch, hostname);
-    this.cells.reason.append((this.reason = element("div")));
     this.cells.state.append((this.badge = element("span", { class: "badge" })));
     for (const [act, title] of [["output", "Logs"], ["restart", "Restart…"], ["remove", "Remove…"]]) {
       const label = title.endsWith("…") ? `${title.slice(0, -1)} ${hostname}…` : `${title} of ${hostname}`;
@@ -191,8 +179,9 @@ class Row {
       this.swatch.style.background = colour(record.number);
       setText(cells.number, String(record.number));
     }
-    if (this.badge.dataset.state !== record.state) this.badge.dataset.state = record.state;
-    setText(this.badge, record.state);
+    const state = record.load === "busy" ? "busy" : record.state;
+    if (this.badge.dataset.state !== state) this.badge.dataset.state = state;
+    setText(this.badge, state);
     setText(cells.version, String(record.version ?? "–"));
     cells.version.title = record.image ?? "";
     setText(cells.share, percent(share));
@@ -204,8 +193,7 @@ class Row {
     setText(cells.p99, milliseconds(p99));
     setText(cells.age, duration((now - Date.parse(record.since)) / 1000));
     const restarts = record.restarts ? ` (replaced ${record.restarts}×)` : "";
-    setText(this.reason, (record.reason ?? "–") + restarts);
-    if (this.reason.title !== (record.reason ?? "")) this.reason.title = record.reason ?? "";
+    setText(cells.reason, record.reason ? `${state === "up" ? "Earlier: " : ""}${record.reason}${restarts}` : "");
     const busy = record.state === "starting" || record.state === "draining";
     const restart = cells.actions.querySelector("[data-act=restart]");
     if (restart.disabled !== busy) restart.disabled = busy;
