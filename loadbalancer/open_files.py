@@ -1,15 +1,81 @@
 """The limit of open files. Each connection of the load balancer needs one, so it raises its own limit.
 
+Clients must never take the last files, or heartbeats would stop and no replica could start. A new file gets
+the lowest free number (POSIX), so the highest numbers can be kept for others without counting: see `Budget`.
+
 Replicas that are processes get the limit that it found: programs that call `select` break with larger ones,
 because `select` knows the first 1,024 files only, and others go through all possible files at their start.
 """
 
+import os
 import resource
 import sys
 from contextlib import suppress
+from dataclasses import dataclass
+from typing import Self
+
+_ANY_FILE = os.open(os.devnull, os.O_RDONLY)
 
 _found = resource.getrlimit(resource.RLIMIT_NOFILE)
 """The limits before `allow_many`: those that count, and the highest possible ones."""
+
+
+AT_REST = 24
+"""About the files of a process without clients and replicas."""
+
+PER_REPLICA = 3
+"""About the files for each replica: its output, its port or its process, and its heartbeat."""
+
+
+@dataclass(frozen=True, slots=True)
+class Budget:
+    """Who may have which files of a process.
+
+    Args:
+        limit: The number of files that it may have.
+    """
+
+    limit: int
+
+    @classmethod
+    def present(cls) -> Self:
+        """Return the budget of this process."""
+        limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        return cls(sys.maxsize if limit == resource.RLIM_INFINITY else limit)
+
+    @property
+    def share(self) -> int:
+        """The files for clients beyond the bound. Admin paths have as many, and so has the control plane."""
+        return min(self.limit // 16, 1024)
+
+    @property
+    def for_admin(self) -> int:
+        """Connections to the admin application have lower numbers. The rest is for heartbeats and starts."""
+        return self.limit - self.share
+
+    @property
+    def for_accepting(self) -> int:
+        """Connections of clients have lower numbers, also those that are refused."""
+        return self.for_admin - self.share
+
+    @property
+    def for_traffic(self) -> int:
+        """Clients that are served, and connections to replicas, have lower numbers."""
+        return self.for_accepting - self.share
+
+    def clients(self, replicas: int) -> int:
+        """Return how many clients can be served. Each needs a second file, to reach its replica."""
+        return max((self.for_traffic - AT_REST - PER_REPLICA * replicas) // 2, self.share)
+
+
+def next_number() -> int:
+    """Return the number that the next file will get; one above all limits if there is none."""
+    try:
+        number = os.dup(_ANY_FILE)
+    except OSError:
+        return sys.maxsize
+    os.close(number)
+    return number
 
 
 def allow_many() -> None:

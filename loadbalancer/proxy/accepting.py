@@ -15,6 +15,7 @@ from typing import Any
 import structlog
 
 from loadbalancer.errors import is_own_limit
+from loadbalancer.open_files import Budget, next_number
 from loadbalancer.proxy.forwarding import TrustedProxies, plain
 from loadbalancer.proxy.proxy_protocol import MAX_HEADER, ProxyProtocolError, read_header
 from loadbalancer.proxy.validation import Validation, looks_for_proof, record_size
@@ -29,6 +30,9 @@ ROUNDS = 64
 
 PAUSE = 0.1
 """Seconds without accepting after the system had no file descriptor or memory for a connection."""
+
+SHORT_PAUSE = 0.001
+"""Seconds without accepting while there is no room. Refused clients leave at once."""
 
 Probes = tuple[int, int, int]
 """Seconds of silence before the kernel probes a connection, seconds between two probes, and the number of
@@ -82,6 +86,10 @@ class Handshakes:
         return {"ssl_handshake_timeout": self.within, "ssl_shutdown_timeout": self.end_within}
 
 
+def _files_left() -> bool:
+    return next_number() < Budget.present().for_traffic
+
+
 class Acceptor:
     """Accepts the connections of one listening socket.
 
@@ -90,6 +98,7 @@ class Acceptor:
         make_protocol: Makes the protocol of a connection, for the client's address.
         spawn: Runs a coroutine in a supervised task.
         handshakes: The handshakes before the first request.
+        make_room: Returns whether there is room for another connection. Else it waits in the kernel.
     """
 
     def __init__(
@@ -98,7 +107,9 @@ class Acceptor:
         make_protocol: Callable[[str], Any],
         spawn: Spawn,
         handshakes: Handshakes,
+        make_room: Callable[[], bool] = _files_left,
     ) -> None:
+        self._make_room = make_room
         self._listener = listener
         self._make_protocol = make_protocol
         self._spawn = spawn
@@ -136,6 +147,9 @@ class Acceptor:
     def _accept(self) -> bool:
         """Accept the connections of one turn, and return whether more may wait."""
         for _ in range(ACCEPTED_AT_ONCE):
+            if not self._make_room():
+                self._pause(SHORT_PAUSE)
+                return False
             try:
                 connection, peer = self._listener.accept()
             except (BlockingIOError, InterruptedError):
@@ -146,12 +160,15 @@ class Acceptor:
                 if not is_own_limit(error):
                     raise
                 log.error("accepting connections failed", reason=error.strerror)
-                self._loop.remove_reader(self._listener.fileno())
-                self._pausing = self._loop.call_later(PAUSE, self._go_on)
+                self._pause(PAUSE)
                 return False
             connection.setblocking(False)
             self._spawn(self._open(connection, plain(peer[0]) if isinstance(peer, tuple) else ""))
         return True
+
+    def _pause(self, seconds: float) -> None:
+        self._loop.remove_reader(self._listener.fileno())
+        self._pausing = self._loop.call_later(seconds, self._go_on)
 
     def _go_on(self) -> None:
         self._pausing = None

@@ -13,6 +13,7 @@ import h11
 
 from loadbalancer.answers import Answer, encode, failure
 from loadbalancer.listening import BACKLOG
+from loadbalancer.open_files import Budget
 from loadbalancer.proxy.accepting import Acceptor, Handshakes
 from loadbalancer.proxy.delivery import LINGER
 from loadbalancer.proxy.forwarding import TrustedProxies
@@ -83,7 +84,7 @@ async def plain_port(
         nonlocal open_connections
         open_connections += 1
         try:
-            if open_connections <= MAX_CONNECTIONS:
+            if open_connections <= min(MAX_CONNECTIONS, Budget.present().share):
                 async with asyncio.timeout(within + LINGER):
                     await _converse(reader, writer, answer_to)
         except (OSError, TimeoutError):

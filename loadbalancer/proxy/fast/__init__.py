@@ -3,6 +3,7 @@
 The modules, in reading order:
 
 - `lane`: accepts clients, and looks at all deadlines.
+- `door`: new connections while the lane is full: operators get in, and others are refused.
 - `serve`: the life of a request: a coroutine that sockets resume, with its attempts as a loop.
 - `client`: what `serve` knows of a client: a connection, or a stream of HTTP/2.
 - `client_connection`: a client with HTTP/1.1, one request after the other.
@@ -28,5 +29,6 @@ Pure:
 - `line_feeds`: the chunks of scripts.
 - `websocket_frames`: where another frame may be sent.
 - `grpc`: deadlines and statuses of its calls.
+- `first_target`: what a new connection asks for, at a glance.
 - `peer`: who is at the other end.
 """

@@ -1,11 +1,13 @@
 """Makes connections to one replica, within the limits of time: what the pools for both versions share."""
 
 import asyncio
+import errno
 from abc import ABC, abstractmethod
 from collections import Counter
 from typing import Any, Final, Generic, TypeVar
 
 from loadbalancer.errors import LoadBalancerError, UpstreamLeftError, UpstreamUnreachableError
+from loadbalancer.open_files import Budget, next_number
 from loadbalancer.proxy.limits import Limits
 
 LATE_TURNS: Final = 4
@@ -37,6 +39,9 @@ class Connector(ABC, Generic[C, Place]):
         self._limits = limits
         self._host = host
         self._port = port
+        budget = Budget.present()
+        self._files = budget.for_traffic if port else budget.for_admin
+        """The files of its connections have lower numbers."""
         self._obtaining: dict[asyncio.Timeout, LoadBalancerError | None] = {}
         """The time-out of each request that needs a connection, and the error that it raises then."""
 
@@ -83,6 +88,8 @@ class Connector(ABC, Generic[C, Place]):
         Raises:
             OSError: The connection cannot be made.
         """
+        if next_number() >= self._files:
+            raise OSError(errno.EMFILE, "the limit of open files is near (ulimit -n)")
         loop = asyncio.get_running_loop()
         make: Any = self._make  # It has the methods of `asyncio.Protocol`, and not this base class.
         if self._port:

@@ -9,7 +9,7 @@ import asyncio
 import random
 import socket
 import ssl
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from contextlib import suppress
 from types import TracebackType
 from typing import Any, Self
@@ -21,6 +21,7 @@ from loadbalancer.proxy.accounting import Accounting
 from loadbalancer.proxy.delivery import LINGER
 from loadbalancer.proxy.fast.client_connection import ClientConnection
 from loadbalancer.proxy.fast.common import Common
+from loadbalancer.proxy.fast.door import Door, Visitor
 from loadbalancer.proxy.fast.http2.pool import Http2Pool
 from loadbalancer.proxy.fast.pool import Pool
 from loadbalancer.proxy.service import Services
@@ -53,8 +54,7 @@ class FastLane(Common):
     ) -> None:
         super().__init__(services, settings, accounting, admin, rng)
         self._proxy_protocol = settings.proxy_protocol
-        self._opening: set[asyncio.Task[None]] = set()
-        """The tasks that open accepted connections (PROXY header, TLS handshake)."""
+        self._door = Door(self)
         self._acceptors: dict[socket.socket, Acceptor] = {}
         self._followed: list[SnapshotSource] = []
         self._deadlines = tasks.Service(self._tick, "deadlines of the fast lane")
@@ -72,7 +72,7 @@ class FastLane(Common):
     ) -> None:
         self._stop_accepting()
         self._unfollow()
-        for client in (*self._clients, *self._refused):
+        for client in (*self._clients, *self.refused):
             client.abort()
         for pool in self._every_pool:
             pool.close()
@@ -89,6 +89,7 @@ class FastLane(Common):
         self._followed = [service.router.source for service in services.every]
         for source in self._followed:
             source.on_change.append(self._rotation_changed)
+        self.most_clients = self.files.clients(sum(len(one.snapshot.upstreams) for one in self._followed))
 
     def _unfollow(self) -> None:
         for source in self._followed:
@@ -111,14 +112,15 @@ class FastLane(Common):
         self.scheme = "http" if tls is None else "https"
         acceptor = Acceptor(
             listener,
-            lambda source: connection(self, source),
-            self._spawn_open,
+            lambda source: Visitor(self._door, connection(self, source), source),
+            self._door.open,
             Handshakes(
                 tls,
                 within=self.limits.head_timeout,
                 end_within=self.limits.idle_timeout,
                 proxies=self.proxies if self._proxy_protocol else None,
             ),
+            self._door.make_room,
         )
         self._acceptors[listener] = acceptor
         acceptor.start(BACKLOG)
@@ -141,8 +143,8 @@ class FastLane(Common):
             client.drain()
         with suppress(TimeoutError):
             async with asyncio.timeout(patience):
-                if self._opening:
-                    await asyncio.wait(self._opening)
+                if self._door.opening:
+                    await asyncio.wait(self._door.opening)
                 if self._clients:
                     await self._empty.wait()
         for upstream in (*self.pools, *self._http2_pools):
@@ -152,11 +154,7 @@ class FastLane(Common):
     def _stop_accepting(self) -> None:
         while self._acceptors:
             self._acceptors.popitem()[1].stop()
-
-    def _spawn_open(self, work: Coroutine[Any, Any, None]) -> None:
-        task = self.spawn(work, "opening of a connection", self.defect)
-        self._opening.add(task)
-        task.add_done_callback(self._opening.discard)
+        self._door.end_visits()
 
     # -- within ----------------------------------------------------------------------------------------
 
@@ -172,12 +170,13 @@ class FastLane(Common):
             for _ in range(owed):
                 client, request = self.collecting.popleft()
                 client.ticked(request)
+            self._door.tick()
             if now - swept >= self._sweep_every:
                 swept = now
                 self._sweep(now)
 
     def _sweep(self, now: float) -> None:
-        for clients in (self._clients, self._refused):
+        for clients in (self._clients, self.refused):
             for client in [client for client in clients if client.deadline < self.due]:
                 try:
                     client.expired()
@@ -195,6 +194,7 @@ class FastLane(Common):
             for service in self.services.every
             for upstream in service.router.source.snapshot.upstreams
         }
+        self.most_clients = self.files.clients(len(present))
         pools: dict[Upstream, Pool | Http2Pool] = {**self.pools, **self._http2_pools}
         for upstream, pool in pools.items():
             if upstream not in present:
