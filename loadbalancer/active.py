@@ -30,8 +30,8 @@ from loadbalancer.configuration import (
     differing,
 )
 from loadbalancer.directory import Directory, Served
-from loadbalancer.errors import BackendError, BadRequestError
-from loadbalancer.fleet.backends.base import Backend, Instance
+from loadbalancer.errors import BackendError, BadRequestError, LoadBalancerError
+from loadbalancer.fleet.backends.base import Backend
 from loadbalancer.fleet.deployment import Stage
 from loadbalancer.fleet.scaler import Demand
 from loadbalancer.fleet.token import FleetToken
@@ -41,7 +41,7 @@ from loadbalancer.publication import Publication
 from loadbalancer.settings import SHARED, Settings
 from loadbalancer.shutdown import Shutdown
 from loadbalancer.surroundings import new_token, wall_time
-from loadbalancer.tasks import Jobs, Service, attempts, result_of
+from loadbalancer.tasks import Jobs, Service, result_of
 from loadbalancer.telemetry.webhook import Webhook
 
 log = structlog.get_logger("loadbalancer")
@@ -151,7 +151,10 @@ class Active:
     @property
     def _undone(self) -> dict[str, list[str]]:
         """The options of each service that a fault has kept from its replicas. They are tried again."""
-        return {name: keeper.fleet.undone for name, keeper in self._keepers.items()}
+        return {
+            name: [] if keeper.fleet.deployer.running else keeper.fleet.deployer.pending
+            for name, keeper in self._keepers.items()
+        }
 
     async def apply(self, services: Sequence[ServiceSettings]) -> tuple[list[str], list[str]]:
         """Come to other services, or to services with other options, without a lost request.
@@ -197,7 +200,8 @@ class Active:
                 name
                 for name, keeper in self._keepers.items()
                 # An earlier call may have begun to deploy the same options.
-                if name in begun or (keeper.fleet.brings_out_options and name not in failures)
+                if name in begun
+                or (keeper.fleet.deployer.running and keeper.fleet.deployer.pending and name not in failures)
             ]
             return [f"{name}: {reason}" for name, reason in failures.items()], deploying
 
@@ -210,9 +214,7 @@ class Active:
         served = self._common.directory.make(service)
         keeper, shutdown = self._keeper(service, served), self._common.shutdown
         try:
-            await shutdown.unless_out_of_time(
-                keeper.begin({}, changes=True), self._common.settings.stop_timeout
-            )
+            await shutdown.unless_out_of_time(keeper.begin(), self._common.settings.stop_timeout)
             await shutdown.unless_out_of_time(keeper.until_up(), 0)
             if shutdown.asked.is_set():
                 raise BackendError("the load balancer ends before a replica is up")
@@ -223,7 +225,7 @@ class Active:
         self._keepers[service.name] = keeper
 
     async def _change(self, service: ServiceSettings) -> bool:
-        """Have another keeper, with other options, take over the replicas of a service.
+        """Give a service other options.
 
         Returns:
             Whether this has begun a deployment.
@@ -231,24 +233,13 @@ class Active:
         Raises:
             BackendError: The options cannot be brought out. The service goes on with the former ones.
         """
-        former, served = self._keepers[service.name], self._common.directory.services[service.name]
-        known = await former.fleet.rest()
-        keeper, failure = self._keeper(service, served, former.token), ""
+        keeper = self._keepers[service.name]
+        last = keeper.fleet.deployer.describe().id
         try:
-            await keeper.begin(known, changes=True, written=former.fleet.document())
-            failure = keeper.fleet.refusal
-        except BackendError as error:
-            failure = str(error)
-            await self._finish(keeper)
-            keeper = await self._go_on(former, served, known)
-        if (seconds := former.fleet.pauser.left) > 0:
-            await keeper.fleet.pauser.pause(seconds)
-        self._keepers[service.name] = keeper
-        served.switch.show(keeper.fleet.publication)
-        await self._finish(former, deposed=True)
-        if failure:
-            raise BackendError(failure)
-        return keeper.fleet.deployer.describe().id != former.fleet.deployer.describe().id
+            await keeper.configure(service)
+        except LoadBalancerError as error:
+            raise BackendError(str(error)) from None
+        return keeper.fleet.deployer.describe().id != last
 
     async def _until_deployed(self, name: str) -> None:
         """Return when all replicas of a service that moves have its new version.
@@ -262,23 +253,6 @@ class Active:
             raise BackendError(
                 f"stays at its address, because its new version is {state.state}: {state.reason}"
             )
-
-    async def _go_on(self, former: Keeper, served: Served, known: Mapping[str, Instance | None]) -> Keeper:
-        """Have a keeper with the former options take over. The engine may be away, and comes back.
-
-        Raises:
-            BackendError: The load balancer has to end meanwhile.
-        """
-        async for _ in attempts(self._common.shutdown.asked):
-            keeper = self._keeper(former.service, served, former.token)
-            try:
-                await keeper.begin(known, changes=False, written=former.fleet.document())
-            except BackendError as error:
-                log.error("nobody keeps the replicas", reason=str(error))
-                await self._finish(keeper)
-            else:
-                return keeper
-        raise BackendError("the load balancer ends, and leaves the replicas behind")
 
     async def _end(self, name: str, failures: dict[str, str]) -> None:
         """Remove the replicas of a service that no request reaches any more."""
@@ -356,10 +330,9 @@ class Active:
         )
         recording.start()
         self._stack.push_async_callback(recording.stop)
-        serving: dict[str, Instance | None] = dict.fromkeys(known)
         # A cancelled start may leave something behind, so it gets time to end by itself first.
         await common.shutdown.unless_out_of_time(
-            self._each(lambda keeper: keeper.begin(serving, changes=not known)),
+            self._each(lambda keeper: keeper.begin(known)),
             common.settings.stop_timeout,
         )
         if common.configuration.file is not None and not common.shutdown.asked.is_set():

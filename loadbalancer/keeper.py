@@ -1,7 +1,7 @@
 """Keeps the replicas of one service, while this load balancer is the active one."""
 
 import random
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection
 from contextlib import AsyncExitStack
 
 from hypercorn.typing import ASGIFramework
@@ -13,12 +13,12 @@ from loadbalancer.configuration import DEFAULT, ServiceSettings
 from loadbalancer.directory import Served, snapshots
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.announcer import Announcer, MembersClient
-from loadbalancer.fleet.backends.base import Backend, Instance
-from loadbalancer.fleet.document import Document
+from loadbalancer.fleet.backends.base import Backend
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.heartbeat import Check
 from loadbalancer.fleet.http2_heartbeat import VersionProber
 from loadbalancer.fleet.journal import Journal
+from loadbalancer.fleet.options import FleetOptions
 from loadbalancer.fleet.scaler import Demand
 from loadbalancer.fleet.scaling import Rules
 from loadbalancer.fleet.timing import Timing
@@ -56,7 +56,11 @@ class Keeper:
         settings, metrics = service.settings, served.metrics
         self.service = service
         self._served = served
-        self.token = token
+        self._backend = backend
+        self._token = token or FleetToken()
+        self._announcing = AsyncExitStack()
+        self._announced = "", 0.0
+        """The path and the time-out with which replicas are told of each other."""
         self._rng = rng
         self._stack = AsyncExitStack()
         self.events = EventStream()
@@ -66,17 +70,9 @@ class Keeper:
             backend,
             self._prober,
             Journal(self.events, metrics),
-            snapshots(settings, rng),
-            service=settings.service_spec(),
-            replicas=settings.replicas,
-            capacity=_room(settings),
-            timing=_timing(settings),
-            weights=parse_weights(settings.weights),
+            fleet_options(settings, rng),
             rng=rng,
-            scaling=_scaling(settings),
             demand=lambda: _sum(others(), Demand(metrics.in_flight, metrics.answered)),
-            before=settings.before or "",
-            copies_state=token is not None,
             name="" if service.name == DEFAULT else service.name,
         )
         self.recorder = Recorder(self.fleet, metrics)
@@ -98,32 +94,29 @@ class Keeper:
                 self.events,
                 settings.admin_token,
                 recorder=self.recorder,
-                routing=Routing(settings.policy, settings.hash_on, settings.load_factor),
+                routing=lambda: _routing(self.service.settings),
                 role=role,
                 whole=whole,
             )
         return self._admin
 
-    async def begin(
-        self, known: Mapping[str, Instance | None], *, changes: bool, written: Document | None = None
-    ) -> None:
-        """Start all parts, and adopt or start the replicas. Does not wait until these are up.
-
-        Args:
-            known: Replicas that serve, and go on: see `Fleet.open`.
-            changes: Whether options that have changed are brought out.
-            written: What should run; None: it is read where the replicas are.
-
-        Raises:
-            BackendError: The backend cannot start any replica.
-        """
+    async def begin(self, serving: Collection[str] = ()) -> None:
+        """Start all parts, and adopt or start the replicas: see `Fleet.open`."""
         fleet, metrics = self.fleet, self._served.metrics
         metrics.watch_replicas(fleet.census, fleet.versions, lambda: fleet.size)
         metrics.watch_pause(lambda: fleet.pauser.left)
         await self._stack.enter_async_context(self._prober)
-        if self.token is not None:
-            await self._announce_members(self.token)
-        await fleet.open(known, changes=changes, written=written)
+        await self._equip(self.service.settings)
+        await fleet.open(serving)
+
+    async def configure(self, service: ServiceSettings) -> None:
+        """Go by other options: see `Fleet.configure`."""
+        await self._equip(service.settings)
+        try:
+            await self.fleet.configure(fleet_options(service.settings, self._rng))
+            self.service = service
+        finally:
+            await self._equip(self.service.settings)
 
     async def until_up(self) -> None:
         """Return when a replica is in rotation, or the service sleeps.
@@ -158,21 +151,50 @@ class Keeper:
             BackendError: Replicas could not be stopped.
         """
         try:
-            await self.fleet.close(keep=keep, deposed=deposed, forget=forget)
+            if forget:
+                await self.fleet.retire(forget=True)
+            await self.fleet.close(keep=keep, deposed=deposed)
         finally:
+            await self._announcing.aclose()
             await self._stack.aclose()
 
-    async def _announce_members(self, token: FleetToken) -> None:
-        """Have the replicas told of each other, with `--members-path`."""
-        settings = self.service.settings
-        client = MembersClient(settings.members_path, token, settings.heartbeat_timeout)
-        await self._stack.enter_async_context(client)
-        # Versions rise also from one run to the next: a change takes longer than a millisecond.
-        version = int(wall_time() * 1000)
-        announcer = Announcer(client.send, self.fleet.membership, version, self._rng)
-        self.fleet.on_change(announcer.notice)
-        announcer.start()
-        self._stack.push_async_callback(announcer.close)
+    async def _equip(self, settings: Settings) -> None:
+        """Give options to the parts beside the fleet. With `--members-path`, replicas hear of each other."""
+        self._prober.configure(_check(settings))
+        self._backend.configure(self._token if settings.members_path else None, settings.stop_timeout)
+        path, timeout = settings.members_path, settings.heartbeat_timeout
+        if (path, timeout) == self._announced:
+            return
+        self._announced = path, timeout
+        await self._announcing.aclose()
+        if path:
+            board = self.fleet.board
+            client = await self._announcing.enter_async_context(MembersClient(path, self._token, timeout))
+            # Versions rise also from one run to the next: a change takes longer than a millisecond.
+            announcer = Announcer(client.send, board.membership, int(wall_time() * 1000), self._rng)
+            board.on_change.append(announcer.notice)
+            announcer.start()
+            self._announcing.callback(board.on_change.remove, announcer.notice)
+            self._announcing.push_async_callback(announcer.close)
+
+
+def fleet_options(settings: Settings, rng: random.Random) -> FleetOptions:
+    """Return those options of a service that concern its fleet."""
+    return FleetOptions(
+        snapshots(settings, rng),
+        service=settings.service_spec(),
+        replicas=settings.replicas,
+        capacity=_room(settings),
+        timing=_timing(settings),
+        weights=parse_weights(settings.weights),
+        scaling=_scaling(settings),
+        before=settings.before or "",
+        copies_state=bool(settings.members_path),
+    )
+
+
+def _routing(settings: Settings) -> Routing:
+    return Routing(settings.policy, settings.hash_on, settings.load_factor)
 
 
 def _sum(one: Demand, other: Demand) -> Demand:

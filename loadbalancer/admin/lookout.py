@@ -99,7 +99,7 @@ class Lookout:
             faults=[self._fault(one, reason) for one in members if (reason := one.shown_reason)],
             traffic=self._rates.traffic(),
             failure=self._last_failure(),
-            can_go_back=any(one.number < fleet.deployer.version.number for one in fleet.deployer.good),
+            can_go_back=any(number < fleet.deployer.version.number for number in fleet.ledger.plan.good),
         )
 
     def _fault(self, replica: Replica, reason: str) -> Fault:

@@ -5,6 +5,7 @@ of a large ring, so another thread does it, once for each ring.
 """
 
 import asyncio
+from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from itertools import islice
 from typing import Annotated
@@ -64,13 +65,13 @@ _SENTENCES = {
 }
 
 
-def add_ring_routes(app: Quart, fleet: Fleet, routing: Routing) -> None:
+def add_ring_routes(app: Quart, fleet: Fleet, routing: Callable[[], Routing]) -> None:
     """Add `/lb/ring` to the admin application.
 
     Args:
         app: The application.
         fleet: The fleet.
-        routing: The options that a key's place depends on.
+        routing: Returns the options that a key's place depends on.
     """
     shares = _Shares()
 
@@ -86,7 +87,7 @@ def add_ring_routes(app: Quart, fleet: Fleet, routing: Routing) -> None:
         query = read_query(RingQuery, _SENTENCES)
         snapshot = fleet.snapshot
         exact = await shares.of(snapshot.ring) if snapshot.ring else {}
-        return success(asdict(_describe(snapshot, routing, exact, query)))
+        return success(asdict(_describe(snapshot, routing(), exact, query)))
 
 
 class _Shares:

@@ -2,9 +2,11 @@
 
 The modules, in reading order:
 
+- `fleet`: joins the parts, and has the one loop of deployments and scaling.
+- `options`: the options, as one value.
 - `replica`: one replica, with its instances.
-- `plan`: decides the next actions. Pure.
-- `fleet`: the loop that carries them out, and the orders that change what should run.
+- `steps`: decides the next actions. Pure.
+- `reconciler`: the loop that carries them out.
 - `board`: all replicas, and who hears of changes.
 - `lock`: guards the board.
 - `runner`: one task for each instance.
@@ -29,9 +31,11 @@ Health:
 
 What should run:
 
-- `document`: the value.
-- `writer`: keeps it written down.
-- `changed_options`: what a start was told anew.
+- `plan`: the value, and its edits. Pure.
+- `ledger`: writes each edit down before it counts.
+- `roster`: `/add`, `/rm` and restarts; the replicas follow the members of the plan.
+- `changed_options`: what other options change in the version that runs. Pure.
+- `adoption`: the plan of an earlier run, and the instances that are found. Pure.
 
 Deployments and scaling:
 

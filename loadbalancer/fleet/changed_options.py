@@ -1,10 +1,14 @@
-"""What the options of a start change in the service that runs. Pure.
+"""What other options change in the service that runs. Pure.
 
-A start knows the options that were brought out last. Only what differs from them is a change, which comes out
+The plan has the options that were brought out last. Only what differs from them is a change, which comes out
 as a deployment. So options that did not change never undo a deployment by hand, and a change whose deployment
 was rolled back for a fault is tried again.
 """
 
+import shlex
+
+from loadbalancer.fleet.deployment import Stage
+from loadbalancer.fleet.plan import FleetPlan
 from loadbalancer.service.version import Pairs, ServiceSpec, Version
 
 OPTIONS = {
@@ -53,6 +57,46 @@ def between(older: Version, newer: Version) -> list[str]:
             how = "added" if name not in before else "changed" if name in after else "removed"
             changes.append(f"variable {name} {how}")
     return changes or ["a restart"]
+
+
+def to_deploy(plan: FleetPlan, options: ServiceSpec) -> ServiceSpec | None:
+    """Return the service with the options that have not come out yet; None: it runs so, or is about to."""
+    last, told, newest = plan.deployment, plan.told or options, plan.current
+    if last is not None and last.running and not last.has_fault:
+        told = plan.bringing or told
+        newest = newest if last.stage is Stage.ROLLING_BACK else plan.version(last.new)
+    changed = apply(told, options, newest.spec)
+    return changed if differing(newest.spec, changed) else None
+
+
+def noted(plan: FleetPlan, options: ServiceSpec) -> FleetPlan:
+    """Return the plan with options for which nothing has to be deployed."""
+    last = plan.deployment
+    if last is not None and last.running and not last.has_fault:
+        return plan.model_copy(update={"bringing": options})
+    return plan.model_copy(update={"told": options, "bringing": None})
+
+
+def presumed(running: ServiceSpec, now: ServiceSpec) -> ServiceSpec:
+    """Return the options of an earlier release that kept neither them nor its first version.
+
+    Another image, another command, or another value of a variable may come from `deploy`, and stays. All else
+    can only be a change of the options.
+    """
+    env = tuple((name, value) for name, value in now.env if name in dict(running.env))
+    return running.model_copy(update={"image": now.image, "command": now.command, "env": env})
+
+
+def deploy_command(running: ServiceSpec, now: ServiceSpec) -> str:
+    """Return the words of the command that brings image, command and variables to those of the options."""
+    words = ["deploy", *([now.image] if now.image != running.image else [])]
+    if now.command and now.command != running.command:
+        words += ["--command", "COMMAND"]  # It may have a password, too.
+    before, after = dict(running.env), dict(now.env)
+    for name in {**before, **after}:
+        if before.get(name) != after.get(name):
+            words += ["--env", f"{name}=VALUE" if name in after else name]
+    return shlex.join(words)
 
 
 def apply(told: ServiceSpec, now: ServiceSpec, running: ServiceSpec) -> ServiceSpec:

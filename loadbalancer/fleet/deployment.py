@@ -24,7 +24,7 @@ from loadbalancer.backoff import doubled
 from loadbalancer.fleet.tally import Tally, fails_more
 
 BATCH, CANARY, BAKE = 1, 10, 10.0
-"""The defaults of a plan: see `Plan`."""
+"""The defaults of a rollout: see `Rollout`."""
 
 CLEARLY = 100.0
 """So many times likelier its requests must be if the new version fails more often than the old one."""
@@ -53,8 +53,8 @@ class Stage(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
-    """The plan of one deployment.
+class Rollout:
+    """The versions and the pace of one deployment.
 
     Args:
         old: Number of the version before.
@@ -124,14 +124,14 @@ class Decider:
     The caller reports each event by a method. It calls `step` after each event, and at an interval.
 
     Args:
-        plan: The plan.
+        rollout: Its versions and its pace.
         stage: The recorded stage, if an earlier load balancer began the deployment. An unfinished baking
             starts again.
         reason: The recorded reason of the rollback, or None.
     """
 
-    def __init__(self, plan: Plan, stage: Stage = Stage.REPLACING, reason: str | None = None) -> None:
-        self.plan = plan
+    def __init__(self, rollout: Rollout, stage: Stage = Stage.REPLACING, reason: str | None = None) -> None:
+        self.rollout = rollout
         self.stage: Stage = Stage.REPLACING if stage is Stage.BAKING else stage
         self.reason = reason
         """Why the deployment was rolled back or has failed, in words."""
@@ -187,9 +187,9 @@ class Decider:
             reason: The reason in words.
             now: The time.
         """
-        if self.forward and version == self.plan.new:
+        if self.forward and version == self.rollout.new:
             self.roll_back(f"the new version was not ready: {reason}")
-        elif self.stage is Stage.ROLLING_BACK and version == self.plan.old:
+        elif self.stage is Stage.ROLLING_BACK and version == self.rollout.old:
             attempts = self._attempts[hostname] = self._attempts.get(hostname, 0) + 1
             if attempts >= ATTEMPTS:
                 self.stage = Stage.FAILED
@@ -209,7 +209,7 @@ class Decider:
             version: Its version.
             reason: The reason in words.
         """
-        if self.forward and version == self.plan.new:
+        if self.forward and version == self.rollout.new:
             self._culprit = hostname
             self.roll_back(f"{hostname} of the new version went down: {reason}")
 
@@ -237,7 +237,7 @@ class Decider:
             new: Requests of the new version.
             reason: The reason in words.
         """
-        concerned = self.forward and version == self.plan.new and not self._old_is_dead
+        concerned = self.forward and version == self.rollout.new and not self._old_is_dead
         if concerned and fails_more(new, old, likelier=EJECTED, least=1):
             self.roll_back(f"{hostname} of the new version was {reason}")
 
@@ -259,66 +259,70 @@ class Decider:
         if self.forward and self._had_replicas and not replicas and not self._baked:
             self.roll_back("no replica is left to try the new version on")
         if self.forward:
-            return self._go_on(self.plan, replicas, now)
+            return self._go_on(self.rollout, replicas, now)
         if self.stage is Stage.ROLLING_BACK:
-            return self._go_back(self.plan, replicas, now)
+            return self._go_back(self.rollout, replicas, now)
         return []
 
     def _see_old(self, replicas: Sequence[Seen]) -> None:
         """Note whether the old version serves. If it cannot, going back to it would help nobody."""
-        old = [replica for replica in replicas if replica.version == self.plan.old]
+        old = [replica for replica in replicas if replica.version == self.rollout.old]
         if old:
             self._old_is_dead = all(not replica.up and replica.downs > 1 for replica in old)
 
-    def _go_on(self, plan: Plan, replicas: Sequence[Seen], now: float) -> list[Action]:
-        there = [replica for replica in replicas if replica.version == plan.new and replica.up]
-        canaries = plan.canaries(len(replicas))
+    def _go_on(self, rollout: Rollout, replicas: Sequence[Seen], now: float) -> list[Action]:
+        there = [replica for replica in replicas if replica.version == rollout.new and replica.up]
+        canaries = rollout.canaries(len(replicas))
         if not self._baked:
             self._bake(
-                plan, {one.hostname for one in there if one.silent}, enough=len(there) >= canaries, now=now
+                rollout, {one.hostname for one in there if one.silent}, enough=len(there) >= canaries, now=now
             )
-        if self._baked and _agree(replicas, plan.new) and all(replica.up for replica in replicas):
+        if self._baked and _agree(replicas, rollout.new) and all(replica.up for replica in replicas):
             self.stage = Stage.DONE
             return []
         goal = len(replicas) if self._baked else canaries
-        begun = sum(replica.version == plan.new or replica.coming is not None for replica in replicas)
+        begun = sum(replica.version == rollout.new or replica.coming is not None for replica in replicas)
         busy = sum(
-            replica.coming is not None or replica.drains or (replica.version == plan.new and not replica.up)
+            replica.coming is not None
+            or replica.drains
+            or (replica.version == rollout.new and not replica.up)
             for replica in replicas
         )
-        room = min(goal - begun, plan.batch - busy)
+        room = min(goal - begun, rollout.batch - busy)
         # A replica that died restarts in its version. It is replaced while down only if it cannot restart.
         waiting = [
-            replica for replica in self._free(replicas, plan.new, now) if replica.up or replica.downs > 1
+            replica for replica in self._free(replicas, rollout.new, now) if replica.up or replica.downs > 1
         ]
         waiting.sort(key=lambda replica: not replica.up)
-        return [Replace(replica.hostname, plan.new) for replica in waiting[: max(0, room)]]
+        return [Replace(replica.hostname, rollout.new) for replica in waiting[: max(0, room)]]
 
-    def _bake(self, plan: Plan, silent: set[str], *, enough: bool, now: float) -> None:
+    def _bake(self, rollout: Rollout, silent: set[str], *, enough: bool, now: float) -> None:
         if not enough:
             self.stage = Stage.REPLACING
             self._baking_since = None
             return
         if self._baking_since is None:
             self._baking_since = now
-        over = now - self._baking_since >= plan.bake
+        over = now - self._baking_since >= rollout.bake
         self._silent = self._silent & silent if over else silent
         self._baked = over and not self._silent
         self.stage = Stage.REPLACING if self._baked else Stage.BAKING
 
-    def _go_back(self, plan: Plan, replicas: Sequence[Seen], now: float) -> list[Action]:
+    def _go_back(self, rollout: Rollout, replicas: Sequence[Seen], now: float) -> list[Action]:
         # Replicas that are down restart by themselves, in their present version.
-        if _agree(replicas, plan.old):
+        if _agree(replicas, rollout.old):
             self.stage = Stage.ROLLED_BACK
             return []
         withdrawn = [
-            Withdraw(replica.hostname) for replica in replicas if replica.coming not in (None, plan.old)
+            Withdraw(replica.hostname) for replica in replicas if replica.coming not in (None, rollout.old)
         ]
-        room = plan.batch - sum(replica.coming == plan.old for replica in replicas)
+        room = rollout.batch - sum(replica.coming == rollout.old for replica in replicas)
         # Replicas that are down come first: they serve no requests. Replicas just adopted may come up.
-        waiting = [replica for replica in self._free(replicas, plan.old, now) if replica.up or replica.downs]
+        waiting = [
+            replica for replica in self._free(replicas, rollout.old, now) if replica.up or replica.downs
+        ]
         waiting.sort(key=lambda replica: replica.up)
-        return [*withdrawn, *(Replace(replica.hostname, plan.old) for replica in waiting[: max(0, room)])]
+        return [*withdrawn, *(Replace(replica.hostname, rollout.old) for replica in waiting[: max(0, room)])]
 
     def _free(self, replicas: Iterable[Seen], version: int, now: float) -> list[Seen]:
         """Return the replicas that have another version and can be replaced now."""

@@ -117,6 +117,10 @@ class Prober(ReplicaClient):
         super().__init__(check.timeout, {"User-Agent": USER_AGENT})
         self._check = check
 
+    def configure(self, check: Check) -> None:
+        """Send another heartbeat from now on."""
+        self._check, self._timeout = check, check.timeout
+
     async def probe(self, host: str, port: int, spec: ServiceSpec | None = None) -> Heartbeat:
         """Send one heartbeat.
 
@@ -206,22 +210,17 @@ def _in_words(error: Exception) -> str:
 
 
 class Ticker:
-    """Ticks at a fixed rate. A late tick does not delay the next ones; ticks that were missed are skipped.
+    """Ticks at a fixed rate. A late tick does not delay the next ones; ticks that were missed are skipped."""
 
-    Args:
-        interval: Seconds between two ticks.
-    """
-
-    def __init__(self, interval: float) -> None:
-        self._interval = interval
+    def __init__(self) -> None:
         self.restart()
 
     def restart(self) -> None:
         """Let the next tick follow after a whole interval."""
         self._last = asyncio.get_running_loop().time()
 
-    async def tick(self) -> None:
-        """Return at the next tick."""
+    async def tick(self, interval: float) -> None:
+        """Return at the next tick, so many seconds after the last one."""
         now = asyncio.get_running_loop().time()
-        self._last = max(self._last + self._interval, now)
+        self._last = max(self._last + interval, now)
         await asyncio.sleep(self._last - now)

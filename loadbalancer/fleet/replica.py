@@ -51,7 +51,6 @@ class Replica:
         target: The version that it should have.
         backoff: The pauses between its starts.
         standing: Whether it should run.
-        weight: Weight under the weighted policy.
         wall: Returns the wall time, in seconds since 1970.
     """
 
@@ -59,12 +58,9 @@ class Replica:
     target: Version = FIRST_VERSION
     backoff: Backoff = field(default_factory=Backoff, repr=False)
     standing: Standing = Standing.MEMBER
-    weight: int = 1
     wall: WallClock = field(default=wall_time, repr=False)
     turn: int = 0
     """The number of restarts that users have asked for."""
-    party: "tuple[Replica, ...]" = field(default=(), repr=False)
-    """The newcomers of the same `/add`, which enter the rotation together."""
     instances: list[Instance] = field(default_factory=list)
     not_before: float = 0.0
     """The time of its next start."""

@@ -8,7 +8,6 @@ alone, so a task that has failed is resumed, and the instance loses nothing (see
 import asyncio
 import re
 from collections import deque
-from collections.abc import Callable
 
 import structlog
 
@@ -71,18 +70,12 @@ class Runner:
         backend: Starts and stops them.
         probe: Sends heartbeats.
         board: Hears of changes.
-        timing: Intervals and limits.
-        wake: Has the fleet look at its replicas again.
     """
 
-    def __init__(
-        self, backend: Backend, probe: Probe, board: Board, timing: Timing, wake: Callable[[], None]
-    ) -> None:
+    def __init__(self, backend: Backend, probe: Probe, board: Board) -> None:
         self._backend = backend
         self._probe = probe
         self._board = board
-        self._timing = timing
-        self._wake = wake
         self._clock = asyncio.get_running_loop().time
         self._tasks: dict[Instance, Service] = {}
         self._needed: deque[float] = deque(maxlen=REMEMBERED)
@@ -90,6 +83,10 @@ class Runner:
         self._stumbles: dict[Instance, int] = {}
         self.hurry: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         """Resolved when the shutdown must not wait for anything any more."""
+
+    @property
+    def _timing(self) -> Timing:
+        return self._board.options.timing
 
     def begin(self, replica: Replica, one: Instance) -> None:
         """Run an instance, from its present phase until it is gone."""
@@ -122,7 +119,7 @@ class Runner:
         """Note a fault."""
         if not one.fault and one.phase is not Phase.ENDING:
             one.fault, one.error = reason, error
-            self._wake()
+            self._board.wake()
 
     # -- starting -------------------------------------------------------------------------------------
 
@@ -157,7 +154,8 @@ class Runner:
         else:
             if one.phase is Phase.STARTING:
                 one.enter(Phase.READY)
-                self._wake()
+                self._board.note()
+                self._board.wake()
 
     async def _start_in_time(self, one: Instance) -> None:
         within = self._timing.start_of(one.version)
@@ -169,7 +167,7 @@ class Runner:
                 f"{one.spec.hostname} could not be started within {within:g} s (see --start-timeout)"
             ) from None
         self._board.note()
-        self._wake()  # There is room for another start.
+        self._board.wake()  # There is room for another start.
 
     async def _until_good_heartbeat(self, one: Instance, within: float) -> None:
         """Send heartbeats until one is good. Times in which no heartbeat can be sent do not count.
@@ -221,7 +219,7 @@ class Runner:
 
     async def _serve(self, replica: Replica, one: Instance) -> None:
         """Follow the instance until it has ended, is told to end, or has another fault."""
-        health = Health(replica, one, self._probe, self._board, self._timing, self._wake)
+        health = Health(replica, one, self._probe, self._board)
         turned = one.turned
         verdict = ""
 
@@ -277,7 +275,7 @@ class Runner:
         self._tasks.pop(one, None)
         self._stumbles.pop(one, None)
         self._board.note()
-        self._wake()
+        self._board.wake()
 
     def _hangs(self, one: Instance) -> bool:
         """Whether an instance that ends answers nothing."""

@@ -7,17 +7,17 @@ A service whose N is 0 sleeps. A request that waits wakes it at once, without wa
 """
 
 import asyncio
+import math
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Protocol
 
 from loadbalancer.fleet.board import Board
-from loadbalancer.fleet.scaling import Decider, Decision, Rules, Sample
+from loadbalancer.fleet.roster import Roster
+from loadbalancer.fleet.scaling import Decider, Decision, Sample
 from loadbalancer.fleet.state import ScalingState
-from loadbalancer.fleet.waiting import first_of
 from loadbalancer.surroundings import WallClock, date_of
-from loadbalancer.tasks import Service
 
 TICK = 0.1
 """Seconds between two samples."""
@@ -46,24 +46,12 @@ class ScalingObserver(Protocol):
         """Record a change."""
 
 
-class Members(Protocol):
-    """Changes N; see `Fleet`."""
-
-    @property
-    def room(self) -> int:
-        """The number of replicas that can join now."""
-
-    async def resize(self, n: int, sampled: int) -> tuple[int, int]:
-        """Change N, unless it is not the sampled one any more. Return N before and after."""
-
-
 class Scaler:
     """Has N follow the load.
 
     Args:
-        rules: The limits; None: scaling is off.
         board: The replicas.
-        members: Changes N.
+        roster: Changes N.
         deploying: Tells whether a deployment is under way, which keeps the service awake.
         demand: Returns the work of the lanes.
         observer: Receives each change of N.
@@ -72,51 +60,35 @@ class Scaler:
 
     def __init__(
         self,
-        rules: Rules | None,
         board: Board,
-        members: Members,
+        roster: Roster,
         deploying: Callable[[], bool],
         demand: Callable[[], Demand],
         observer: ScalingObserver,
         wall: WallClock,
     ) -> None:
-        self.rules = rules
         self._board = board
-        self._members = members
+        self._roster = roster
+        roster.on_change_by_hand = self._changed_by_hand
         self._deploying = deploying
         self._demand = demand
         self._observer = observer
         self._wall = wall
-        self._news = asyncio.Event()
-        self._service = Service(self._run, "scaling")
         self._clock = asyncio.get_running_loop().time
-        self._decider = Decider(rules, self._clock()) if rules else None
+        self._decider: Decider | None = None
         self._answered = 0
         self._last: Decision | None = None
         self._reason: str | None = None
         self._since: datetime | None = None
 
-    def start(self) -> None:
-        """Begin to follow the load, if scaling is on."""
-        if self.rules is not None:
-            self._board.publication.on_wait = self._news.set
-            self._service.start()
-
-    async def close(self) -> None:
-        """Leave N as it is from now on."""
-        await self._service.stop()
-
-    # -- for the fleet and the admin endpoints ----------------------------------------------------------
-
-    def changed_by_hand(self) -> None:
+    def _changed_by_hand(self) -> None:
         """Go on from the N that `/add` or `/rm` has made, and do not shrink it for a window."""
         if self._decider is not None:
             self._decider.hold(self._clock())
-            self._news.set()
 
     def describe(self) -> ScalingState:
         """Return the load that was seen, and the N that follows from it."""
-        rules, last = self.rules, self._last
+        rules, last = self._board.options.scaling, self._last
         n = self._board.size
         state = "off"
         if rules is not None:
@@ -136,33 +108,28 @@ class Scaler:
             since=self._since.strftime("%Y-%m-%dT%H:%M:%SZ") if self._since else None,
         )
 
-    # -- within -----------------------------------------------------------------------------------------
+    async def step(self) -> float:
+        """Take a sample, and carry out the decision. Return the seconds until the next one."""
+        if (rules := self._board.options.scaling) is None:
+            self._decider = self._last = None
+            return math.inf
+        if self._decider is None or self._decider.rules != rules:
+            self._decider = Decider(rules, self._clock())
+        await self._decide(self._decider)
+        return TICK if self._board.size else ASLEEP_TICK
 
-    async def _run(self) -> None:
-        while True:
-            self._news.clear()
-            await self._step()
-            if self._board.publication.asleep and not self._board.size:
-                await first_of(self._board.news, work=self._news.wait(), timeout=ASLEEP_TICK)
-            else:
-                await first_of(work=self._news.wait(), timeout=TICK)
-
-    async def _step(self) -> None:
-        """Take a sample, and carry out the decision."""
-        if self._decider is None:
-            return
+    async def _decide(self, decider: Decider) -> None:
         if self._board.publication.snapshot.paused:
-            self._decider.skip(self._clock())
+            decider.skip(self._clock())
             return
         sample = self._sample()
-        decision = self._last = self._decider.decide(sample, self._clock())
+        decision = self._last = decider.decide(sample, self._clock())
         woken = decision.wanted == 0 and self._demand().in_flight > 0
         if decision.wanted == sample.desired or woken:
             return
-        before, after = await self._members.resize(decision.wanted, sample.desired)
-        if before != after:
+        if more := await self._roster.resize(decision.wanted, sample.desired):
             self._reason, self._since = decision.reason, date_of(self._wall())
-            self._observer.scaling_event(before, after, self.describe())
+            self._observer.scaling_event(sample.desired, sample.desired + more, self.describe())
 
     def _sample(self) -> Sample:
         demand = self._demand()
@@ -175,5 +142,5 @@ class Scaler:
             down=sum(replica.serving is None and replica.downs > 0 for replica in members),
             active=demand.answered > answered,
             deploying=self._deploying(),
-            room=self._members.room,
+            room=self._roster.room,
         )

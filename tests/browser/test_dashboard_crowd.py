@@ -18,6 +18,7 @@ from loadbalancer.admin.application import create_admin
 from loadbalancer.admin.recorder import Recorder, record_without_end
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.journal import Journal
+from loadbalancer.fleet.options import FleetOptions
 from loadbalancer.fleet.timing import Timing
 from loadbalancer.inner_server import inner_server
 from loadbalancer.routing.snapshot import snapshot_maker
@@ -56,10 +57,12 @@ async def crowd(chromium: str) -> AsyncIterator[Crowd]:
         backend,
         backend,
         Journal(events, metrics),
-        snapshot_maker("consistent-hash", "default", 1.25, random.Random(1)),
-        replicas=CROWD,
-        capacity=CROWD,
-        timing=Timing(interval=5.0),
+        FleetOptions(
+            snapshot_maker("consistent-hash", "default", 1.25, random.Random(1)),
+            replicas=CROWD,
+            capacity=CROWD,
+            timing=Timing(interval=5.0),
+        ),
     )
     recorder = Recorder(fleet, metrics)
     admin = create_admin(fleet, metrics, events, None, recorder=recorder)

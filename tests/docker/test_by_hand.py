@@ -1,7 +1,6 @@
 """What people do to the containers of a fleet by hand, while requests go on."""
 
 from collections.abc import Iterator
-from contextlib import AsyncExitStack
 
 import pytest
 
@@ -121,18 +120,3 @@ async def test_a_network_that_somebody_removes_is_made_again(fleet: str) -> None
         shown = f'{{{{json (index .NetworkSettings.Networks "{network}")}}}}'
         assert replacement.host in docker("inspect", "--format", shown, replacement.id)
         await backend.stop(replacement, 0)
-
-
-async def test_the_network_stays_for_the_backend_that_takes_over_although_no_container_has_it(
-    fleet: str,
-) -> None:
-    """Requests to an address of a network that is gone would leave the machine."""
-    async with AsyncExitStack() as stack:
-        async with opened(fleet) as former:
-            replica = await former.launch()
-            backend = await stack.enter_async_context(opened(fleet))
-            await backend.resolve(replica.version.spec)
-            await former.stop(replica, 0)
-            former.shared = True
-        assert docker("network", "ls", "--quiet", "--filter", f"name=loadbalancer-{fleet}")
-    assert not docker("network", "ls", "--quiet", "--filter", f"name=loadbalancer-{fleet}")

@@ -10,6 +10,7 @@ from loadbalancer.fleet.backends.base import Instance, Phase, ReplicaSpec
 from loadbalancer.fleet.backends.process import ProcessBackend
 from loadbalancer.fleet.board import Board
 from loadbalancer.fleet.heartbeat import Check, Prober
+from loadbalancer.fleet.options import FleetOptions
 from loadbalancer.fleet.replica import Replica
 from loadbalancer.fleet.runner import Runner
 from loadbalancer.fleet.timing import Timing
@@ -33,8 +34,8 @@ class Start:
     async def __call__(self, program: str, within: float = 20.0) -> str:
         """Return the address of the instance, or why it is not ready."""
         version = Version(spec=ServiceSpec(command=f'{sys.executable} -c "{SERVER}{program}"'))
-        board = Board(Journal(), make_snapshot)
-        runner = Runner(self.backend, self.prober, board, Timing(start=within), lambda: None)
+        board = Board(Journal(), FleetOptions(make_snapshot, timing=Timing(start=within)))
+        runner = Runner(self.backend, self.prober, board)
         self.instance = Instance(SPEC, version)
         runner.begin(Replica(SPEC, version), self.instance)
 

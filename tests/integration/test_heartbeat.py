@@ -118,10 +118,10 @@ async def test_a_refused_connection_is_a_miss() -> None:
 
 def test_ticks_keep_their_rate_and_skip_missed_ticks() -> None:
     async def main() -> list[float]:
-        ticker = Ticker(1.0)
+        ticker = Ticker()
         times = []
         for work in (0.0, 0.5, 2.6, 0.0, 0.0):
-            await ticker.tick()
+            await ticker.tick(1.0)
             times.append(round(now(), 3))
             await asyncio.sleep(work)
         return times

@@ -14,10 +14,11 @@ from typing import Any, TypeVar
 from analysis.simulation.product.backend import SimulatedBackend
 from analysis.simulation.product.engine import Engine, Request
 from analysis.simulation.product.exchange import Lane, SimulatedClient, WatchedRouter
-from loadbalancer.errors import BackendError
+from loadbalancer.errors import LoadBalancerError
 from loadbalancer.fleet.announcer import Announcer
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.membership import Telling
+from loadbalancer.fleet.options import FleetOptions
 from loadbalancer.fleet.replica import Replica
 from loadbalancer.fleet.scaler import Demand
 from loadbalancer.fleet.scaling import Rules
@@ -26,7 +27,6 @@ from loadbalancer.fleet.timing import Timing
 from loadbalancer.proxy.accounting import Accounting
 from loadbalancer.proxy.retry import LoopClock, RetryBudget
 from loadbalancer.proxy.route import Route
-from loadbalancer.publication import Switch
 from loadbalancer.routing.snapshot import snapshot_maker
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.service.version import ServiceSpec
@@ -155,10 +155,10 @@ class Run:
         self.answered = 0
         """Requests that replicas have answered."""
         self._setup, self._rng, self._tell = setup, rng, tell
-        self._backends: list[SimulatedBackend] = []
+        self._backend = SimulatedBackend(engine)
         self._applying = asyncio.Lock()
         self.fleet, self._announcer = self._make_fleet(setup.service)
-        self.publication = Switch(self.fleet.publication)
+        self.publication = self.fleet.publication
         """The snapshots that the router reads."""
         router = WatchedRouter(
             self.publication,
@@ -182,27 +182,30 @@ class Run:
         """Resolved when the run is killed."""
 
     def _make_fleet(self, service: ServiceSpec) -> tuple[Fleet, Announcer]:
-        """Make a fleet with its own connection to the engine, and what tells its replicas of each other."""
+        """Make the fleet, and what tells its replicas of each other."""
         setup, rng, metrics, loop = self._setup, self._rng, self.metrics, asyncio.get_running_loop()
-        backend = SimulatedBackend(self.engine)
-        self._backends.append(backend)
+        backend = self._backend
         fleet = Fleet(
             backend,
             backend,
             Journal(self._tell),
-            snapshot_maker(setup.policy, "classic", LOAD_FACTOR, rng, setup.max_concurrency),
-            service=service,
-            replicas=setup.replicas,
-            capacity=setup.capacity,
-            timing=setup.timing,
+            FleetOptions(
+                snapshot_maker(setup.policy, "classic", LOAD_FACTOR, rng, setup.max_concurrency),
+                service=service,
+                replicas=setup.replicas,
+                capacity=setup.capacity,
+                timing=setup.timing,
+                scaling=setup.scaling,
+            ),
             rng=rng,
-            scaling=setup.scaling,
             demand=lambda: Demand(metrics.in_flight, self.answered),
             wall=lambda: EPOCH + loop.time(),
         )
         backend.lock = fleet.board.lock
-        announcer = Announcer(self._tell_members, fleet.membership, int((EPOCH + loop.time()) * 1000), rng)
-        fleet.on_change(announcer.notice)
+        announcer = Announcer(
+            self._tell_members, fleet.board.membership, int((EPOCH + loop.time()) * 1000), rng
+        )
+        fleet.board.on_change.append(announcer.notice)
         announcer.start()
         return fleet, announcer
 
@@ -231,28 +234,12 @@ class Run:
         return status
 
     async def apply(self, service: ServiceSpec) -> None:
-        """Have another fleet take over the replicas, with other options. See `ActiveLoadBalancer.apply`."""
+        """Give the fleet other options, as `loadbalancer apply` does."""
         async with self._applying:
-            former, announcer = self.fleet, self._announcer
-            known, changes = await former.rest(), True
-            while True:
-                fleet, itself = self._make_fleet(service)
-                try:
-                    await fleet.open(known, changes=changes, written=former.document())
-                    break
-                except BackendError as error:
-                    self._tell(f"the options are not applied: {error}")
-                    await fleet.close()
-                    await itself.close()
-                    service, changes = self._setup.service, False
-                    await asyncio.sleep(1.0)
-            if (seconds := former.pauser.left) > 0:
-                await fleet.pauser.pause(seconds)
-            self.fleet, self._announcer = fleet, itself
-            self.publication.show(fleet.publication)
-            await former.close(deposed=True)
-            await announcer.close()
-            self._setup = replace(self._setup, service=service)
+            try:
+                await self.fleet.configure(replace(self.fleet.board.options, service=service))
+            except LoadBalancerError as error:
+                self._tell(f"the options are not applied: {error}")
 
     async def close(self) -> None:
         """End in order: drain and stop all replicas."""
@@ -262,8 +249,7 @@ class Run:
     async def kill(self) -> None:
         """End at once, as by SIGKILL. Nothing that this run has begun goes on, and no call has an effect."""
         self.killed = True
-        for backend in self._backends:
-            backend.kill()
+        self._backend.kill()
         self.ended.set_result(None)
         for _ in range(ROUNDS):
             for task in list(self.tasks):

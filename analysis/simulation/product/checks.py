@@ -5,7 +5,7 @@ from collections import Counter
 
 from analysis.simulation.product.balancer import LOAD_FACTOR, Run
 from analysis.simulation.product.engine import Engine, Request
-from loadbalancer.fleet.document import Document
+from loadbalancer.fleet.plan import FleetPlan
 from loadbalancer.fleet.replica import Replica
 from loadbalancer.proxy.route import Route
 from loadbalancer.routing.upstream import Upstream
@@ -118,7 +118,7 @@ def unsettled(run: Run, engine: Engine, expected: int) -> str:
         return f"containers are {running}, and replicas {wanted}"
     if state.state != "failed" and len({replica.version.number for replica in replicas}) > 1:
         return f"after a deployment that is {state.state}, versions differ: {wanted}"
-    kept = Document.model_validate_json(engine.document or "{}")
+    kept = FleetPlan.model_validate_json(engine.document or "{}")
     named = [(one.hostname, one.version) for one in kept.members or ()]
     if sorted(named) != wanted:
         return f"replicas are {wanted}, and {named} is written down"

@@ -24,9 +24,9 @@ from analysis.simulation.product.engine import Container, Engine
 from analysis.simulation.product.schedule import CAPACITY, Schedule
 from loadbalancer.errors import BackendError, BadRequestError, ClosingError, LoadBalancerError
 from loadbalancer.fleet.deployment_request import DeploymentRequest
-from loadbalancer.fleet.document import Document
 from loadbalancer.fleet.heartbeat import NotReady
 from loadbalancer.fleet.load import Load
+from loadbalancer.fleet.plan import FleetPlan
 from loadbalancer.fleet.timing import Timing
 from loadbalancer.service.version import ServiceSpec
 
@@ -160,7 +160,7 @@ class World:
 
     async def _begin(self) -> None:
         """Start the load balancer, until a start succeeds."""
-        kept = Document.model_validate_json(self._engine.document or "{}")
+        kept = FleetPlan.model_validate_json(self._engine.document or "{}")
         deploys = kept.deployment is not None or kept.told != self._setup.service  # A replica tries it.
         asleep = kept.members == () and not self._engine.containers and not deploys
         while True:

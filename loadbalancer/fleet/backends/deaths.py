@@ -6,7 +6,7 @@ event has reported, and a container that has lost its address.
 """
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from typing import Any
 
@@ -75,7 +75,9 @@ class DeathWatch:
             with copies of a state are not: the fleet replaces them one after the other, by their heartbeats.
     """
 
-    def __init__(self, docker: Docker, label: str, contact: Contact, *, heeds_health: bool = True) -> None:
+    def __init__(
+        self, docker: Docker, label: str, contact: Contact, *, heeds_health: Callable[[], bool] = lambda: True
+    ) -> None:
         self._docker = docker
         self._label = label
         self._heeds_health = heeds_health
@@ -237,8 +239,8 @@ class DeathWatch:
 
     def _judge_health(self) -> None:
         """Have the health of all containers looked at, because that of one has changed."""
-        self._judge_again = self._heeds_health
-        if self._heeds_health and (self._judging is None or self._judging.done()):
+        self._judge_again = self._heeds_health()
+        if self._judge_again and (self._judging is None or self._judging.done()):
             self._judging = self._reports.start(self._judge(), "look at health checks")
 
     async def _judge(self) -> None:

@@ -132,7 +132,7 @@ class DockerBackend(Backend):
         self._memory = Memory(VolumeShelf(self._docker, self._fleet))
         self._log_default = LogDefault(self._docker, self._fleet, self._contact)
         self._deaths = DeathWatch(
-            self._docker, f"{LABEL}={self._fleet}", self._contact, heeds_health=self._token is None
+            self._docker, f"{LABEL}={self._fleet}", self._contact, heeds_health=lambda: self._token is None
         )
         project = labels_of(ours).get(compose.PROJECT, "") if ours else ""
         earlier = await self._memory.read_earlier() if project else ""
@@ -145,12 +145,16 @@ class DockerBackend(Backend):
         await self._commands.finish()
         await self._leftovers.close()
         await self._deaths.close()
-        for used in () if self.shared else self._networks.values():
+        for used in self._networks.values():
             if used.own and self.trouble:
                 log.warning("network left behind", network=used.name, reason=self.trouble)
             else:
                 await used.remove(self._docker, f"{LABEL}={self._fleet}")
         await self._docker.close()
+
+    def configure(self, token: FleetToken | None, grace: float) -> None:
+        """Give another token to those that start."""
+        self._token = token
 
     def check_name(self, hostname: str) -> None:
         """Refuse a hostname that cannot be the name of a container."""
@@ -324,7 +328,7 @@ class DockerBackend(Backend):
             details: Its inspection.
             healthy: The images of containers whose health check is good.
         """
-        illness = _illness(details, healthy, watched=self.shared)
+        illness = _illness(details, healthy)
         address = None
         if not illness:
             try:
@@ -431,18 +435,15 @@ class DockerBackend(Backend):
         return None
 
 
-def _illness(details: dict[str, Any], healthy: Container[str], *, watched: bool) -> str:
+def _illness(details: dict[str, Any], healthy: Container[str]) -> str:
     """Why a container of an earlier run cannot serve; empty: it can.
 
     Args:
         details: Its inspection.
         healthy: The images of containers whose health check is good.
-        watched: Whether a load balancer has watched it until now, so that a pause of it is new.
     """
     if not details["State"]["Running"]:
         return reasons.UNSEEN
-    if details["State"].get("Paused") and not watched:
-        return "was paused while no load balancer was watching"
     if health_of(details).status == UNHEALTHY and details["Image"] in healthy:
         return reasons.UNHEALTHY  # Without a good one, the check proves nothing.
     return ""

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pydantic import BaseModel, ValidationError
 
 from loadbalancer.fleet.deployment import Stage
-from loadbalancer.fleet.document import Document, Progress
+from loadbalancer.fleet.plan import FleetPlan, Progress
 from loadbalancer.service.version import Version
 
 LABEL_RECORD = "loadbalancer.record"
@@ -59,15 +59,15 @@ def document_of(records: Sequence[Old], sleeps: Sequence[Old], asked: int) -> st
         slept = _newest(sleeps)
         version = Version.from_label(slept.labels.get(_OLD, ""), slept.environment)
         if version is not None:
-            document = Document(members=(), versions=(version,), good=(version.number,), asked=asked)
+            document = FleetPlan(members=(), versions=(version,), good=(version.number,), asked=asked)
             return document.model_dump_json()
     progress = _read(_newest(records), asked) if records else None
     if progress is None:
-        return Document(asked=asked).model_dump_json() if asked else ""
+        return FleetPlan(asked=asked).model_dump_json() if asked else ""
     return progress.model_dump_json()
 
 
-def _read(record: Old, asked: int) -> Document | None:
+def _read(record: Old, asked: int) -> FleetPlan | None:
     old = Version.from_label(record.labels.get(_OLD, ""), record.environment)
     new = Version.from_label(record.labels.get(_NEW, ""), {})
     try:
@@ -81,7 +81,7 @@ def _read(record: Old, asked: int) -> Document | None:
     progress = Progress.model_validate(
         {**written.model_dump(), "old": old.number, "new": new.number},
     )
-    return Document(
+    return FleetPlan(
         versions=(old, new),
         good=(old.number,),
         asked=asked,

@@ -23,7 +23,7 @@ def make_app(
     snapshot = snapshot_maker(policy, ring, 1.25, random.Random(1))(upstreams)
     fleet.publication.publish(snapshot)
     routing = Routing(policy, "path", 1.25)
-    return create_admin(fleet, Metrics(), EventStream(), None, routing=routing), snapshot
+    return create_admin(fleet, Metrics(), EventStream(), None, routing=lambda: routing), snapshot
 
 
 async def ask(app: Quart, query: str = "") -> Any:

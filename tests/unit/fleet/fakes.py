@@ -4,6 +4,7 @@ import asyncio
 import random
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from typing import Any, TypeVar
 
 from analysis.simulation.loop import VirtualLoop
@@ -12,6 +13,7 @@ from analysis.simulation.product.engine import Container, Engine
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.backends.base import Instance
 from loadbalancer.fleet.fleet import Fleet
+from loadbalancer.fleet.options import FleetOptions
 from loadbalancer.fleet.replica import Replica
 from loadbalancer.fleet.scaler import Demand
 from loadbalancer.fleet.scaling import Rules
@@ -138,19 +140,25 @@ def make_fleet(
         backend,
         backend,
         journal,
-        make_snapshot,
-        service=service,
-        replicas=replicas,
-        capacity=capacity,
-        timing=Timing(**timing),
+        FleetOptions(
+            make_snapshot,
+            service or ServiceSpec(),
+            replicas,
+            capacity,
+            Timing(**timing),
+            scaling=scaling,
+            copies_state=copies_state,
+            before=before,
+        ),
         rng=random.Random(seed),
-        scaling=scaling,
         demand=demand,
-        copies_state=copies_state,
-        before=before,
     )
     backend.lock = fleet.board.lock
     return fleet, journal
+
+
+async def configure(fleet: Fleet, **options: Any) -> None:
+    await fleet.configure(replace(fleet.board.options, **options))
 
 
 async def until(condition: Callable[[], bool], within: float) -> float:

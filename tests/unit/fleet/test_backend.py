@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from loadbalancer.fleet.backends.base import Backend, Instance
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.heartbeat import Heartbeat
-from loadbalancer.fleet.timing import Timing
+from loadbalancer.fleet.options import FleetOptions
 from loadbalancer.service.version import ServiceSpec
 from tests.unit.fleet.fakes import Journal, make_snapshot, names, scenario, until
 
@@ -40,10 +40,11 @@ def fleet_on(backend: Shortest, journal: Journal, replicas: int) -> Fleet:
         backend,
         backend,
         journal,
-        make_snapshot,
-        replicas=replicas,
-        capacity=9,
-        timing=Timing(),
+        FleetOptions(
+            make_snapshot,
+            replicas=replicas,
+            capacity=9,
+        ),
         rng=random.Random(1),
     )
 

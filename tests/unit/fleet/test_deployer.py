@@ -40,7 +40,7 @@ def versions(fleet: Fleet) -> list[int]:
 
 
 async def ended(fleet: Fleet, expected: str, within: float = 120) -> None:
-    await until(lambda: not fleet.deployer._deployment or not fleet.deployer._deployment.running, within)
+    await until(lambda: not fleet.deployer.running, within)
     assert state(fleet) == expected, fleet.deployer.describe()
 
 
@@ -303,7 +303,7 @@ async def test_a_user_rolls_back_at_any_moment() -> None:
             asking = asyncio.create_task(fleet.deployer.ask(DeploymentRequest(bake=0)))
             for _ in range(moment):
                 await asyncio.sleep(0)
-            if fleet.deployer._deployment is not None:
+            if fleet.deployer._planned is not None:
                 await fleet.deployer.roll_back()
                 await asking
                 await ended(fleet, "rolled-back")
@@ -345,7 +345,7 @@ async def test_the_environment_is_changed_and_the_rest_stays() -> None:
     async with deploying(backend, DeploymentRequest(env={"A": "1", "B": "2"}, bake=0)) as (fleet, _):
         await ended(fleet, "done")
         await fleet.deployer.ask(DeploymentRequest(command="serve --fast", env={"A": None, "C": "3"}))
-        spec = fleet.deployer._deployment.new.spec  # type: ignore[union-attr]
+        spec = fleet.deployer._planned.new.spec  # type: ignore[union-attr]
         assert spec.env == (("B", "2"), ("C", "3"))
         assert spec.command == "serve --fast"
 

@@ -11,8 +11,8 @@ from loadbalancer.fleet.deployment import (
     LONGEST_PAUSE,
     Action,
     Decider,
-    Plan,
     Replace,
+    Rollout,
     Seen,
     Stage,
     Withdraw,
@@ -28,7 +28,7 @@ def fleet(*versions: int) -> list[Seen]:
 
 
 def begun(**options: float) -> Decider:
-    return Decider(Plan(OLD, NEW, **options))  # type: ignore[arg-type]
+    return Decider(Rollout(OLD, NEW, **options))  # type: ignore[arg-type]
 
 
 def stage(decider: Decider) -> Stage:
@@ -62,7 +62,7 @@ def test_the_canary_is_baked_before_the_others_follow_one_by_one() -> None:
     ("replicas", "percent", "canaries"), [(3, 10, 1), (10, 10, 1), (11, 10, 2), (4, 100, 4)]
 )
 def test_the_canary_is_a_percentage_and_at_least_one(replicas: int, percent: int, canaries: int) -> None:
-    assert Plan(OLD, NEW, canary=percent).canaries(replicas) == canaries
+    assert Rollout(OLD, NEW, canary=percent).canaries(replicas) == canaries
 
 
 def test_a_batch_is_replaced_at_the_same_time() -> None:
@@ -224,7 +224,7 @@ def test_it_is_baked_anew_when_the_canary_has_been_removed() -> None:
 
 
 def test_what_is_back_cannot_go_back_once_more() -> None:
-    assert not Decider(Plan(OLD, NEW), Stage.ROLLED_BACK).roll_back("asked")
+    assert not Decider(Rollout(OLD, NEW), Stage.ROLLED_BACK).roll_back("asked")
 
 
 @given(st.integers(20, 2000), st.integers(0, 100), st.integers(20, 2000))

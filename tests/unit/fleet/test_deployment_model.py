@@ -9,7 +9,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from loadbalancer.fleet.deployment import (
     LONGEST_PAUSE,
     Decider,
-    Plan,
+    Rollout,
     Seen,
     Stage,
     Withdraw,
@@ -46,13 +46,13 @@ class DeploymentMachine(RuleBasedStateMachine):
     def newcomers(self) -> int:
         if self.decider is None:
             return 1
-        return self.decider.plan.new if self.decider.trusts_new else self.decider.plan.old
+        return self.decider.rollout.new if self.decider.trusts_new else self.decider.rollout.old
 
     def react(self) -> None:
         if self.decider is None:
             return
-        plan = self.decider.plan
-        old, new = self.tallies[plan.old], self.tallies[plan.new]
+        rollout = self.decider.rollout
+        old, new = self.tallies[rollout.old], self.tallies[rollout.new]
         for action in self.decider.step(list(self.replicas.values()), old, new, self.now):
             seen = self.replicas[action.hostname]
             if isinstance(action, Withdraw):
@@ -76,7 +76,7 @@ class DeploymentMachine(RuleBasedStateMachine):
         old = self.newcomers()
         self.versions += 1
         self.tallies = {old: QUIET, self.versions: QUIET}
-        self.decider = Decider(Plan(old, self.versions, batch, canary, bake))
+        self.decider = Decider(Rollout(old, self.versions, batch, canary, bake))
         self.react()
 
     @rule(data=st.data())
@@ -168,7 +168,7 @@ class DeploymentMachine(RuleBasedStateMachine):
     def restart(self) -> None:
         """Kill the load balancer. The next one finds one instance of each replica, and the record."""
         assert self.decider is not None
-        self.decider = Decider(self.decider.plan, self.decider.stage, self.decider.reason)
+        self.decider = Decider(self.decider.rollout, self.decider.stage, self.decider.reason)
         self.lost |= {name for name, seen in self.replicas.items() if not seen.settled}
         self.replicas = {
             name: replace(seen, coming=None, drains=False, settled=True)
@@ -181,7 +181,7 @@ class DeploymentMachine(RuleBasedStateMachine):
     def a_batch_bounds_what_runs_beside(self) -> None:
         if self.decider is not None and self.decider.forward:
             coming = sum(seen.coming is not None for seen in self.replicas.values())
-            assert coming <= self.decider.plan.batch
+            assert coming <= self.decider.rollout.batch
 
     @invariant()
     def only_faults_take_a_replica_out_of_rotation(self) -> None:

@@ -8,8 +8,8 @@ import pytest
 from analysis.simulation.product.engine import Container
 from loadbalancer.errors import BackendError, ClosingError
 from loadbalancer.fleet.backends.base import ReplicaSpec
-from loadbalancer.fleet.document import Document
 from loadbalancer.fleet.heartbeat import Heartbeat, Miss
+from loadbalancer.fleet.plan import FleetPlan
 from loadbalancer.service.version import ServiceSpec, Version
 from tests.unit.fleet.fakes import (
     FakeBackend,
@@ -48,13 +48,13 @@ async def test_a_timer_that_ends_a_little_early_forgets_no_replacement() -> None
     """Event loops round their timers, and a real clock goes on between two looks at it."""
     backend = FakeBackend()
     async with running(backend, replicas=1) as (fleet, _):
-        clock, looked_at = fleet._clock, [0.0]
+        clock, looked_at = fleet._reconciler._clock, [0.0]
 
         def look() -> float:
             first, looked_at[0] = clock() != looked_at[0], clock()
             return clock() - 0.001 if first else clock()
 
-        fleet._clock = look
+        fleet._reconciler._clock = look
         for _ in range(3):
             backend.die("Server-1", "exited with code 1")
             await until(lambda: not names(fleet), within=1)
@@ -262,7 +262,7 @@ def test_a_start_with_another_number_of_replicas_changes_n_and_keeps_the_replica
 ) -> None:
     async def body() -> None:
         backend = FakeBackend()
-        backend.engine.document = Document(asked=asked).model_dump_json() if asked else ""
+        backend.engine.document = FleetPlan(asked=asked).model_dump_json() if asked else ""
         left = [leave(backend, name, n).id for n, name in enumerate(("Server-1", "b", "Server-3"), 1)]
         async with running(backend, replicas=told) as (fleet, _):
             assert await fleet.members() == members
@@ -276,7 +276,7 @@ def test_a_start_with_another_number_of_replicas_changes_n_and_keeps_the_replica
 async def test_a_greater_number_of_replicas_brings_no_hostname_twice() -> None:
     """Hostnames are the same in upper and lower case."""
     backend = FakeBackend()
-    backend.engine.document = Document(asked=1).model_dump_json()
+    backend.engine.document = FleetPlan(asked=1).model_dump_json()
     leave(backend, "server-2", 1)
     async with running(backend, replicas=3) as (fleet, _):
         assert await fleet.members() == ["server-2", "Server-1", "Server-3"]
@@ -342,7 +342,7 @@ async def test_a_replica_told_to_end_by_hand_gets_no_more_requests_and_finishes_
         assert await until(lambda: len(names(fleet)) == 3, within=1) < 0.3, "its replacement starts at once"
         replica = (await fleet.describe()).replicas[1]
         assert (replica.state, replica.reason) == ("up", "was told to end by SIGTERM")
-        assert sorted(member.state for member in fleet.membership()) == ["draining", "up", "up", "up"]
+        assert sorted(member.state for member in fleet.board.membership()) == ["draining", "up", "up", "up"]
         await pass_time(8)
         assert leaving.running
         upstream.release()

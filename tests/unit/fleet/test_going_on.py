@@ -9,17 +9,26 @@ import pytest
 from structlog.testing import capture_logs
 
 from analysis.simulation.product.engine import Engine
-from loadbalancer.errors import BackendError, BadRequestError, ClosingError
-from loadbalancer.fleet import document
-from loadbalancer.fleet.backends.base import Instance, Phase, ReplicaSpec
+from loadbalancer.errors import BackendError, BadRequestError
+from loadbalancer.fleet.backends.base import ReplicaSpec
 from loadbalancer.fleet.backends.legacy import Old, document_of
 from loadbalancer.fleet.changed_options import OPTIONS, apply
 from loadbalancer.fleet.deployment_request import DeploymentRequest
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.heartbeat import Heartbeat, Miss
-from loadbalancer.routing.upstream import Upstream
+from loadbalancer.fleet.plan import FleetPlan
 from loadbalancer.service.version import ServiceSpec, Version
-from tests.unit.fleet.fakes import MISSING, FakeBackend, make_fleet, names, pass_time, run, until
+from tests.unit.fleet.fakes import (
+    MISSING,
+    FakeBackend,
+    configure,
+    make_fleet,
+    names,
+    pass_time,
+    run,
+    running,
+    until,
+)
 
 TOLD = ServiceSpec(image="shop:1", env=(("A", "1"), ("B", "1")))
 
@@ -47,8 +56,8 @@ async def end(fleet: Fleet, how: str, engine: Engine) -> None:
     """End a load balancer in one of the ways that operators know."""
     if how == "killed":
         await pass_time(1.5)  # The last change is written down within a second.
-        await fleet._loop.stop()
-        await fleet._runner.abandon()
+        await fleet._steering.stop()
+        await fleet._reconciler.close()
     elif how == "power loss":
         await end(fleet, "killed", engine)
         for one in list(engine.running.values()):
@@ -189,8 +198,7 @@ def test_a_deployment_in_place_of_another_one_goes_on_after_any_end(how: str, wr
             await pass_time(1.5)
             await end(fleet, how, engine)
         if written_by == "an earlier one":
-            written = document.read(engine.document, "")
-            assert written is not None
+            written = FleetPlan.model_validate_json(engine.document)
             fewer = tuple(one for one in written.versions if one.image != "shop:2")
             engine.document = written.model_copy(update={"versions": fewer}).model_dump_json()
         async with started(engine, ServiceSpec(image="shop:4")) as fleet:
@@ -213,13 +221,13 @@ def test_changes_that_were_not_brought_out_yet_come_with_the_next_ones(how: str)
         for wait in (0.0, 60.0):
             async with started(engine, ServiceSpec(image="shop:2")) as fleet:
                 await pass_time(wait)
-                assert fleet.undone == (["image"] if wait else [])
+                assert (fleet.deployer.pending, fleet.deployer.running) == (["image"], not wait)
                 await end(fleet, how, engine)
         mended = ServiceSpec(image="shop:2", env=(("A", "1"),))
         async with started(engine, mended) as fleet:
             await until(lambda: not fleet.deployer.running, within=60)
             assert fleet.deployer.version.spec == mended
-            assert fleet.undone == []
+            assert fleet.deployer.pending == []
             await fleet.close()
 
     run(body())
@@ -288,9 +296,9 @@ def test_options_that_were_mistyped_once_are_mended_by_the_next_start() -> None:
         engine = Engine()
         async with started(engine) as fleet:
             await fleet.close()
-        for image, running in ((MISSING, "shop:1"), ("shop:2", "shop:2")):
+        for image, runs in ((MISSING, "shop:1"), ("shop:2", "shop:2")):
             async with started(engine, ServiceSpec(image=image)) as fleet:
-                assert images(fleet) == {running}
+                assert images(fleet) == {runs}
                 await fleet.close()
 
     run(body())
@@ -304,9 +312,8 @@ def test_changed_options_are_brought_out_once_although_the_load_balancer_is_kill
         for _ in range(2):
             async with started(engine, ServiceSpec(image="shop:2")) as fleet:
                 assert fleet.deployer.describe().id == 1
-                await fleet._loop.stop()
-                await fleet._runner.abandon()
-                await fleet._writer.close()
+                await fleet._steering.stop()
+                await fleet._reconciler.close()
         async with started(engine, ServiceSpec(image="shop:2")) as fleet:
             await until(lambda: not fleet.deployer.running, within=60)
             assert images(fleet) == {"shop:2"}
@@ -336,25 +343,24 @@ def test_a_version_that_never_served_is_no_way_back() -> None:
     run(body())
 
 
-def test_another_fleet_of_the_process_takes_over_with_the_requests_in_flight_and_new_options() -> None:
+def addresses(fleet: Fleet) -> list[str]:
+    return [upstream.address for upstream in fleet.snapshot.upstreams]
+
+
+def test_other_options_leave_the_requests_in_flight_and_an_add_that_is_under_way() -> None:
     async def body() -> None:
-        engine = Engine()
-        async with started(engine) as former:
-            busy = former.snapshot.upstreams[0]
-            busy.acquire()
-            known = await former.rest()
-            with pytest.raises(ClosingError, match="getting other options"):
-                await former.add(1)
-            before = former.snapshot.upstreams
-            changed = TOLD.model_copy(update={"env": (("A", "2"),)})
-            fleet, journal = make_fleet(FakeBackend(engine=engine), replicas=4, service=changed)
-            await fleet.open(known)
-            await former.close(deposed=True)
+        async with started(Engine()) as fleet:
+            before = fleet.snapshot.upstreams
+            before[0].acquire()
+            adding = asyncio.create_task(fleet.add(1, ["a"]))
+            await pass_time(0.1)
+            await configure(fleet, service=TOLD.model_copy(update={"env": (("A", "2"),)}))
             assert fleet.snapshot.upstreams == before, "their counts go on"
+            assert (await adding)[-1] == "a"
             await until(lambda: not fleet.deployer.running and len(names(fleet)) == 4, within=60)
             assert fleet.deployer.version.spec.env == (("A", "2"),)
-            assert journal.of("down") == []
-            busy.release()
+            assert not any(one.restarts for one in fleet.board.replicas)
+            before[0].release()
             await fleet.close()
 
     run(body())
@@ -372,141 +378,39 @@ def test_a_former_instance_that_still_ends_does_not_come_back_with_a_takeover(na
             backend.name = lambda instance: asyncio.sleep(60)  # type: ignore[method-assign]
         await former.open()
         await until(lambda: len(names(former)) == 1, within=30)
-        busy = former.snapshot.upstreams[0]
-        busy.acquire()
+        former.snapshot.upstreams[0].acquire()
         await former.restart("Server-1")
-        await pass_time(0.5)
-        before = former.snapshot.upstreams
-        assert busy not in before
-        known = await former.rest()
+        await end(former, "killed", engine)
+        assert len(engine.running) == 2
         second = FakeBackend(engine=engine)
         fleet, journal = make_fleet(second, replicas=1, service=TOLD)
-        await fleet.open(known)
-        await former.close(deposed=True)
-        assert fleet.snapshot.upstreams == before
-        assert len(engine.running) == 2, "the request in flight may end"
-        busy.release()
+        await fleet.open(addresses(former))
+        assert addresses(fleet) == addresses(former)
         await until(lambda: len(engine.running) == 1, within=5)
-        assert fleet.snapshot.upstreams == before
+        assert addresses(fleet) == addresses(former)
         assert (second.started, journal.of("down")) == ([], [])
         await fleet.close()
 
     run(body())
 
 
-def test_a_new_replica_at_the_address_of_a_former_one_is_a_new_upstream() -> None:
-    """Engines give addresses again."""
-
+def test_an_edit_is_written_before_it_counts_but_an_engine_that_hangs_holds_up_no_removal() -> None:
     async def body() -> None:
-        engine = Engine()
-        async with started(engine) as former:
-            known = await former.rest()
-            host = next(iter(known)).rpartition(":")[0]
-            gone = {f"{host}:{port}": Instance(ReplicaSpec("gone", 99)) for port in range(4, 20)}
-            for port, one in enumerate(gone.values(), 4):
-                one.phase, one.upstream = Phase.SERVING, Upstream("gone", 99, host, port)
-            changed = TOLD.model_copy(update={"env": (("A", "2"),)})
-            fleet, _ = make_fleet(FakeBackend(engine=engine), service=changed)
-            await fleet.open({**known, **gone})
-            await former.close(deposed=True)
-            await until(lambda: not fleet.deployer.running, within=60)
-            assert sorted(names(fleet)) == ["Server-1", "Server-2", "Server-3"]
-            await fleet.close()
+        backend = FakeBackend()
+        write, seconds = backend.write, 0.0
 
-    run(body())
+        async def slowly(text: str, images: Any) -> None:
+            await pass_time(seconds)
+            await write(text, images)
 
-
-def test_a_replica_at_the_address_of_one_that_has_just_ended_goes_on() -> None:
-    """After `docker stop`, the container that has ended is kept for a moment. Its address is free already."""
-
-    async def body() -> None:
-        engine = Engine()
-        backend = FakeBackend(engine=engine)
-        former, _ = make_fleet(backend, service=TOLD)
-        await former.open()
-        await until(lambda: len(names(former)) == 3, within=30)
-
-        async def stop(hostname: str) -> None:
-            stopped, before = backend.dismiss(hostname), former.snapshot
-            await until(lambda: former.snapshot is not before and len(names(former)) == 3, within=30)
-            engine.end(stopped, "exited with code 0")
-
-        await stop("Server-2")
-        await stop("Server-1")
-        before = former.snapshot.upstreams
-        ended = {one.port for one in engine.containers.values() if not one.running}
-        assert ended & {one.port for one in before}, "an address is used again"
-        second = FakeBackend(engine=engine)
-        fleet, journal = make_fleet(second, service=TOLD)
-        await fleet.open(await former.rest())
-        assert backend.shared, "it leaves the network"
-        await former.close(deposed=True)
-        await pass_time(5)
-        assert fleet.snapshot.upstreams == before
-        assert (second.started, journal.of("down")) == ([], [])
-        await fleet.close()
-
-    run(body())
-
-
-def test_a_takeover_that_fails_leaves_the_network_to_the_former_fleet() -> None:
-    async def body() -> None:
-        engine = Engine()
-        former, _ = make_fleet(FakeBackend(engine=engine), service=TOLD)
-        await former.open()
-        await until(lambda: len(names(former)) == 3, within=30)
-        known, second = await former.rest(), FakeBackend(engine=engine)
-        fleet, _ = make_fleet(second, capacity=2, service=TOLD)
-        with pytest.raises(BackendError, match="room for 2 only"):
-            await fleet.open(known, written=former.document())
-        assert second.shared
-        await fleet.close()
-        third = FakeBackend(engine=engine)
-        fleet, _ = make_fleet(third, service=TOLD)
-        await fleet.open(known, changes=False, written=former.document())
-        assert not third.shared
-        await former.close(deposed=True)
-        await fleet.close()
-
-    run(body())
-
-
-def test_replicas_that_are_being_added_come_before_other_options_take_over() -> None:
-    async def body() -> None:
-        engine = Engine()
-        former, _ = make_fleet(FakeBackend(1.5, engine), replicas=1, service=TOLD)
-        await former.open()
-        await until(lambda: len(names(former)) == 1, within=30)
-        adding = asyncio.create_task(former.add(1, ["a"]))
-        await pass_time(0.5)
-        fleet, _ = make_fleet(FakeBackend(engine=engine), replicas=1, service=TOLD)
-        await fleet.open(await former.rest())
-        await former.close(deposed=True)
-        assert await adding == ["Server-1", "a"]
-        assert names(fleet) == ["Server-1", "a"]
-        await fleet.close()
-
-    run(body())
-
-
-def test_a_takeover_in_the_same_process_knows_what_is_not_written_down() -> None:
-    """The engine may be away, or there is no place for it."""
-
-    async def body() -> None:
-        engine = Engine()
-        async with started(engine) as former:
-            await pass_time(5)
-            written = engine.document
-            await former.remove(1)
-            engine.document = written
-            known = await former.rest()
-            engine.document = written
-            fleet, _ = make_fleet(FakeBackend(engine=engine), service=TOLD)
-            await fleet.open(known, written=former.document())
-            await former.close(deposed=True)
-            assert (fleet.size, names(fleet)) == (2, ["Server-1", "Server-2"])
-            await until(lambda: engine.document != written, within=2)
-            await fleet.close()
+        backend.write = slowly  # type: ignore[method-assign]
+        async with running(backend) as (fleet, _):
+            for seconds, hostname, written in ((0.5, "Server-3", True), (20.0, "Server-2", False)):  # noqa: B007
+                removing = asyncio.create_task(fleet.remove(1, [hostname]))
+                await until(lambda: hostname not in names(fleet), within=1.1)  # noqa: B023
+                assert (hostname not in backend.engine.document) == written
+                await removing
+                assert hostname not in backend.engine.document
 
     run(body())
 
@@ -545,11 +449,10 @@ def test_a_version_that_served_before_a_takeover_is_a_way_back_without_a_documen
     async def body() -> None:
         engine = Engine()
         async with started(engine) as former:
-            known = await former.rest()
+            await end(former, "killed", engine)
             engine.document = ""
             fleet, _ = make_fleet(FakeBackend(engine=engine), service=TOLD)
-            await fleet.open(known)
-            await former.close(deposed=True)
+            await fleet.open(addresses(former))
             await deploy(fleet, "shop:2")
             await fleet.deployer.roll_back()
             await until(lambda: not fleet.deployer.running, within=60)
@@ -564,8 +467,7 @@ def test_an_order_to_remove_that_was_under_way_is_completed() -> None:
         engine = Engine()
         async with started(engine) as fleet:
             await end(fleet, "killed", engine)
-        kept = document.read(engine.document, "")
-        assert kept is not None
+        kept = FleetPlan.model_validate_json(engine.document)
         assert kept.members is not None
         engine.document = kept.model_copy(update={"members": kept.members[:2]}).model_dump_json()
         async with started(engine) as fleet:
@@ -610,8 +512,7 @@ def record(stage: str) -> Old:
 
 
 def test_the_record_of_an_earlier_release_is_a_document() -> None:
-    read = document.read(document_of([record("rolling-back")], [], 3), "")
-    assert read is not None
+    read = FleetPlan.model_validate_json(document_of([record("rolling-back")], [], 3))
     assert read.deployment is not None
     assert (read.members, read.asked, read.incomplete) == (None, 3, (5,))
     assert (read.deployment.old, read.deployment.new, read.deployment.stage) == (4, 5, "rolling-back")
@@ -620,8 +521,7 @@ def test_the_record_of_an_earlier_release_is_a_document() -> None:
 
 def test_a_fleet_of_an_earlier_release_that_sleeps_sleeps_on() -> None:
     slept = Old({"loadbalancer.spec": OLD.to_label()}, ENVIRONMENT)
-    read = document.read(document_of([], [slept], 3), "")
-    assert read is not None
+    read = FleetPlan.model_validate_json(document_of([], [slept], 3))
     assert (read.members, read.versions) == ((), (OLD,))
 
 
@@ -640,7 +540,7 @@ def test_a_deployment_of_an_earlier_release_goes_on(stage: str, present: tuple[i
         backend = FakeBackend()
         fleet, journal = make_fleet(backend, replicas=len(present), service=TOLD)
         for number, version in enumerate(present, 1):
-            spec = fleet._make(f"S{number}", number=number).spec
+            spec = ReplicaSpec(f"S{number}", number)
             backend.engine.create(spec.hostname, spec, {4: OLD, 5: NEW}[version])
         backend.engine.document = document_of([record(stage)], [], len(present))
         await fleet.open()
@@ -658,7 +558,7 @@ def test_replicas_of_several_versions_without_any_record_go_back_to_that_of_most
         backend = FakeBackend()
         fleet, _ = make_fleet(backend, service=TOLD)
         for number, version in enumerate((OLD, NEW, NEW), 1):
-            spec = fleet._make(f"S{number}", number=number).spec
+            spec = ReplicaSpec(f"S{number}", number)
             backend.engine.create(spec.hostname, spec, version)
         with capture_logs():
             await fleet.open()

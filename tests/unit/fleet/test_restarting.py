@@ -17,7 +17,7 @@ def test_the_successor_serves_before_the_former_instance_leaves() -> None:
         await pass_time(5)
         before = {row.hostname: row for row in (await fleet.describe()).replicas}
         serving: list[int] = []
-        fleet.on_change(lambda: serving.append(len(fleet.snapshot.upstreams)))
+        fleet.board.on_change.append(lambda: serving.append(len(fleet.snapshot.upstreams)))
         await fleet.restart("Server-2")
         after = {row.hostname: row for row in (await fleet.describe()).replicas}
         assert set(serving) == {3}, "three are in rotation at every moment"

@@ -4,11 +4,21 @@ import pytest
 
 from loadbalancer.errors import BadRequestError
 from loadbalancer.fleet.deployment_request import DeploymentRequest
-from loadbalancer.fleet.document import Document
+from loadbalancer.fleet.plan import FleetPlan
 from loadbalancer.fleet.scaler import Demand
 from loadbalancer.fleet.scaling import Rules
 from loadbalancer.service.version import ServiceSpec, Version
-from tests.unit.fleet.fakes import FakeBackend, make_fleet, names, now, pass_time, running, scenario, until
+from tests.unit.fleet.fakes import (
+    FakeBackend,
+    configure,
+    make_fleet,
+    names,
+    now,
+    pass_time,
+    running,
+    scenario,
+    until,
+)
 
 
 class Load:
@@ -22,9 +32,9 @@ class Load:
         return Demand(self.in_flight, self.answered)
 
 
-def kept(backend: FakeBackend) -> Document:
+def kept(backend: FakeBackend) -> FleetPlan:
     """Return what should run, as it is written down."""
-    return Document.model_validate_json(backend.engine.document)
+    return FleetPlan.model_validate_json(backend.engine.document)
 
 
 AWAKE = Rules(5.0, most=10)
@@ -197,25 +207,19 @@ async def test_a_service_that_sleeps_goes_on_to_sleep_after_a_restart() -> None:
 @scenario
 async def test_changed_options_wake_a_service_so_that_no_client_meets_a_version_that_cannot_start() -> None:
     backend = FakeBackend()
-    async with running(backend, replicas=1, scaling=SLEEPER, demand=Load()) as (fleet, _):
+    async with running(backend, replicas=1, start=5.0, scaling=SLEEPER, demand=Load()) as (fleet, _):
         await until(lambda: not backend.engine.running, within=22)
-        known = await fleet.rest()
         backend.engine.never_ready = lambda container: container.version.image == "bad"
-        changed = ServiceSpec(image="bad")
-        second, _ = make_fleet(
-            backend, replicas=1, start=5.0, service=changed, scaling=SLEEPER, demand=Load()
-        )
-        await second.open(known)
-        await until(lambda: second.deployer.describe().state == "rolled-back", within=60)
-        assert second.deployer.version.image != "bad"
-        assert second.undone == ["image"]
-        await second.close()
+        await configure(fleet, service=ServiceSpec(image="bad"))
+        await until(lambda: fleet.deployer.describe().state == "rolled-back", within=60)
+        assert fleet.deployer.version.image != "bad"
+        assert fleet.deployer.pending == ["image"]
 
 
 @scenario
 async def test_a_service_that_slept_wakes_when_it_may_not_sleep_any_more() -> None:
     backend = FakeBackend()
-    backend.engine.document = Document(members=(), versions=(Version(),)).model_dump_json()
+    backend.engine.document = FleetPlan(members=(), versions=(Version(),)).model_dump_json()
     async with running(backend, replicas=2, scaling=AWAKE) as (fleet, _):
         await until(lambda: len(names(fleet)) == 1, within=2)
 

@@ -16,14 +16,14 @@ from analysis.__main__ import commands
 from analysis.simulation.product.run import simulate
 from analysis.simulation.product.schedule import KINDS, Schedule, draw, parse, write
 from analysis.simulation.product.search import search, shrink
-from loadbalancer.fleet import fleet
+from loadbalancer.fleet import reconciler
 from loadbalancer.fleet.announcer import Announcer
-from loadbalancer.fleet.fleet import Fleet
+from loadbalancer.fleet.ledger import Ledger
 from loadbalancer.fleet.replica import Replica, Standing
+from loadbalancer.fleet.roster import Roster
 from loadbalancer.fleet.runner import Runner
 from loadbalancer.fleet.scaling import Decider
 from loadbalancer.fleet.timing import Backoff
-from loadbalancer.fleet.writer import Writer
 from loadbalancer.proxy.fast import serve
 from loadbalancer.publication import Publication
 from loadbalancer.routing.policies import ConsistentHash
@@ -69,7 +69,7 @@ def leave_dead_replicas_in_rotation(patch: Patch) -> None:
     def had(replicas: Sequence[Replica]) -> list[Upstream]:
         return [one.upstream for replica in replicas for one in replica.instances if one.upstream]
 
-    patch.setattr(fleet, "_in_rotation", had)
+    patch.setattr(reconciler, "_in_rotation", had)
 
 
 def send_everything_again(patch: Patch) -> None:
@@ -85,13 +85,13 @@ def count_no_ends(patch: Patch) -> None:
 
 
 def keep_replicas_of_a_failed_add(patch: Patch) -> None:
-    dismiss = Fleet._dismiss
+    dismiss = Roster._dismiss
 
-    def only_members(self: Fleet, replica: Replica, standing: Standing = Standing.LEAVING) -> None:
+    def only_members(self: Roster, replica: Replica, standing: Standing = Standing.LEAVING) -> None:
         if replica.standing is not Standing.JOINING:
             dismiss(self, replica, standing)
 
-    patch.setattr(Fleet, "_dismiss", only_members)
+    patch.setattr(Roster, "_dismiss", only_members)
 
 
 def tell_members_once(patch: Patch) -> None:
@@ -115,12 +115,12 @@ def stop_without_draining(patch: Patch) -> None:
 
 
 def never_shrink(patch: Patch) -> None:
-    resize = Fleet.resize
+    resize = Roster.resize
 
-    async def grow(self: Fleet, n: int, sampled: int) -> tuple[int, int]:
+    async def grow(self: Roster, n: int, sampled: int) -> int:
         return await resize(self, max(n, sampled), sampled)
 
-    patch.setattr(Fleet, "resize", grow)
+    patch.setattr(Roster, "resize", grow)
 
 
 def grow_without_bounds(patch: Patch) -> None:
@@ -128,7 +128,7 @@ def grow_without_bounds(patch: Patch) -> None:
 
 
 def write_nothing_down(patch: Patch) -> None:
-    patch.setattr(Writer, "write", nothing)
+    patch.setattr(Ledger, "_write", nothing)
 
 
 def refuse_requests_for_a_sleeping_service(patch: Patch) -> None:

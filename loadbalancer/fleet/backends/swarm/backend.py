@@ -131,6 +131,10 @@ class SwarmBackend(Backend):
         await self._tasks.close()
         await self._docker.close()
 
+    def configure(self, token: FleetToken | None, grace: float) -> None:
+        """Give another token and grace to those that start."""
+        self._token, self._grace = token, grace
+
     def check_name(self, hostname: str) -> None:
         """Refuse a hostname that cannot be the name of a service."""
         if len(hostname) > MAX_HOSTNAME or not SERVICE_NAME.fullmatch(hostname):

@@ -5,9 +5,9 @@ import random
 import pytest
 
 from loadbalancer.fleet.backends.base import Instance, Phase, ReplicaSpec
-from loadbalancer.fleet.plan import MOST_STARTS, plan
 from loadbalancer.fleet.replica import Replica, Standing
 from loadbalancer.fleet.silence import Signs
+from loadbalancer.fleet.steps import MOST_STARTS, next_steps
 from loadbalancer.fleet.timing import Backoff, Timing
 from loadbalancer.service.version import Version
 from tests.unit.fleet.fakes import run
@@ -33,7 +33,7 @@ def replica(number: int, *phases: str, standing: Standing = Standing.MEMBER, wan
 
 
 def printed(*replicas: Replica, now: float = 0.0, copies_state: bool = False) -> list[str]:
-    return [str(action) for action in plan(replicas, now, Timing(), copies_state=copies_state)]
+    return [str(action) for action in next_steps(replicas, now, Timing(), copies_state=copies_state)]
 
 
 def check(make: object, *expected: str) -> None:
@@ -91,9 +91,12 @@ def test_newcomers_enter_together() -> None:
     async def body() -> None:
         party = (replica(1, "ready 1"), replica(2, "starting 1"))
         for one in party:
-            one.standing, one.party = Standing.JOINING, party
+            one.standing = Standing.JOINING
         assert printed(*party) == []
         party[1].instances[0].phase = Phase.READY
+        assert printed(*party) == []
+        for one in party:
+            one.standing = Standing.MEMBER
         assert printed(*party) == [f"promote S{n} (version 1): it is ready" for n in (1, 2)]
 
     run(body())
