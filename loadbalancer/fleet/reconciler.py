@@ -213,7 +213,7 @@ class Reconciler:
         former.enter(Phase.ENDING)
         replica.swaps += 1
         if former.version.number == one.version.number:
-            replica.reason = "was restarted, because a user asked for it"
+            replica.reason = f"was restarted, because {former.moves or 'a user asked for it'}"
         else:
             replica.reason = f"version {one.version.number} was deployed"
         self._board.tell("replaced", replica)
