@@ -38,6 +38,7 @@ from loadbalancer.fleet.backends.swarm.claim import open_claim as open_swarm_cla
 from loadbalancer.fleet.token import FleetToken
 from loadbalancer.inner_server import inner_server
 from loadbalancer.listening import CannotListenError, Port, listen_for_peers, open_port
+from loadbalancer.pacing import pacing
 from loadbalancer.proxy.forwarding import TrustedProxies
 from loadbalancer.proxy.recording import LogFileError, recording
 from loadbalancer.routing.upstream import authority
@@ -86,7 +87,7 @@ def run(configuration: Configuration, port: Port, notes: Sequence[str] = ()) -> 
 
 
 async def _serve(configuration: Configuration, port: Port) -> int:
-    with closing(Shutdown()) as shutdown:
+    with closing(Shutdown()) as shutdown, pacing():
         try:
             await _run(configuration, port, shutdown)
         except (BackendError, CannotListenError, CertificateError, LogFileError) as error:

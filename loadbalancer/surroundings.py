@@ -24,6 +24,9 @@ precise_time = time.perf_counter
 """Returns the time in seconds from any starting point, for durations of less than a millisecond. (The lanes
 call it twice for each request, so it is the system's own function.)"""
 
+cpu_time = time.thread_time
+"""Returns the seconds for which this thread has had a CPU."""
+
 
 def date_of(seconds: float) -> datetime:
     """Return a wall time as a date in UTC.

@@ -12,12 +12,13 @@ A fault is an exception that the work does not handle, or a cancellation that th
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from typing import Any, TypeVar
 
 import structlog
 
 from loadbalancer.backoff import doubled, doublings
+from loadbalancer.pacing import give_way, paced
 
 PAUSE, LONGEST_PAUSE = 0.1, 10.0
 """Seconds before a service is resumed; doubled for each fault that follows soon after the one before."""
@@ -48,7 +49,20 @@ def result_of(task: "asyncio.Future[T]") -> T:
 
 def start(work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
     """Start a task that bears the name of its coroutine. The caller is its owner and waits for its end."""
-    return asyncio.create_task(work, name=getattr(work, "__name__", None))
+    return asyncio.create_task(paced(work), name=getattr(work, "__name__", None))
+
+
+async def gradually(parts: Iterable[T]) -> list[T]:
+    """Return the parts that a generator makes. Requests are served between them: see `pacing`."""
+
+    async def gather() -> list[T]:
+        made = []
+        for part in parts:
+            made.append(part)
+            await give_way()
+        return made
+
+    return await start(gather())
 
 
 def _log_fault(task: "asyncio.Task[Any]", **fields: Any) -> None:
@@ -83,7 +97,7 @@ class Service:
         """Begin the work, or resume it."""
         self._timer = None
         self._began = self._loop.time()
-        self._task = self._loop.create_task(self._work(), name=self._name)
+        self._task = self._loop.create_task(paced(self._work()), name=self._name)
         self._task.add_done_callback(self._task_ended)
 
     async def stop(self, patience: float | None = None) -> None:
@@ -147,7 +161,7 @@ class Jobs:
             work: The work.
             name: Name of the task, for the log.
         """
-        task = asyncio.create_task(work, name=name)
+        task = asyncio.create_task(paced(work), name=name)
         self._tasks[task] = None
         task.add_done_callback(self._task_ended)
         return task

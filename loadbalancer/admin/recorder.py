@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable
 
 from loadbalancer.admin.lookout import Lookout
 from loadbalancer.fleet.fleet import Fleet
+from loadbalancer.pacing import give_way
 from loadbalancer.telemetry.metrics import Metrics
 from loadbalancer.telemetry.rates import KEPT, STEP, Moment, Rates
 from loadbalancer.telemetry.tallies import Tallies
@@ -25,14 +26,15 @@ async def record_without_end(recorders: Callable[[], Iterable["Recorder"]], tall
         recorders: Returns the recorders of all services.
         tallies: Get the lags.
     """
-    clock = asyncio.get_running_loop().time
+    loop = asyncio.get_running_loop()
     while True:
         for _ in range(round(INTERVAL / TICK)):
-            due = clock() + TICK
+            # A timer measures it, because a task would also measure how long it waits for its slice.
+            loop.call_later(TICK, lambda due: tallies.record_lag(loop.time() - due), loop.time() + TICK)
             await asyncio.sleep(TICK)
-            tallies.record_lag(clock() - due)
-        for recorder in recorders():
+        for recorder in tuple(recorders()):
             recorder.record()
+            await give_way()
 
 
 class Recorder:

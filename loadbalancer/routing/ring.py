@@ -24,8 +24,7 @@ from array import array
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from fractions import Fraction
-from itertools import chain, compress
-from operator import sub
+from itertools import compress
 from types import MappingProxyType
 from typing import Final
 
@@ -43,6 +42,9 @@ from loadbalancer.routing.placement import (
 
 MAX_NUMBER: Final = (1 << 16) - 1
 """Largest ring number."""
+
+COUNTED_AT_ONCE: Final = 4096
+"""Slots of one step of `Ring.count_slots`: less than a millisecond."""
 
 
 class RingFullError(ValueError):
@@ -101,7 +103,7 @@ def capacity(preset_name: str) -> int:
     return _preset(preset_name).capacity
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, weakref_slot=True)
 class Ring:
     """A ring with its members. `Ring.build` makes one."""
 
@@ -218,13 +220,19 @@ class Ring:
 
     def slot_share(self) -> dict[int, Fraction]:
         """Compute the exact share of the slots that each member owns, by number."""
-        count = dict.fromkeys(self.numbers, 0)
-        held = list(compress(range(self.slots), self._held))
-        if held:
-            lengths = map(sub, held, chain([held[-1] - self.slots], held))
-            for number, length in zip(compress(self._owners, self._held), lengths, strict=True):
-                count[number] += length
+        *_, count = self.count_slots()
         return {number: Fraction(slots, self.slots) for number, slots in count.items()}
+
+    def count_slots(self) -> Iterator[Mapping[int, int]]:
+        """Count the slots of each member in short steps. Each yields the counts so far, by number."""
+        count = dict.fromkeys(self.numbers, 0)
+        last = self._held.rfind(HELD) - self.slots
+        for begin in range(0, self.slots, COUNTED_AT_ONCE):
+            end = begin + COUNTED_AT_ONCE
+            for slot in compress(range(begin, end), self._held[begin:end]):
+                count[self._owners[slot]] += slot - last
+                last = slot
+            yield count
 
     @property
     def peak_to_mean(self) -> float:

@@ -22,6 +22,7 @@ FORBIDDEN = {
         "perf_counter",
         "perf_counter_ns",
         "process_time",
+        "thread_time",
     },
     "datetime": {"now", "utcnow", "today"},
     "date": {"today"},

@@ -8,6 +8,7 @@ import random
 import socket
 import sys
 from errno import EADDRNOTAVAIL
+from itertools import chain
 
 from loadbalancer.errors import BackendError, is_own_limit
 
@@ -37,7 +38,8 @@ class Ports:
             BackendError: No port is free.
             OSError: The load balancer has no files left.
         """
-        for port in self._rng.sample(PORTS, len(PORTS)):
+        first = self._rng.randrange(len(PORTS))
+        for port in chain(PORTS[first:], PORTS[:first]):
             if port not in self.taken and _is_free(port) and (claim := _claim(port)) is not None:
                 self.taken[port] = claim
                 return port

@@ -1,4 +1,5 @@
 import random
+import weakref
 from collections import Counter
 from fractions import Fraction
 from math import ceil
@@ -126,3 +127,12 @@ def test_requests_that_a_slow_start_leaves_go_to_upstreams_that_are_not_full(fac
         upstream.acquire()
         # The bound for the remaining requests counts the other three upstreams only.
         assert upstream.in_flight <= ceil(Fraction(factor) * (total + 1) / 3)
+
+
+def test_services_with_equal_members_share_a_ring_while_they_use_it() -> None:
+    makers = [snapshot_maker("consistent-hash", "default", 0, random.Random(1)) for _ in range(2)]
+    rings = [weakref.ref(make([Upstream("S", 77, "127.0.0.1", 1)]).ring) for make in makers]
+    assert rings[0]() is rings[1]() is not None
+    for make in makers:
+        make([])
+    assert rings[0]() is None
