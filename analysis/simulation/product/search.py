@@ -78,7 +78,7 @@ def shrink(outcome: Outcome, tries: int = 300) -> Outcome:
     Returns:
         The violation of the shortest schedule that was found. It may be another violation than the first.
     """
-    size = len(outcome.schedule.steps)
+    size = (len(outcome.schedule.steps) + 1) // 2
     while size >= 1 and tries > 0:
         begin, shorter = 0, False
         while begin < len(outcome.schedule.steps) and tries > 0:
@@ -89,7 +89,7 @@ def shrink(outcome: Outcome, tries: int = 300) -> Outcome:
                 outcome, shorter = another, True
             else:
                 begin += size
-        if not shorter:
+        if size > 1 or not shorter:
             size //= 2
         size = min(size, len(outcome.schedule.steps))
     return outcome
