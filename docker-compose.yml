@@ -76,6 +76,7 @@ services:
       LB_STICKY:
       LB_PRIVATE: # one value a line
       LB_ADMIN_PATHS:
+      LB_ADMIN_LISTEN:
       LB_TRUSTED_PROXIES: # one value a line
       LB_PROXY_PROTOCOL:
       LB_VIA:

@@ -37,7 +37,8 @@ from loadbalancer.fleet.backends.swarm.backend import SwarmBackend
 from loadbalancer.fleet.backends.swarm.claim import open_claim as open_swarm_claim
 from loadbalancer.fleet.token import FleetToken
 from loadbalancer.inner_server import inner_server
-from loadbalancer.listening import CannotListenError, Port, listen_for_peers, open_port
+from loadbalancer.listening import CannotListenError, Port, listen_for_peers, open_admin, open_port
+from loadbalancer.option_types import listen_url, parse_listen
 from loadbalancer.pacing import pacing
 from loadbalancer.proxy.forwarding import TrustedProxies
 from loadbalancer.proxy.recording import LogFileError, recording
@@ -57,6 +58,9 @@ from loadbalancer.tls import Certificate, CertificateError
 
 log = structlog.get_logger("loadbalancer")
 
+
+URL_FILE = "LOADBALANCER_URL_FILE"
+"""The image's variable for the file in which its health check finds the URL of the admin paths."""
 
 QUEUE_WITHIN = 5.0
 """Maximum seconds in which connections are queued while the load balancer starts."""
@@ -105,7 +109,7 @@ async def _run(configuration: Configuration, port: Port, shutdown: Shutdown) -> 
     """Serve until told to stop, and close everything.
 
     Raises:
-        CannotListenError: Another program has the port for plain HTTP.
+        CannotListenError: Another program has the port for plain HTTP, or that of `--admin-listen`.
         CertificateError: The certificate cannot be used.
         LogFileError: The file of the access log cannot be opened.
         BackendError: No replica can be started, or some could not be stopped.
@@ -123,12 +127,15 @@ async def _run(configuration: Configuration, port: Port, shutdown: Shutdown) -> 
         if settings.https:
             shutdown.on_hangup = certificates.retry
         await stack.enter_async_context(_plain_port(settings))
+        apart = None
+        if settings.admin_listen:
+            apart = stack.enter_context(open_admin(*parse_listen(settings.admin_listen)))
         with _queueing(port):
             front = await stack.enter_async_context(_build(common, certificates.in_use))
         if not shutdown.asked.is_set():
-            _log_serving(settings)
+            _tell_serving(settings)
             async with renewing(settings, certificates):
-                await front.serve(port.listeners, port.claim, shutdown)
+                await front.serve(port.listeners, port.claim, shutdown, apart)
     if shutdown.reason:
         raise BackendError(shutdown.reason)
 
@@ -165,10 +172,18 @@ def _queueing(port: Port) -> Iterator[None]:
         refusing.cancel()
 
 
-def _log_serving(settings: Settings) -> None:
+def _tell_serving(settings: Settings) -> None:
     scheme = "https" if settings.https else "http"
     url = f"{scheme}://{authority(settings.host, settings.port)}"
     log.info("serving", url=url, backend=settings.effective_backend())
+    if settings.admin_listen:
+        url = listen_url(settings.admin_listen)
+        log.info("serving admin paths", url=url)
+    if file := os.environ.get(URL_FILE):
+        try:
+            Path(file).write_text(url)
+        except OSError as error:
+            log.error("the health check of the container will fail", reason=str(error))
     if reason := exposure(settings):
         log.warning("admin paths are not safe", reason=reason, remedy=REMEDY)
     if reason := moving_clients(settings):

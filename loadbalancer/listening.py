@@ -6,9 +6,11 @@ load balancer accepts them.
 """
 
 import errno
+import os
 import queue
 import select
 import socket
+import stat
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -118,6 +120,51 @@ def _remedy(error: OSError, option: str) -> str:
     if error.errno == errno.EADDRNOTAVAIL or isinstance(error, socket.gaierror):
         return "; it has to be an address of this machine, or 0.0.0.0 for all of them"
     return ""
+
+
+@contextmanager
+def open_admin(host: str, port: int) -> Iterator[socket.socket]:
+    """Listen at the address of `--admin-listen` for the duration of a `with` block.
+
+    Args:
+        host: A hostname, an address, or the path of a Unix socket, which our user and its group may use.
+        port: Number of the port; 0 for a Unix socket.
+
+    Raises:
+        CannotListenError: There is no such place, or another program has it.
+    """
+    with ExitStack() as stack:
+        try:
+            listener = stack.enter_context(
+                _bind(_resolve(host, port), shared=False) if port else _bind_path(host)
+            )
+            listener.listen(BACKLOG)
+        except OSError as error:
+            place = authority(host, port) if port else host
+            raise CannotListenError(
+                f"--admin-listen: cannot listen on {place}: {error.strerror or error}"
+            ) from None
+        yield listener
+
+
+@contextmanager
+def _bind_path(path: str) -> Iterator[socket.socket]:
+    _remove_if_dead(path)
+    try:
+        with socket.socket(socket.AF_UNIX) as listener:
+            listener.bind(path)
+            os.chmod(path, 0o660)  # Nobody can connect before it listens.
+            yield listener
+    finally:
+        _remove_if_dead(path)  # A successor may have the path by now.
+
+
+def _remove_if_dead(path: str) -> None:
+    """Remove a Unix socket at which nobody listens. If that fails, the next `bind` tells."""
+    with suppress(OSError), socket.socket(socket.AF_UNIX) as probe:
+        probe.setblocking(False)
+        if stat.S_ISSOCK(os.lstat(path).st_mode) and probe.connect_ex(path) == errno.ECONNREFUSED:
+            os.unlink(path)
 
 
 def _resolve(host: str, port: int) -> _Address:

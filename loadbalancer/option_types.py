@@ -144,6 +144,34 @@ def parse_statuses(text: str) -> tuple[int, int]:
     return first, last
 
 
+def parse_listen(text: str) -> tuple[str, int]:
+    """Read the option `--admin-listen`.
+
+    Args:
+        text: `ADDRESS:PORT`, or the whole path of a Unix socket, with `unix:` before it or not.
+
+    Returns:
+        The address and the port, or the path and 0.
+
+    Raises:
+        ValueError: The text has another form.
+    """
+    if (path := text.removeprefix("unix:")).startswith("/"):
+        return "/" + path.lstrip("/"), 0
+    found = re.fullmatch(r"(?:\[(.+)\]|([^:]+)):([0-9]{1,5})", text)
+    if found is None or not _is_host(found[1] or found[2]) or not 1 <= int(found[3]) <= 65535:
+        raise ValueError(
+            "must be ADDRESS:PORT, such as 127.0.0.1:5001, or a socket, such as unix:/run/lb.sock"
+        )
+    return found[1] or found[2], int(found[3])
+
+
+def listen_url(text: str) -> str:
+    """Return the URL by which the commands reach a value of `--admin-listen`."""
+    path = text.removeprefix("unix:")
+    return f"unix:{path}" if path.startswith("/") else f"http://{text}"
+
+
 def _http_url(value: SecretStr) -> SecretStr:
     # The sentences do not quote the URL, which may have a password.
     try:
@@ -215,6 +243,7 @@ PrefixOrNone = Annotated[str, AfterValidator(lambda value: value and _prefix(val
 UrlPath = Annotated[str, AfterValidator(_path)]
 Command = Annotated[str, AfterValidator(_command)]
 StatusRange = Annotated[str, AfterValidator(_checked(parse_statuses))]
+ListenOrNone = Annotated[str, AfterValidator(lambda value: value and _checked(parse_listen)(value))]
 OtlpUrl = Annotated[str, AfterValidator(_otlp_url)]
 Token = Annotated[SecretStr, AfterValidator(_token)]
 SecretUrl = Annotated[SecretStr, AfterValidator(_http_url)]

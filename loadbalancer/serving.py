@@ -1,7 +1,7 @@
 """Serves clients on the port, by one lane or the other, until told to stop.
 
 The lanes differ only by the connections of the clients. Behind both, the admin application is served on a
-private Unix socket.
+private Unix socket. With `--admin-listen`, only one more lane in this process leads there.
 """
 
 import asyncio
@@ -59,7 +59,11 @@ class Front:
     certificate: Certificate | None = None
 
     async def serve(
-        self, listeners: Sequence[socket.socket], claim: socket.socket | None, shutdown: Shutdown
+        self,
+        listeners: Sequence[socket.socket],
+        claim: socket.socket | None,
+        shutdown: Shutdown,
+        apart: socket.socket | None = None,
     ) -> None:
         """Serve until told to stop; then wait for the requests in flight, within the time limit of a drain.
 
@@ -67,17 +71,37 @@ class Front:
             listeners: Listening sockets: one, or one for each worker.
             claim: The claim to serve the port with workers; None without workers.
             shutdown: Tells when to stop, and when to hurry.
+            apart: The listening socket of `--admin-listen`; None: the others have the admin paths.
         """
-        if claim is None:
-            await self._serve_here(listeners[0], shutdown)
-        else:
-            await self._serve_by_workers(listeners, claim, shutdown)
+        async with self._admin_socket(shutdown) as admin, self._admin_apart(apart, admin, shutdown):
+            if claim is None:
+                await self._serve_here(listeners[0], admin, shutdown)
+            else:
+                await self._serve_by_workers(listeners, claim, admin, shutdown)
 
-    async def _serve_here(self, listener: socket.socket, shutdown: Shutdown) -> None:
-        async with (
-            self._admin_socket(shutdown) as admin,
-            FastLane(self._services(), self.settings, self._accounting(), admin) as lane,
-        ):
+    @asynccontextmanager
+    async def _admin_apart(
+        self, listener: socket.socket | None, admin: str, shutdown: Shutdown
+    ) -> AsyncIterator[None]:
+        """Serve the admin paths by a lane without services, and without the bounds set for their clients."""
+        if listener is None:
+            yield
+            return
+        settings = Settings.model_construct(trusted_proxies=self.settings.trusted_proxies)
+        async with FastLane(Services(()), settings, self._accounting(), admin) as lane:
+
+            async def drain() -> None:
+                # It closes with the port of the clients, so that no health check says that this one serves.
+                await shutdown.asked.wait()
+                await shutdown.unless_hurried(lane.drain(self.settings.drain_timeout))
+
+            await lane.listen(listener)
+            draining = lane.spawn(drain(), "end of --admin-listen", lane.defect)
+            yield
+            await asyncio.wait({draining})
+
+    async def _serve_here(self, listener: socket.socket, admin: str, shutdown: Shutdown) -> None:
+        async with FastLane(self._services(), self.settings, self._accounting(), admin) as lane:
             self.directory.on_change.append(lambda: lane.serve(self._services()))
             connection = HypercornConnection if self.settings.lane == "asgi" else ClientConnection
             await lane.listen(listener, self.certificate.context if self.certificate else None, connection)
@@ -86,28 +110,27 @@ class Front:
             await shutdown.unless_hurried(lane.drain(self.settings.drain_timeout))
 
     async def _serve_by_workers(
-        self, listeners: Sequence[socket.socket], claim: socket.socket, shutdown: Shutdown
+        self, listeners: Sequence[socket.socket], claim: socket.socket, admin: str, shutdown: Shutdown
     ) -> None:
         # Replicas that are processes end with the control plane. Its workers must then end as well.
         succession = name_of(claim) if self.settings.effective_backend() != "process" else ""
-        async with self._admin_socket(shutdown) as admin:
-            context = WorkerContext(self.directory, self.settings, admin, succession, self.certificate)
-            async with supervise(context, listeners) as supervisor:
-                self.directory.obeyed = supervisor.pause_obeyed
-                if self.records is not None:
-                    shutdown.on_reopen = _reopening(self.records, supervisor)
-                if self.certificate is not None:
-                    self.certificate.on_renewal = supervisor.renew
-                announcing = Service(lambda: _announce(supervisor, claim, len(listeners)), "announcement")
-                announcing.start()
-                try:
-                    await shutdown.asked.wait()
-                finally:
-                    await announcing.stop()
-                self._stopping()
-                for listener in listeners:
-                    listener.close()  # The workers have copies, and close them when they drain.
-                await shutdown.unless_hurried(supervisor.drain(self.settings.drain_timeout))
+        context = WorkerContext(self.directory, self.settings, admin, succession, self.certificate)
+        async with supervise(context, listeners) as supervisor:
+            self.directory.obeyed = supervisor.pause_obeyed
+            if self.records is not None:
+                shutdown.on_reopen = _reopening(self.records, supervisor)
+            if self.certificate is not None:
+                self.certificate.on_renewal = supervisor.renew
+            announcing = Service(lambda: _announce(supervisor, claim, len(listeners)), "announcement")
+            announcing.start()
+            try:
+                await shutdown.asked.wait()
+            finally:
+                await announcing.stop()
+            self._stopping()
+            for listener in listeners:
+                listener.close()  # The workers have copies, and close them when they drain.
+            await shutdown.unless_hurried(supervisor.drain(self.settings.drain_timeout))
 
     @asynccontextmanager
     async def _admin_socket(self, shutdown: Shutdown) -> AsyncIterator[str]:

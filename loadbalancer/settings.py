@@ -18,6 +18,7 @@ from loadbalancer.option_types import (
     Email,
     HashOn,
     HttpsUrl,
+    ListenOrNone,
     LoadFactor,
     Networks,
     OtlpUrl,
@@ -270,6 +271,11 @@ class Settings(ServiceOptions):
     admin_token: Token | None = Field(
         None, description="token that /add, /rm and /lb/… require (Authorization: Bearer TOKEN)"
     )
+    admin_listen: ListenOrNone = Field(
+        "",
+        description="ADDRESS:PORT or unix:PATH that alone has the admin paths, by plain HTTP; "
+        "default: the port of the clients",
+    )
     webhook: SecretUrl | None = Field(
         None, description="URL that gets each event of a replica's life, and of a deployment, as JSON"
     )
@@ -337,7 +343,7 @@ SHARED = frozenset(
             "max_client_connections",
         ),
         *("on_exit", "admin_token", "webhook", "access_log", "access_log_file", "access_log_format"),
-        *("otlp", "trace_sample", "log_level", "log_format"),
+        *("admin_listen", "otlp", "trace_sample", "log_level", "log_format"),
     )
 )
 """The options of the load balancer as a whole. All others are those of one service."""

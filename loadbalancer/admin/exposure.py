@@ -2,6 +2,7 @@
 
 from ipaddress import ip_address
 
+from loadbalancer.option_types import parse_listen
 from loadbalancer.settings import Settings
 
 LONG_TOKEN = 16
@@ -16,9 +17,12 @@ def exposure(settings: Settings) -> str:
         if len(settings.admin_token.get_secret_value()) >= LONG_TOKEN:
             return ""
         return f"--admin-token has fewer than {LONG_TOKEN} characters, so it may be guessed"
-    if _is_loopback(settings.host):
+    host, port = (
+        parse_listen(settings.admin_listen) if settings.admin_listen else (settings.host, settings.port)
+    )
+    if not port or _is_loopback(host):
         return ""
-    return f"there is no --admin-token, so whoever reaches port {settings.port} can start programs here"
+    return f"there is no --admin-token, so whoever reaches port {port} can start programs here"
 
 
 def _is_loopback(host: str) -> bool:

@@ -132,11 +132,12 @@ async def _request(
     timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT)
     if SERVICES in url:
         path = path.removeprefix("/lb")
+    connector, base = _way_to(url)
     try:
         async with (
-            aiohttp.ClientSession(timeout=timeout, headers=headers) as session,
+            aiohttp.ClientSession(connector=connector, timeout=timeout, headers=headers) as session,
             session.request(
-                method, url.rstrip("/") + path, json=payload, allow_redirects=False, ssl=_trust(url)
+                method, base + path, json=payload, allow_redirects=False, ssl=_trust(url)
             ) as answer,
         ):
             yield answer
@@ -163,6 +164,14 @@ def _trust(url: str) -> ssl.SSLContext | bool:
     trust = ssl.create_default_context()
     trust.load_verify_locations(root)
     return trust
+
+
+def _way_to(url: str) -> tuple[aiohttp.UnixConnector | None, str]:
+    """Return the connector for a URL `unix:PATH`, or None for others, and what the paths are added to."""
+    if not url.startswith("unix:"):
+        return None, url.rstrip("/")
+    file, services, name = url.removeprefix("unix:").partition(SERVICES)
+    return aiohttp.UnixConnector(file), f"http://localhost{services}{name}"
 
 
 def _why_not_reached(error: Exception, url: str) -> str:

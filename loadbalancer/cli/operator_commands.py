@@ -19,6 +19,7 @@ from loadbalancer.cli import status as live_status
 from loadbalancer.cli.options import DEFAULTS, from_environment
 from loadbalancer.fleet.deployment import BAKE, BATCH, CANARY
 from loadbalancer.fleet.names import command
+from loadbalancer.option_types import listen_url
 from loadbalancer.routing.ring import PRESETS, Ring
 from loadbalancer.service.text_file import read_toml
 
@@ -38,9 +39,9 @@ def _with_url(command: Command) -> Command:
     token = click.option("--token", **from_environment("ADMIN_TOKEN", "Admin token of the load balancer."))
     url = click.option(
         "--url",
-        default=f"http://{DEFAULTS.host}:{DEFAULTS.port}",
-        show_default=True,
-        **from_environment("URL", "URL of the load balancer."),
+        default=lambda: listen_url(os.environ.get("LB_ADMIN_LISTEN") or f"{DEFAULTS.host}:{DEFAULTS.port}"),
+        show_default=f"LB_ADMIN_LISTEN, or http://{DEFAULTS.host}:{DEFAULTS.port}",
+        **from_environment("URL", "URL of the load balancer, or unix:PATH."),
     )
     insecure = click.option(
         "--insecure",

@@ -25,6 +25,9 @@ from loadbalancer.settings import IN_IMAGE, SECRETS, SHARED, Settings, environme
 WITHOUT_EFFECT = ("image", "replica_port", "network")
 """Options for containers that may be given without any: people set them for all their load balancers."""
 
+_USER_IN_URL = re.compile(r"(?<=://).*@|(?<=^['\"])[^/]*:(?!//).*@")
+"""User and password in a quoted URL, also in one without a scheme, or with signs that none may have."""
+
 _PLAIN = {
     **dict.fromkeys(("int_parsing", "int_type", "int_from_float"), "is not a whole number"),
     **dict.fromkeys(("float_parsing", "float_type"), "is not a number, such as 30 or 0.5, without a unit"),
@@ -276,5 +279,5 @@ def _first_fault(error: ValidationError, origin: Origin) -> str:
     if fault["type"] == "extra_forbidden":
         return f"{origin(name)}: there is no such option{nearest(name, [*Settings.model_fields, 'service'])}"
     reason = _PLAIN.get(fault["type"]) or re.sub("^(Value error,|Input|String) ", "", fault["msg"])
-    shown = "the given value" if name in SECRETS else repr(fault["input"])
+    shown = "the given value" if name in SECRETS else _USER_IN_URL.sub("…@", repr(fault["input"]))
     return f"{origin(name)}: {shown} {reason}"

@@ -116,7 +116,7 @@ def test_a_long_file_is_applied_and_a_strangers_is_not_read(tmp_path: Path) -> N
     with LoadBalancer("--admin-token", TOKEN, replicas=0) as lb:
         words = ("apply", str(file), "--url", f"http://127.0.0.1:{lb.port}", "--token")
         for _ in range(20):
-            assert "token is wrong" in loadbalancer(*words, "other").stderr
+            assert "token is missing or wrong" in loadbalancer(*words, "other").stderr
         assert loadbalancer(*words, TOKEN).returncode == 0
         assert lb.call("GET", "/lb/services/api/health").status == 200
         for token, length, status in ((TOKEN, MAX_FILE + 1, b" 413 "), ("other", MAX_FILE, b" 401 ")):
@@ -133,3 +133,21 @@ def test_workers_import_nothing_from_the_current_folder(tmp_path: Path) -> None:
     lb.wrap("env", "--chdir", str(tmp_path))
     with lb:
         lb.wait_for("workers ready")
+
+
+@pytest.mark.parametrize("option", ["--otlp", "--acme-directory"])
+@pytest.mark.parametrize(
+    "url", ["http://u:hidden@h", "ftp://hidden@h", "u:hidden@h", "http://u:a@/'hidden@h"]
+)
+def test_no_message_has_the_password_of_a_url(option: str, url: str) -> None:
+    done = loadbalancer("serve", option, url)
+    assert done.returncode == 2
+    assert "…@h" in done.stderr
+    assert "hidden" not in done.stderr
+
+
+@pytest.mark.parametrize("path", ["/lb", "/lb/", "/lb/metrics"])
+def test_an_admin_path_cannot_be_private(path: str) -> None:
+    done = loadbalancer("serve", "--private", path)
+    assert done.returncode == 2
+    assert "--admin-listen" in done.stderr

@@ -10,6 +10,9 @@ from loadbalancer.settings import Settings
     ("options", "warns"),
     [
         ({}, False),
+        ({"host": "0.0.0.0", "admin_listen": "[::1]:5001"}, False),
+        ({"host": "0.0.0.0", "admin_listen": "unix:/run/lb.sock"}, False),
+        ({"admin_listen": "0.0.0.0:5001"}, True),
         ({"host": "::1"}, False),
         ({"host": "localhost"}, False),
         ({"host": "0.0.0.0"}, True),

@@ -1,0 +1,85 @@
+"""`--admin-listen`: the admin paths are there, and nowhere else."""
+
+import socket
+import stat
+from pathlib import Path
+
+import pytest
+
+from loadbalancer.listening import CannotListenError, open_admin
+from tests.harness import LoadBalancer, free_port, loadbalancer, request
+from tests.integration.test_guards import BEARER, TOKEN
+from tests.integration.test_sticky import VARIANTS
+
+
+@pytest.mark.parametrize("variant", VARIANTS)
+def test_admin_paths_are_on_their_own_port_alone(variant: str) -> None:
+    port = free_port()
+    options = ("--admin-listen", f"127.0.0.1:{port}", "--admin-token", TOKEN, "--max-body", "1")
+    with LoadBalancer(*options, *VARIANTS[variant], replicas=1) as lb:
+        for path in (
+            "/rep",
+            "/add?n=1",
+            "/rm?n=1",
+            "/lb",
+            "/lb/",
+            "/lb/health",
+            "/%6cb/rep",
+            "http://x/lb/rep",
+        ):
+            refused = lb.call("GET", path, None, BEARER)
+            assert refused.status == 404
+            assert b"--admin-listen" in refused.body, "no replica gets it, with the token or the cookie"
+        assert lb.call("GET", "/home").status == 200
+        assert request(port, "GET", "/home").status == 404
+        assert request(port, "GET", "/lb/health").status == 200
+        assert request(port, "POST", "/add", {"n": 1}).status == 401
+        forged = BEARER | {"X-Forwarded-For": "192.0.2.1"}
+        assert request(port, "POST", "/add", {"n": 1}, forged).json["message"]["N"] == 2
+        lb.wait_for("change requested", client="127.0.0.1")
+
+
+def test_a_place_that_is_taken_stays_as_it_is(tmp_path: Path) -> None:
+    file, path, port = tmp_path / "file", str(tmp_path / "s"), free_port()
+    file.write_text("kept")
+    with open_admin(path, 0), open_admin("127.0.0.1", port):
+        for place in (
+            (path, 0),
+            (str(file), 0),
+            ("127.0.0.1", port),
+            (f"{path}x/s", 0),
+            (path + "x" * 200, 0),
+        ):
+            with (
+                pytest.raises(CannotListenError, match="--admin-listen: cannot listen on"),
+                open_admin(*place),
+            ):
+                pass
+        with socket.socket(socket.AF_UNIX) as client:
+            client.connect(path)
+    assert file.read_text() == "kept"
+
+
+@pytest.mark.parametrize(
+    "value", ["5001", ":5001", "localhost", "a b:1", "::1:5001", "x:0", "x:65536", "unix:s"]
+)
+def test_another_form_is_refused(value: str) -> None:
+    done = loadbalancer("serve", "--admin-listen", value)
+    assert done.returncode == 2
+    assert "must be ADDRESS:PORT" in done.stderr
+
+
+def test_the_commands_reach_a_unix_socket_also_after_a_kill(tmp_path: Path) -> None:
+    path = tmp_path / "s"
+    env = {"LB_ADMIN_LISTEN": str(path)}
+    with LoadBalancer(replicas=1, env=env) as lb:
+        lb.kill()
+        lb.start()
+        assert stat.S_IMODE(path.stat().st_mode) == 0o660
+        assert "Server-1" in loadbalancer("status", env=env).stdout
+        assert (
+            "S2" in loadbalancer("add", "1", "S2", "--service", "default", "--url", f"unix://{path}").stdout
+        )
+        assert "--admin-listen" in loadbalancer("rep", "--url", f"http://127.0.0.1:{lb.port}").stderr
+    assert not path.exists()
+    assert f"nothing answers at unix:{path}" in loadbalancer("rep", env=env).stderr
