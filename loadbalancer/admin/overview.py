@@ -119,7 +119,7 @@ def verdict_of(rows: Sequence[ServiceRow], problems: Sequence[Problem]) -> tuple
             if row.state is State.ASLEEP
             else f"{row.up} of {row.N} replicas are up"
         )
-        return level, f"Not serving: {up}" if broken else f"Serving: {up}{but}"
+        return level, f"Not serving{', though' if row.up else ':'} {up}" if broken else f"Serving: {up}{but}"
     if broken:
         return (
             level,

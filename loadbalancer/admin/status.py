@@ -13,6 +13,7 @@ from loadbalancer.admin.condition import Condition
 from loadbalancer.admin.overview import Level, Problem, ServiceRow
 from loadbalancer.admin.recorder import Recorder
 from loadbalancer.admin.responses import success
+from loadbalancer.admin.services import names_service
 from loadbalancer.certificates.standing import CertificateState
 from loadbalancer.configuration import DEFAULT, ServiceSettings
 from loadbalancer.surroundings import wall_time
@@ -63,7 +64,7 @@ def add_status_route(app: Quart, own: Recorder, know: Callable[[], Known]) -> No
     @app.get("/lb/status")
     @document_response(StatusAnswer)
     async def status() -> Response:
-        """Tell whether all services work, and what to do if not."""
+        """Tell whether all services work, or the one that the path names, and what to do if not."""
         known = know()
         conditions = await asyncio.gather(*(recorder.lookout.examine() for _, recorder in known.services))
         judged = list(zip(known.services, conditions, strict=True))
@@ -71,9 +72,12 @@ def add_status_route(app: Quart, own: Recorder, know: Callable[[], Known]) -> No
         strays = [one for one in known.strays if wall_time() - one.at < MINUTE]
         services = [(service, how) for (service, _), how in judged]
         problems = overview.problems_of(services, known.certificates, known.mistakes, strays)
-        level, verdict = overview.verdict_of(rows, problems)
-        replicas = {one.hostname: own.rates.traffic_of(one.hostname) for one in own.fleet.board.replicas}
         name = own.fleet.name or DEFAULT
+        level, verdict = overview.verdict_of(rows, problems)
+        if names_service():
+            problems = [one for one in problems if not one.services or name in one.services]
+            level, verdict = overview.verdict_of([row for row in rows if row.service == name], problems)
+        replicas = {one.hostname: own.rates.traffic_of(one.hostname) for one in own.fleet.board.replicas}
         return success(asdict(Status(level, verdict, problems, rows, [*known.certificates], name, replicas)))
 
 

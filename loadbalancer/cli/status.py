@@ -89,7 +89,7 @@ def show_once(look: Look, *, as_json: bool, named: bool = False) -> None:
         Console().print(picture(seen, {}, named=named))
     else:
         if (status := seen.get("status")) and status["level"] != "good":
-            Console(stderr=True).print(verdict(status, status["service"] if named else ""))
+            Console(stderr=True).print(verdict(status))
         terminal.print_tabs(rows(seen["fleet"]["replicas"], {}))
 
 

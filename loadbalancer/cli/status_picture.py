@@ -37,24 +37,18 @@ def picture(seen: Json, rates: Mapping[str, float | None], *, named: bool = Fals
     if len(status["services"]) > 1 and not named:
         return overview(status)
     own = [one for one in status["services"] if one["service"] == status["service"]]
-    lines = [describe_certificate(one["certificate"]) for one in own if one["certificate"]]
-    if len(status["services"]) > 1:
-        lines += [f"{one['service']} is {one['state']} at {_addresses(one)}" for one in own]
-    top = verdict(status, status["service"] if named else "")
-    return Group(top, *_service(seen, status["replicas"], rates), *map(text, lines))
+    lines = [f"service {one['service']} at {_addresses(one)}" for one in own if named]
+    lines += [describe_certificate(one["certificate"]) for one in own if one["certificate"]]
+    return Group(verdict(status), *_service(seen, status["replicas"], rates), *map(text, lines))
 
 
-def verdict(status: Json, service: str = "") -> Group:
-    """Show whether it works, and the problems of one service or of all. `status` is `/lb/status`."""
+def verdict(status: Json) -> Group:
+    """Show whether it works, and each problem. `status` is the message of `/lb/status`."""
     parts: list[RenderableType] = [text(status["verdict"], f"bold {STYLES[status['level']]}")]
     for one in status["problems"]:
-        if not service or not one["services"] or service in one["services"]:
-            title = text(one["title"], "" if one["level"] == "good" else STYLES[one["level"]])
-            parts += [
-                "",
-                title,
-                labelled(("why:", one["trouble"]), ("output:", one["output"]), ("to do:", one["remedy"])),
-            ]
+        title = text(one["title"], "" if one["level"] == "good" else STYLES[one["level"]])
+        lines = labelled(("why:", one["trouble"]), ("output:", one["output"]), ("to do:", one["remedy"]))
+        parts += ["", title, lines]
     return Group(*parts)
 
 
@@ -130,7 +124,7 @@ def _service(seen: Json, traffic: Json, rates: Mapping[str, float | None]) -> It
         yield table(
             ("replica", "state", "ver.", "open", "req/s", "requests", "errors", "p50", "p99"), rows, FIGURES
         )
-        yield text("Requests of the last minute.", "dim")
+        yield text("open: requests in flight. Counts and latencies are of the last minute.", "dim")
         yield ""
     yield from map(text, _reasons(replicas))
     yield text(deployment.describe(seen["deployment"]))

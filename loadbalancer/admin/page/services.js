@@ -34,17 +34,16 @@ function show(status) {
   const several = services.length > 1;
   const overview = several && !service;
   const own = services.find((one) => one.service === status.service);
-  const problems = status.problems.filter((one) => overview || !one.services.length || one.services.includes(own.service));
-  if (several && service) {
-    const level = problems[0]?.level ?? "good";
-    showVerdict(level, `${own.service}: ${own.up} of ${own.N} replicas are up`, problems);
-  } else {
-    showVerdict(status.level, status.verdict, problems);
-  }
+  showVerdict(status.level, status.verdict, status.problems);
   document.body.classList.toggle("overview", overview);
   find("#services").hidden = !overview;
   if (overview) showTable(services);
-  const place = several ? [element("a", { href: "/lb/", text: `← ${status.verdict}` }), element("span", {}, `Address: ${address(own)}`)] : [];
+  else if (own) showPlace(own, several);
+}
+
+function showPlace(own, several) {
+  const name = element("span", {}, element("b", { text: own.service }), ` at ${address(own)}`);
+  const place = several ? [element("a", { href: "/lb/", text: "← All services" }), name] : [];
   if (own.certificate) place.push(element("span", {}, "Certificate: ", certificate(own)));
   setChildren(find("#place"), place);
   find("#place").hidden = !place.length;
@@ -59,15 +58,19 @@ function showVerdict(level, text, problems) {
 }
 
 function problem({ level, title, trouble, output, remedy }) {
-  const steps = remedy.split("`").map((text, index) => (index % 2 ? element("code", { text }) : text));
   return element(
     "li",
     { "data-level": level },
     element("h3", { text: title }),
-    element("p", {}, element("b", { text: "Why: " }), trouble),
+    element("p", {}, element("b", { text: "Why: " }), ...withCode(trouble)),
     output && element("p", {}, element("b", { text: "Output: " }), element("samp", { text: output })),
-    element("p", {}, element("b", { text: "To do: " }), ...steps),
+    element("p", {}, element("b", { text: "To do: " }), ...withCode(remedy)),
   );
+}
+
+/** Set commands and options as code, so that no line ends within them. */
+function withCode(words) {
+  return words.split(/(`[^`]+`|--[a-z-]+)/).map((text, index) => (index % 2 ? element("code", {}, text.replaceAll("`", "")) : text));
 }
 
 function showTable(services) {

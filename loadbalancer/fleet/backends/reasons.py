@@ -133,8 +133,10 @@ def last_words(output: Iterable[str]) -> str:
         output: The lines of the output, or the last of them.
     """
     lines = list(_telling(output))[-QUOTED:]
-    first = max((place for place, line in enumerate(lines) if _ERROR.match(line)), default=0)
-    return " | ".join(lines[first:])
+    if errors := [place for place, line in enumerate(lines) if _ERROR.match(line)]:
+        error, *later = lines[errors[-1] :]
+        lines = [error, *(line for line in later if line not in error and "INFO" not in line)]
+    return " | ".join(lines)
 
 
 def _telling(output: Iterable[str]) -> Iterator[str]:

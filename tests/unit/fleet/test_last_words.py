@@ -29,6 +29,8 @@ Traceback (most recent call last):
     ~~~~~~~^^
 psycopg.OperationalError: connection refused
 [8] [INFO] Worker exiting (pid: 8)
+connection refused
+[7] [INFO] Control socket listening
 [7] [ERROR] Worker (pid:8) exited with code 3
 [7] [ERROR] Shutting down: Master
 [7] [ERROR] Reason: Worker failed to boot.

@@ -1,0 +1,99 @@
+"""Whether it works and what to do, of one service and of all."""
+
+from dataclasses import replace
+
+import pytest
+
+from loadbalancer.admin.condition import Condition, Facts, Fault, State, judge
+from loadbalancer.admin.overview import Level, ServiceRow, certificate_of, problems_of, verdict_of
+from loadbalancer.certificates.schedule import DAY, Validity
+from loadbalancer.certificates.standing import Standing
+from loadbalancer.configuration import ServiceSettings
+from loadbalancer.fleet.backends.reasons import ended, with_last_words
+from loadbalancer.fleet.heartbeat import refused
+from loadbalancer.settings import Settings
+from loadbalancer.telemetry.rates import Traffic
+from loadbalancer.telemetry.tallies import Failure, Stray
+
+WELL = Facts("shop", wanted=2, up=2)
+FAILURE = Failure(0.0, "GET", "/", 500, "shop-1", 0.1)
+SHOP = ServiceSettings("shop", Settings.model_construct(), hosts=("shop.example",))
+API = ServiceSettings("api", Settings.model_construct(), hosts=("other.test",), paths=("/orders",))
+BOTH = [(one, Condition(State.SERVING)) for one in (SHOP, API)]
+ROWS = [ServiceRow(name, [], State.SERVING, Level.GOOD, 1, 1, 1, Traffic(), None) for name in ("shop", "api")]
+
+
+@pytest.mark.parametrize(
+    ("how", "output", "remedy"),
+    [
+        ("exited", "ModuleNotFoundError: No module named 'flask'", "a module is missing"),
+        ("exited", "Error: connect ECONNREFUSED 10.0.0.2:5432", "its database"),
+        ("exited", "OSError: [Errno 28] No space left on device", "a disk is full"),
+        ("exited", "no licence", "`loadbalancer logs -f shop-1 --service shop`"),
+        (ended(137, True, 2**26), "", "--memory"),
+        ("it listens on 0.0.0.0:8000", "", "$PORT"),
+        ("it listens on no port yet", "", "--start-timeout"),
+        (refused("172.18.0.2", 5000).hint, "", "--replica-port"),
+    ],
+)
+def test_each_cause_has_its_remedy_and_the_output_stands_apart(how: str, output: str, remedy: str) -> None:
+    found = judge(replace(WELL, up=0, faults=[Fault("shop-1", with_last_words(how, output))]))
+    assert (found.state, found.output) == (State.DOWN, output)
+    assert found.trouble == f"no replica is in rotation: shop-1: {how}"
+    assert remedy in found.remedy
+
+
+@pytest.mark.parametrize(
+    ("facts", "state"),
+    [
+        (WELL, State.SERVING),
+        (replace(WELL, up=1), State.SERVING),
+        (replace(WELL, up=0), State.STARTING),
+        (replace(WELL, up=0, waits=State.BUSY), State.BUSY),
+        (replace(WELL, waits=State.PAUSED), State.PAUSED),
+        (Facts(), State.STOPPED),
+        (Facts(waits=State.ASLEEP), State.ASLEEP),
+        (replace(WELL, obstacle="the engine is away"), State.IMPAIRED),
+        (replace(WELL, faults=[Fault("shop-1", "killed", False, 1)]), State.SERVING),
+        (replace(WELL, faults=[Fault("shop-1", "killed", False, 3)]), State.IMPAIRED),
+        (replace(WELL, traffic=Traffic(1000, 9), failure=FAILURE), State.SERVING),
+        (replace(WELL, traffic=Traffic(100, 9), failure=FAILURE), State.IMPAIRED),
+        (replace(WELL, traffic=Traffic(10, 9), failure=FAILURE), State.FAILING),
+        (replace(WELL, traffic=Traffic(10, 9)), State.SERVING),
+    ],
+)
+def test_every_trouble_has_a_remedy(facts: Facts, state: State) -> None:
+    found = judge(facts)
+    assert found.state is state
+    assert bool(found.trouble) == bool(found.remedy) == (state not in (State.SERVING, State.ASLEEP))
+
+
+@pytest.mark.parametrize(
+    ("day", "level", "verdict"),
+    [
+        (1, Level.GOOD, "All 2 services are serving"),
+        (85, Level.WARN, "All 2 services are serving, but something needs attention"),
+        (91, Level.BAD, "1 of 2 services is not serving"),
+    ],
+)
+def test_a_certificate_counts_for_the_services_that_use_it(day: int, level: Level, verdict: str) -> None:
+    certificate = Standing("shop.pem", ["*.example"], "file", Validity(0, 90 * DAY)).describe(day * DAY)
+    assert verdict_of(ROWS, problems_of(BOTH, [certificate], [], [])) == (level, verdict)
+    assert [certificate_of(one, [certificate]) for one in (SHOP, API)] == [certificate, None]
+
+
+@pytest.mark.parametrize(
+    ("host", "path", "meant"),
+    [
+        ("shpo.example", "/", ("shop",)),
+        ("other.test", "/order/1", ("api",)),
+        ("other.test", "/wp-admin", ()),
+        ("203.0.113.7", "/", ()),
+    ],
+)
+def test_only_an_address_like_that_of_a_service_needs_attention(
+    host: str, path: str, meant: tuple[str, ...]
+) -> None:
+    (problem,) = problems_of(BOTH, [], [], [Stray(0.0, host, path)])
+    assert (problem.services, problem.level) == (meant, Level.WARN if meant else Level.GOOD)
+    assert host + path in problem.trouble
