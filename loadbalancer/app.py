@@ -151,7 +151,7 @@ async def _plain_port(settings: Settings) -> AsyncIterator[None]:
     ports = settings.http_port, settings.port
     read_proof = proofs_by_http(settings)
     proxies = TrustedProxies(settings.trusted_proxies) if settings.proxy_protocol else None
-    with open_port(settings.host, settings.http_port, 1) as port:
+    with open_port(settings.host, settings.http_port, 1, "--http-port") as port:
         async with plain_port(
             port.listeners[0],
             lambda host, target: answer(host, target, ports, read_proof),
