@@ -1,0 +1,108 @@
+"""Real programs that serve one request at a time, and answer no heartbeat meanwhile."""
+
+import random
+import shutil
+import socket
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import grpc
+import pytest
+
+from tests.harness import PATIENCE, LoadBalancer, eventually, replica, request
+
+QUICK = ("--heartbeat-timeout", "1", "--heartbeat-interval", "0.2", "--max-fail-count", "2")
+BLOCKING = ("--command", replica("blocking"), "--policy", "round-robin", *QUICK)
+WAYS = pytest.mark.parametrize("way", [("--lane", "asgi"), ("--workers", "2")], ids=["asgi", "workers"])
+
+
+def losses(lb: LoadBalancer) -> list[object]:
+    return [one for one in lb.records if one["event"] in ("replica down", "replica hung", "replica replaced")]
+
+
+@WAYS
+def test_the_slow_request_stays_and_those_behind_it_move(way: tuple[str, str], tmp_path: Path) -> None:
+    begun = tmp_path / "begun"
+    with LoadBalancer(*BLOCKING, *way, replicas=2) as lb, ThreadPoolExecutor(13) as clients:
+        slow = clients.submit(lb.call, "GET", f"/until?{begun}")
+        eventually(lambda: begun.exists() and bool(begun.read_text()), "the work begins")
+        assert {reply.status for reply in clients.map(lambda _: lb.call("GET", "/"), range(12))} == {200}
+        (name,) = begun.read_text().split()
+        lb.wait_for("replica load", replica=name)
+        begun.unlink()
+        assert slow.result().body.decode() == name
+        eventually(lambda: lb.call("GET", "/").body.decode() == name, "it is back")
+        assert not losses(lb)
+
+
+@WAYS
+def test_requests_wait_for_the_only_replica_whose_client_has_left(
+    way: tuple[str, str], tmp_path: Path
+) -> None:
+    begun = tmp_path / "begun"
+    with LoadBalancer(*BLOCKING, *way, replicas=1) as lb, ThreadPoolExecutor() as clients:
+        with socket.create_connection(("127.0.0.1", lb.port)) as client:
+            client.sendall(f"POST /until?{begun} HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n".encode())
+            eventually(begun.exists, "the work begins")
+        eventually(lambda: lb.state()["Server-1"]["missed"] >= 3, "it is silent")
+        waiting = clients.submit(lb.call, "POST", "/")
+        eventually(lambda: lb.state()["Server-1"]["missed"] >= 6, "--queue-timeout is over")
+        health = lb.call("GET", "/lb/health")
+        begun.unlink()
+        assert waiting.result().status == 200
+        assert not losses(lb)
+        assert (health.status, "busy" in health.json["message"]) == (200, True)
+
+
+def test_a_replica_that_hangs_is_replaced_after_the_response_timeout() -> None:
+    with LoadBalancer(*BLOCKING, "--workers", "2", "--response-timeout", "4", replicas=1) as lb:
+        assert lb.call("GET", "/slow?600").status == 504
+        assert "--response-timeout" in lb.wait_for("replica down")["reason"]
+        lb.wait_for("replica up", 2)
+
+
+def test_a_call_of_grpc_may_take_the_only_thread_of_its_server() -> None:
+    h2c = ("--upstream-protocol", "h2c", "--heartbeat-grpc", "test.Calls", "--env", "GRPC_THREADS=1")
+    with (
+        LoadBalancer("--command", replica("grpc_calls"), *h2c, *QUICK, replicas=1) as lb,
+        grpc.insecure_channel(f"127.0.0.1:{lb.port}") as channel,
+    ):
+        assert channel.unary_unary("/test.Calls/One")(b"sleep 5", timeout=PATIENCE) == b"5 peels"
+        lb.wait_for("replica load", 2)
+        assert not losses(lb)
+
+
+def behind_gunicorn(replicas: int, workers: int) -> LoadBalancer:
+    """Return a load balancer with the default settings."""
+    if shutil.which("gunicorn") is None:
+        pytest.skip("gunicorn is not installed")
+    command = f"gunicorn --workers {workers} --timeout 60 tests.replicas.blocking:app"
+    return LoadBalancer("--command", command, "--heartbeat-timeout", "1", replicas=replicas)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_gunicorn_answers_long_requests_and_stays(replicas: int) -> None:
+    with behind_gunicorn(replicas, workers=1) as lb:
+        before = [*map(lb.pid, lb.members())]
+        for method, seconds in [("POST", 8), ("GET", 8), ("POST", 50), ("GET", 50)]:
+            assert request(lb.port, method, f"/slow?{seconds}", timeout=70).status == 200
+        eventually(lambda: [*map(lb.pid, lb.members())] == before, "the same processes serve")
+        assert not losses(lb)
+
+
+@pytest.mark.long
+def test_gunicorn_with_a_slow_request_in_ten_loses_nothing() -> None:
+    def client(seed: int) -> Counter[int]:
+        rng, end, statuses = random.Random(seed), time.monotonic() + 180, Counter[int]()
+        while time.monotonic() < end:
+            path = "/slow?6" if rng.random() < 0.1 else "/"
+            statuses[request(lb.port, rng.choice(["GET", "GET", "POST"]), path, timeout=130).status] += 1
+        return statuses
+
+    with behind_gunicorn(3, workers=2) as lb, ThreadPoolExecutor(30) as clients:
+        statuses = sum(clients.map(client, range(30)), Counter[int]())
+        print(statuses)
+        assert (set(statuses), losses(lb)) == ({200}, [])
