@@ -105,7 +105,6 @@ class Keeper:
         fleet, metrics = self.fleet, self._served.metrics
         metrics.watch_replicas(fleet.census, fleet.versions, lambda: fleet.size)
         metrics.watch_pause(lambda: fleet.pauser.left)
-        await self._stack.enter_async_context(self._prober)
         await self._equip(self.service.settings)
         await fleet.open(serving)
 

@@ -23,8 +23,8 @@ _found = resource.getrlimit(resource.RLIMIT_NOFILE)
 AT_REST = 24
 """About the files of a process without clients and replicas."""
 
-PER_REPLICA = 3
-"""About the files for each replica: its output, its port or its process, and its heartbeat."""
+PER_REPLICA = 4
+"""About the files for each replica: its output, its port, its process, and its heartbeat."""
 
 
 @dataclass(frozen=True, slots=True)

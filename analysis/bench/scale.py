@@ -122,13 +122,13 @@ def heartbeats(n: int) -> list[str]:
 async def _round(n: int, port: int) -> float:
     """Return the seconds of CPU time of the cheapest of five rounds."""
     rounds = []
-    async with Prober(Check("/heartbeat", 60.0)) as prober:
-        for _ in range(5):
-            began = time.process_time()
-            outcomes = await asyncio.gather(*(prober.probe("127.0.0.1", port) for _ in range(n)))
-            rounds.append(time.process_time() - began)
-            if any(outcomes):
-                raise RuntimeError(f"a heartbeat was missed: {next(filter(None, outcomes))}")
+    prober = Prober(Check("/heartbeat", 60.0))
+    for _ in range(5):
+        began = time.process_time()
+        outcomes = await asyncio.gather(*(prober.probe("127.0.0.1", port) for _ in range(n)))
+        rounds.append(time.process_time() - began)
+        if any(outcomes):
+            raise RuntimeError(f"a heartbeat was missed: {next(filter(None, outcomes))}")
     return min(rounds)
 
 

@@ -20,6 +20,7 @@ from loadbalancer.admin.schemas import FailureAnswer, KeyPlace, RingAnswer, Ring
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.routing.ring import Ring
 from loadbalancer.routing.snapshot import Snapshot
+from loadbalancer.tasks import gradually
 
 MOST_CELLS = 2000
 """The largest sample of slots."""
@@ -102,8 +103,8 @@ class _Shares:
         """Return the share of the slots of each member, by number."""
         async with self._busy:
             if ring is not self._ring:
-                exact = await asyncio.to_thread(ring.slot_share)
-                self._shares = {number: float(share) for number, share in exact.items()}
+                *_, count = await gradually(ring.count_slots())
+                self._shares = {number: slots / ring.slots for number, slots in count.items()}
                 self._ring = ring
             return self._shares
 

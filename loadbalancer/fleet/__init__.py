@@ -23,6 +23,7 @@ Health:
 - `health`: whether an instance is alive, and answers well.
 - `silence`: whether one that is silent is busy or dead. Pure.
 - `heartbeat`: asks it.
+- `http1_heartbeat`: its exchange by HTTP/1.1.
 - `http2_heartbeat`: the same with HTTP/2.
 - `replica_client`: our own requests to replicas.
 - `load`: the load that a replica reports.

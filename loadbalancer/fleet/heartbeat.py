@@ -8,28 +8,20 @@ neither. Each replica has a loop of its own, so a slow replica does not delay th
 """
 
 import asyncio
-import re
 from dataclasses import dataclass
+from functools import lru_cache
 
-import aiohttp
 import structlog
-from yarl import URL
 
 from loadbalancer.errors import is_own_limit
+from loadbalancer.fleet.http1_heartbeat import Exchange
 from loadbalancer.fleet.load import Load
-from loadbalancer.fleet.replica_client import ReplicaClient
 from loadbalancer.option_types import parse_statuses
 from loadbalancer.routing.upstream import authority
 from loadbalancer.service.version import ServiceSpec
 
 USER_AGENT = "loadbalancer-heartbeat"
 """By this header a service tells heartbeats from requests, for example to leave them out of its log."""
-
-# Both are parts of messages, which show bytes in Python's notation.
-_HTTP2 = re.compile(r"b['\"](?:\\x[0-9a-f]{2}|.){3}\\x04\\x00\\x00\\x00\\x00\\x00")
-"""A SETTINGS frame, the first that each HTTP/2 server sends (RFC 9113, sections 3.4 and 6.5)."""
-_TLS = re.compile(r"b['\"]\\x15\\x03")
-"""A TLS alert (RFC 8446, section 5.1)."""
 
 log = structlog.get_logger("loadbalancer.fleet")
 
@@ -81,6 +73,8 @@ _LOADS = {"overloaded": Load.OVERLOADED, "draining": Load.DRAINING}
 
 NOT_READY = 503
 
+_statuses = lru_cache(parse_statuses)
+
 
 @dataclass(frozen=True, slots=True)
 class Check:
@@ -102,24 +96,27 @@ class Check:
         """Return the heartbeat of replicas that are made so: this one, unless they have one of their own."""
         if spec is None or not spec.heartbeat_path:
             return self
-        statuses = parse_statuses(spec.heartbeat_status)
+        statuses = _statuses(spec.heartbeat_status)
         return Check(spec.heartbeat_path, self.timeout, spec.heartbeat_host, statuses)
 
 
-class Prober(ReplicaClient):
-    """Sends heartbeats.
+class Prober:
+    """Sends heartbeats, each on a new connection, because new clients need one too.
 
     Args:
         check: The heartbeat.
     """
 
     def __init__(self, check: Check) -> None:
-        super().__init__(check.timeout, {"User-Agent": USER_AGENT})
         self._check = check
 
     def configure(self, check: Check) -> None:
         """Send another heartbeat from now on."""
-        self._check, self._timeout = check, check.timeout
+        self._check = check
+
+    def limit(self) -> asyncio.Timeout:
+        """Limit the time of one heartbeat."""
+        return asyncio.timeout(self._check.timeout)
 
     async def probe(self, host: str, port: int, spec: ServiceSpec | None = None) -> Heartbeat:
         """Send one heartbeat.
@@ -130,25 +127,32 @@ class Prober(ReplicaClient):
             spec: Of what the replica is made. Its own heartbeat takes precedence.
         """
         check = self._check.of(spec)
-        url = URL(f"http://{authority(host, port)}{check.path}", encoded=True)
-        headers = {"Host": check.host} if check.host else {}
+        exchange = Exchange(
+            f"GET {check.path} HTTP/1.1\r\nHost: {check.host or authority(host, port)}\r\n"
+            f"User-Agent: {USER_AGENT}\r\nAccept: */*\r\nConnection: close\r\n\r\n".encode()
+        )
         try:
-            async with (
-                self.limit(),
-                self.session.get(url, headers=headers, allow_redirects=False) as response,
-            ):
-                return judge(check, response.status, response.headers.get("X-Load", ""))
+            async with self.limit():
+                await asyncio.get_running_loop().create_connection(lambda: exchange, host, port)
+                await exchange.ended
         except TimeoutError:
+            pass  # The answer may have come in time, while this task waited for its turn.
+        except OSError as error:
+            return unsent(error) if is_own_limit(error) else refused(host, port)
+        finally:
+            exchange.close()
+        if (answer := exchange.answer) is None:
             return late(check)
-        except (aiohttp.ClientError, OSError) as error:
-            cause = error.os_error if isinstance(error, aiohttp.ClientConnectorError) else error
-            if isinstance(cause, OSError) and is_own_limit(cause):
-                reason = f"no heartbeat could be sent: {cause.strerror}"
-                log.warning("heartbeat not sent", reason=reason)
-                return Unsent(reason)
-            if isinstance(error, aiohttp.ClientConnectorError):
-                return refused(host, port)
-            return Miss(f"heartbeat broken: {_in_words(error)}")
+        if isinstance(answer, str):
+            return Miss(f"heartbeat broken: {answer}")
+        return judge(check, answer.status, answer.load)
+
+
+def unsent(error: OSError) -> Unsent:
+    """Return the outcome of a heartbeat for which the load balancer has no file or port left."""
+    reason = f"no heartbeat could be sent: {error.strerror}"
+    log.warning("heartbeat not sent", reason=reason)
+    return Unsent(reason)
 
 
 def judge(check: Check, status: int, load: str) -> Heartbeat:
@@ -189,24 +193,6 @@ def refused(host: str, port: int) -> Miss:
     else:
         hint = "it has to listen on all addresses (0.0.0.0), on the port that --replica-port names"
     return Miss(f"heartbeat refused at {authority(host, port)}", refused=True, hint=hint)
-
-
-def _in_words(error: Exception) -> str:
-    """Say what was wrong with an answer, without its bytes."""
-    text = error.message if isinstance(error, aiohttp.ClientResponseError) else str(error)
-    if _HTTP2.search(text):
-        return (
-            "it speaks HTTP/2 alone, as a gRPC service does: --upstream-protocol h2c is for it, "
-            "with --heartbeat-grpc if it has a health service"
-        )
-    if _TLS.search(text):
-        return "it speaks TLS, and replicas are asked by plain HTTP: have it serve without TLS"
-    if "Bad status line" in text:
-        return "its answer is not HTTP"
-    if isinstance(error, aiohttp.ClientResponseError):
-        first = text.partition("\n")[0].rstrip(": ")
-        return f"its answer breaks the rules of HTTP: {first}"
-    return text or type(error).__name__
 
 
 class Ticker:

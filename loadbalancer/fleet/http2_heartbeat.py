@@ -15,7 +15,6 @@ import h2.connection
 import h2.errors
 import h2.events
 import h2.exceptions
-import structlog
 
 from loadbalancer.errors import is_own_limit
 from loadbalancer.fleet.heartbeat import (
@@ -25,10 +24,10 @@ from loadbalancer.fleet.heartbeat import (
     Miss,
     NotReady,
     Prober,
-    Unsent,
     judge,
     late,
     refused,
+    unsent,
 )
 from loadbalancer.routing.upstream import authority
 from loadbalancer.service.version import ServiceSpec
@@ -44,8 +43,6 @@ OK, NOT_FOUND, UNIMPLEMENTED = "0", "5", "12"
 
 NO_CALL = 405
 """The status of HTTP that a reset of a GET stands for: servers of gRPC take POST alone."""
-
-log = structlog.get_logger("loadbalancer.fleet")
 
 
 @dataclass(slots=True)
@@ -88,9 +85,7 @@ async def probe(check: Check, service: str, host: str, port: int) -> Heartbeat:
         return Miss("heartbeat broken: it does not speak HTTP/2 without TLS, see --upstream-protocol")
     except OSError as error:
         if is_own_limit(error):
-            reason = f"no heartbeat could be sent: {error.strerror}"
-            log.warning("heartbeat not sent", reason=reason)
-            return Unsent(reason)
+            return unsent(error)
         return Miss(f"heartbeat broken: {error.strerror or error}")
     if service:
         return _judge_health(answer, service)

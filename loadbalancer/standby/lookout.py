@@ -63,10 +63,8 @@ class Lookout:
         name, settings = served.service.name, served.service.settings
         running = await self._claim.running(settings.fleet)
         specs = {one: one.version.spec.completed(settings.service_spec()) for one in running}
-        async with VersionProber(Check(settings.heartbeat_path, settings.heartbeat_timeout)) as prober:
-            outcomes = await asyncio.gather(
-                *(prober.probe(one.host, one.port, specs[one]) for one in running)
-            )
+        prober = VersionProber(Check(settings.heartbeat_path, settings.heartbeat_timeout))
+        outcomes = await asyncio.gather(*(prober.probe(one.host, one.port, specs[one]) for one in running))
         snapshot = served.switch.snapshot
         chosen = choose(
             dict(zip(running, outcomes, strict=True)), {one.address for one in snapshot.upstreams}

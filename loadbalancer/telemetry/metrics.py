@@ -4,8 +4,9 @@ Requests are counted in plain integers, which cost least. A scrape converts them
 """
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import accumulate
 from operator import add
 from platform import python_version
@@ -110,20 +111,35 @@ def _class_of(status: int) -> int:
     return min(status // 100, 5) - 1
 
 
-@dataclass(frozen=True)
-class Collected(Collector):
-    """The values of all metrics at one moment."""
+Collected = Iterable[Metric]
+"""The values of metrics, which are read while it is iterated. A family may come in several parts."""
 
-    metrics: list[Metric]
+AT_ONCE = 40
+"""Lines that are written in one step: less than a millisecond."""
+
+
+@dataclass(frozen=True)
+class _Part(Collector):
+    family: Metric
 
     def collect(self) -> Iterable[Metric]:
-        """Return the values."""
-        return self.metrics
+        return [self.family]
 
 
-def render(collected: Collected) -> bytes:
-    """Render values in the text format (see `CONTENT_TYPE`). Any thread may call this."""
-    return generate_latest(collected)
+def render(collected: Collected) -> Iterator[bytes]:
+    """Write values in the text format (see `CONTENT_TYPE`), in short steps. Joined, they are the text.
+
+    The lines of a family have to stand together, so the steps yield nothing until all is read.
+    """
+    families: dict[str, list[bytes]] = {}
+    for family in collected:
+        samples = family.samples
+        for first in range(0, len(samples) or 1, AT_ONCE):
+            family.samples = samples[first : first + AT_ONCE]
+            about, kind, lines = generate_latest(_Part(family)).split(b"\n", 2)
+            families.setdefault(family.name, [about, b"\n", kind, b"\n"]).append(lines)
+            yield b""
+    yield from map(b"".join, families.values())
 
 
 _WHOLE = ("lb_build", "lb_connections", "lb_received_bytes", "lb_sent_bytes", "lb_event_loop_lag_seconds")
@@ -137,14 +153,15 @@ def collect_all(whole: "Metrics", services: Mapping[str, "Metrics"]) -> Collecte
         whole: The metrics of the load balancer, and of the service without a name. They get no label.
         services: Those of the other services, by name.
     """
-    families = {family.name: family for family in whole.registry.collect()}
+    yield from whole.collected()
     for name, metrics in services.items():
         for family in metrics.registry.collect():
-            if family.name in _WHOLE or family.name.startswith("process_"):
+            if family.name in _WHOLE or not family.samples:
                 continue
-            named = [sample._replace(labels={**sample.labels, "service": name}) for sample in family.samples]
-            families[family.name].samples += named
-    return Collected(list(families.values()))
+            if family.type == "histogram" and not any(sample.value for sample in family.samples):
+                continue  # Empty ones would be most of the text.
+            family.samples = [one._replace(labels={**one.labels, "service": name}) for one in family.samples]
+            yield family
 
 
 class Metrics(Collector):
@@ -190,7 +207,6 @@ class Metrics(Collector):
             ["direction"],
             registry=self.registry,
         )
-        ProcessCollector(registry=self.registry)
         self.registry.register(self)
 
     def count(self, replica: str, status: int, seconds: float) -> None:
@@ -289,13 +305,14 @@ class Metrics(Collector):
             self._forgotten.add(series)
             self._answers_forgotten[_class_of(name[1])] += sum(series.latency)
 
-    def collected(self) -> "Collected":
-        """Return the present values of all metrics."""
-        return Collected(list(self.registry.collect()))
+    def collected(self) -> Collected:
+        """Yield the present values of all metrics, with those of the process."""
+        yield from ProcessCollector(registry=None).collect()
+        yield from self.registry.collect()
 
     def render(self) -> bytes:
         """Render all metrics: see `render`."""
-        return render(self.collected())
+        return b"".join(render(self.collected()))
 
     def collect(self) -> Iterable[Metric]:
         """Yield the metrics for Prometheus' registry."""
@@ -314,18 +331,21 @@ class Metrics(Collector):
             self._pause_left(),
         )
         bounds = [*map(str, LATENCY_BUCKETS), "+Inf"]
-        durations = HistogramMetricFamily(
+        of_replica = partial(
+            HistogramMetricFamily,
             "lb_replica_request_duration_seconds",
             "Time from the head of a request to the end of its answer, by replica (empty: none).",
             labels=["replica"],
         )
+        yield of_replica()
         overall = Series()
         overall.add(self._forgotten)
         for replica, totals in self.totals().items():
             overall.add(totals)
             buckets = list(zip(bounds, accumulate(totals.latency), strict=True))
+            durations = of_replica()
             durations.add_metric([replica], buckets, totals.seconds)
-        yield durations
+            yield durations
         yield HistogramMetricFamily(
             "lb_request_duration_seconds",
             "Time from the head of a request to the end of its answer.",

@@ -51,8 +51,8 @@ class Start:
 async def start() -> AsyncIterator[Start]:
     backend = ProcessBackend()
     await backend.open()
-    async with Prober(Check("/heartbeat", 5)) as prober:
-        yield Start(backend, prober)
+    prober = Prober(Check("/heartbeat", 5))
+    yield Start(backend, prober)
     await backend.close()
 
 

@@ -3,6 +3,7 @@
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable
+from contextlib import closing, suppress
 
 import pytest
 
@@ -33,7 +34,8 @@ async def mute(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> No
 async def probe(handler: Handler) -> Heartbeat:
     server = await asyncio.start_server(handler, "127.0.0.1", 0)
     within = 0.2 if handler is mute else PATIENCE
-    async with server, Prober(Check("/beat?deep=1", within)) as prober:
+    prober = Prober(Check("/beat?deep=1", within))
+    async with server:
         return await prober.probe(*server.sockets[0].getsockname()[:2])
 
 
@@ -61,6 +63,28 @@ async def test_a_heartbeat_tells_the_load(head: bytes, outcome: Heartbeat) -> No
     assert await probe(answering(b"HTTP/1.1 " + head + b"\r\nContent-Length: 0\r\n\r\n")) == outcome
 
 
+@pytest.mark.parametrize(
+    "raw",
+    [
+        b"HTTP/1.0 200\nServer: a script\n\nalive",
+        b"\r\nHTTP/1.1 200 OK\r\nFolded: a\r\n b\r\n\r\n",
+        b"HTTP/1.1 103 Early Hints\r\nX-Load: draining\r\n\r\nHTTP/1.1 200 OK\r\n\r\n",
+        b"HTTP/1.1 200 OK\r\nContent-Length: 999\r\n\r\n\nX-Load: draining\n",
+    ],
+)
+async def test_an_odd_answer_that_comes_byte_by_byte_and_never_ends_is_good(raw: bytes) -> None:
+    async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer), suppress(ConnectionError):
+            for byte in raw:
+                writer.write(bytes([byte]))
+                await asyncio.sleep(0)
+            await reader.read()
+
+    began = now()
+    assert await probe(handle) is None
+    assert now() - began < PATIENCE / 2, "it does not wait for the end"
+
+
 async def test_host_and_good_statuses_can_be_chosen() -> None:
     heads: list[bytes] = []
 
@@ -71,13 +95,12 @@ async def test_host_and_good_statuses_can_be_chosen() -> None:
 
     server = await asyncio.start_server(handle, "127.0.0.1", 0)
     address = server.sockets[0].getsockname()[:2]
-    async with server, Prober(Check("/", PATIENCE, "app.example", (200, 299))) as prober:
+    prober = Prober(Check("/", PATIENCE, "app.example", (200, 299)))
+    async with server:
         assert await prober.probe(*address) == Miss("heartbeat answered 404")
     assert b"\r\nHost: app.example\r\n" in heads[0]
-    async with (
-        await asyncio.start_server(handle, "127.0.0.1", 0) as server,
-        Prober(Check("/", PATIENCE, "", (503, 503))) as prober,
-    ):
+    prober = Prober(Check("/", PATIENCE, "", (503, 503)))
+    async with await asyncio.start_server(handle, "127.0.0.1", 0) as server:
         assert await prober.probe(*server.sockets[0].getsockname()[:2]) is None
         own = ServiceSpec(heartbeat_path="/own?of=version", heartbeat_host="own.example")
         outcome = await prober.probe("127.0.0.1", server.sockets[0].getsockname()[1], own)
@@ -109,8 +132,8 @@ async def test_a_refused_connection_is_a_miss() -> None:
     with socket.socket() as silent:  # Nobody else gets the port, and nobody listens.
         silent.bind(("127.0.0.1", 0))
         address = silent.getsockname()
-        async with Prober(Check("/", PATIENCE)) as prober:
-            miss = await prober.probe(*address)
+        prober = Prober(Check("/", PATIENCE))
+        miss = await prober.probe(*address)
     assert isinstance(miss, Miss)
     assert miss.reason == f"heartbeat refused at 127.0.0.1:{address[1]}"
     assert "PORT" in miss.hint

@@ -82,7 +82,8 @@ async def test_a_heartbeat_that_cannot_be_sent_is_neither_good_nor_missed() -> N
         writer.close()
 
     server = await asyncio.start_server(answer, "127.0.0.1", 0)
-    async with server, Prober(Check("/", 5)) as prober:
+    prober = Prober(Check("/", 5))
+    async with server:
         address = server.sockets[0].getsockname()[:2]
         with no_files_left():
             outcome = await prober.probe(*address)

@@ -10,7 +10,7 @@ import socket
 import subprocess
 import sys
 import textwrap
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -20,6 +20,7 @@ from structlog.testing import capture_logs
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.backends import machine, processes
 from loadbalancer.fleet.backends.base import Instance, ReplicaSpec
+from loadbalancer.fleet.backends.child import Child
 from loadbalancer.fleet.backends.ports import PORTS, Ports, _can_bind, _claim
 from loadbalancer.fleet.backends.process import ProcessBackend
 from loadbalancer.service.version import ServiceSpec, Version
@@ -193,22 +194,70 @@ async def test_the_log_says_who_had_to_be_killed(
     assert [one["event"] for one in records].count("killed after --stop-timeout") == killed
 
 
+@pytest.fixture
+def pipe() -> Iterator[int]:
+    ends = os.pipe()
+    yield ends[1]
+    for end in ends:
+        os.close(end)
+
+
+async def test_the_guard_finds_a_process_whose_id_it_was_never_told(pipe: int) -> None:
+    shared = machine.Machine()
+    await shared.open()
+    shared.expect(1, pipe, 0)
+    child = Child(["sleep", str(PATIENCE)], os.environ, pipe)
+    await shared.close()
+    assert await child.wait() == -signal.SIGKILL
+
+
+async def test_a_script_without_an_interpreter_on_an_old_system(
+    tmp_path: Path, pipe: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr(os, "pidfd_open", raising=False)
+    (tmp_path / "script").write_text("exit $1")
+    (tmp_path / "script").chmod(0o755)
+    assert await Child(["script", "7"], {"PATH": str(tmp_path)}, pipe).wait() == 7
+
+
+async def test_one_process_starts_in_a_turn_of_the_loop(backends: list[Opened]) -> None:
+    backend = await opened(backends, "sleep 600")
+    starts, counts = asyncio.gather(*(backend.launch() for _ in range(10))), set()
+    while not starts.done():
+        counts.add(len(backend._running))
+        await asyncio.sleep(0)
+    assert counts == set(range(11))
+
+
+@pytest.mark.parametrize(
+    ("count", "size", "words"), [(1, 5_000_000, "variable V0 has"), (70, 100_000, "variables have")]
+)
+def test_variables_that_are_too_large_end_the_start(
+    tmp_path: Path, count: int, size: int, words: str
+) -> None:
+    (tmp_path / "env").write_text("".join(f"V{number}={'x' * size}\n" for number in range(count)))
+    lb = LoadBalancer("--env-file", str(tmp_path / "env"), replicas=1)
+    with pytest.raises(AssertionError, match=f"{words} .* the system allows"):
+        lb.start()
+    assert lb.process.poll() == 1
+
+
 async def test_the_guard_forgets_the_group_of_a_start_that_has_failed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    pipe: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     program = tmp_path / "program"
     program.write_text("#!/no/such/interpreter\n")
     program.chmod(0o755)
     backend = await opened([], str(program))
-    stranger = await asyncio.create_subprocess_exec("sleep", "600", start_new_session=True)
-    # The stranger stands for a later process that gets the id of the failed one.
-    monkeypatch.setattr(machine, "os", SimpleNamespace(getpid=lambda: stranger.pid))
+    stranger = Child(["sleep", "600"], os.environ, pipe)
+    # The stranger stands for a later process whose pipe gets the number of the failed one's.
+    monkeypatch.setattr(machine, "os", SimpleNamespace(fstat=lambda _: os.fstat(pipe)))
     try:
         with pytest.raises(BackendError, match="cannot run"):
             await backend.launch()
     finally:
         await backend.close()
-        stranger.terminate()
+        os.kill(stranger.pid, signal.SIGTERM)
     assert await stranger.wait() == -signal.SIGTERM
 
 

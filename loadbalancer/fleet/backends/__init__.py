@@ -11,6 +11,7 @@ Processes:
 
 - `process`: the backend.
 - `machine`: what the processes of all services share.
+- `child`: starts one process cheaply, and waits for its end.
 - `guard`: ends them when the load balancer is gone.
 - `programs`: what a command runs: a sample service of ours, or the user's program.
 - `first_starts`: ends all if a module is missing.

@@ -1,7 +1,10 @@
 """What each replica is told about itself: variables of its environment, and parts of its command line."""
 
+import os
 import re
+from collections.abc import Mapping
 
+from loadbalancer.errors import BackendError
 from loadbalancer.fleet.backends.base import ReplicaSpec
 from loadbalancer.fleet.token import VARIABLE, FleetToken
 from loadbalancer.service.version import Version
@@ -28,6 +31,25 @@ def facts_of(spec: ReplicaSpec, version: Version, port: int, token: FleetToken |
         "SERVER_VERSION": str(version.number),
     }
     return facts if token is None else {**facts, VARIABLE: token.value}
+
+
+def check_size(environ: Mapping[str, str]) -> None:
+    """Refuse variables with which no program can start (execve(2), "Limits on size of arguments").
+
+    Raises:
+        BackendError: They are too large.
+    """
+    page, total = os.sysconf("SC_PAGE_SIZE"), 0
+    remedy = "put large values into files, not into --env or --env-file"
+    for name, value in environ.items():
+        size = len(f"{name}={value}\0".encode(errors="replace"))
+        if size > (most := 32 * page):
+            raise BackendError(
+                f"the variable {name[:80]} has {size:,} bytes, and the system allows {most:,}: {remedy}"
+            )
+        total += size + 8  # with its pointer
+    if total > (most := os.sysconf("SC_ARG_MAX") - page):  # A page is for the command and the facts.
+        raise BackendError(f"the variables have {total:,} bytes, and the system allows {most:,}: {remedy}")
 
 
 def fill_in(word: str, facts: dict[str, str]) -> str:

@@ -1,8 +1,9 @@
 """The guard process: ends the replica processes when the load balancer has ended in any way.
 
 A load balancer that is killed cannot stop its replicas. It therefore runs this program beside it, joined by a
-pipe. The line `PORT PGID GRACE` tells of a process group, and `PORT` alone takes that back. The port names
-the group because the load balancer never learns the id of a process whose program could not be run.
+pipe. The line `PORT PGID GRACE` tells of a process group, and `PORT` alone takes that back. The load balancer
+may be killed before it knows the id of a new process. So it first sends the line with `pipe:[INODE]` in place
+of the id: the pipe that the process will write to, by which Linux finds it.
 
 When the pipe closes, the guard kills the groups that are left: at once, or GRACE seconds after SIGTERM. It
 runs as a script and imports the standard library alone, so that it starts in a few milliseconds.
@@ -22,14 +23,28 @@ def main() -> None:
     # Signals to all processes of a terminal, or of a name, must not end the guard before the load balancer.
     for ignored in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1):
         signal.signal(ignored, signal.SIG_IGN)
-    groups: dict[str, tuple[int, float]] = {}
+    groups: dict[str, tuple[str, float]] = {}
     for line in sys.stdin:
         match line.split():
             case port, group, grace:
-                groups[port] = int(group), float(grace)
+                groups[port] = group, float(grace)
             case (port,):
                 groups.pop(port, None)
-    _end(dict(groups.values()))
+    _end({group: grace for name, grace in groups.values() for group in _groups_of(name)})
+
+
+def _groups_of(name: str) -> set[int]:
+    """Return the group with an id, or the groups of the processes whose output is a pipe."""
+    if name.isdigit():
+        return {int(name)}
+    found = set()
+    for pid in filter(str.isdigit, os.listdir("/proc") if os.path.isdir("/proc") else ()):
+        try:
+            if os.readlink(f"/proc/{pid}/fd/1") == name:
+                found.add(os.getpgid(int(pid)))
+        except OSError:  # It has ended, or is somebody else's.
+            continue
+    return found
 
 
 def _end(graces: dict[int, float]) -> None:

@@ -41,6 +41,8 @@ class Machine:
 
     def __init__(self, rng: random.Random | None = None) -> None:
         self.ports = Ports(rng or new_rng())
+        self.starting = asyncio.Lock()
+        """Lets one process start in a turn of the loop. Heartbeats would otherwise wait behind hundreds."""
         self.replicas: dict[str, dict[str, Running]] = {}
         """The processes of each fleet, by their ids."""
         self._groups: dict[int, str] = {}
@@ -67,38 +69,40 @@ class Machine:
             self._guard.stdin.close()
             await asyncio.to_thread(self._guard.wait)
 
-    def enroll(self, port: int, grace: float) -> None:
-        """Tell the guard process of a new group.
-
-        Its first process does so itself, before it runs the command: the load balancer may be killed at any
-        moment.
+    def expect(self, port: int, output: int, grace: float) -> None:
+        """Tell the guard process of a group before it starts: the load balancer may be killed at any moment.
 
         Args:
             port: The port that was taken for the group.
+            output: The pipe that it will write to.
             grace: Seconds between SIGTERM and SIGKILL if the load balancer is killed; 0: SIGKILL at once.
         """
-        if self._guard is not None:
-            _write(self._guard, f"{port} {os.getpid()} {grace}\n")
+        self._look_after_guard()
+        self._tell(f"{port} pipe:[{os.fstat(output).st_ino}] {grace}\n")
 
     def joined(self, port: int, group: int, grace: float) -> None:
-        """Remember a group for the next guard process."""
+        """Tell the guard process the id of a group that has started, and remember it for the next one."""
         self._groups[port] = f"{port} {group} {grace}\n"
+        self._tell(self._groups[port])
 
     def left(self, port: int) -> None:
         """Forget a group that has ended or could not start, and free its port."""
         self._groups.pop(port, None)
         self.ports.release(port)
-        self.look_after_guard()
-        if self._guard is not None:
-            with contextlib.suppress(BrokenPipeError):  # The next one is not told of this group.
-                _write(self._guard, f"{port}\n")
+        self._look_after_guard()
+        self._tell(f"{port}\n")
 
-    def look_after_guard(self) -> None:
+    def _tell(self, lines: str) -> None:
+        if self._guard is not None and self._guard.stdin is not None:
+            with contextlib.suppress(BrokenPipeError):  # The next one is told of all groups.
+                self._guard.stdin.write(lines.encode())
+
+    def _look_after_guard(self) -> None:
         """Start another guard process if it has ended."""
         if self._guard is not None and self._guard.poll() is not None:
             log.error("guard process failed, starting another", status=self._guard.returncode)
             self._guard = _start_guard()
-            _write(self._guard, "".join(self._groups.values()))
+            self._tell("".join(self._groups.values()))
 
 
 def _start_guard() -> "subprocess.Popen[bytes]":
@@ -109,8 +113,3 @@ def _start_guard() -> "subprocess.Popen[bytes]":
         stdout=subprocess.DEVNULL,
         start_new_session=True,
     )
-
-
-def _write(guard_process: "subprocess.Popen[bytes]", lines: str) -> None:
-    if guard_process.stdin is not None:
-        guard_process.stdin.write(lines.encode())

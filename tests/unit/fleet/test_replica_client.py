@@ -23,7 +23,8 @@ async def test_a_cancellation_is_kept_although_the_heartbeat_times_out_in_the_sa
         writer.close()
 
     server = await asyncio.start_server(never_answer, "127.0.0.1", 0)
-    async with server, Watched(Check("/heartbeat", PATIENCE)) as prober:
+    prober = Watched(Check("/heartbeat", PATIENCE))
+    async with server:
         port = server.sockets[0].getsockname()[1]
         heartbeat = asyncio.create_task(prober.probe("127.0.0.1", port))
         await asked.wait()

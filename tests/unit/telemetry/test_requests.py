@@ -1,6 +1,6 @@
 """The metrics of requests."""
 
-from loadbalancer.telemetry.metrics import Metrics
+from loadbalancer.telemetry.metrics import Metrics, collect_all, render
 
 
 def test_the_times_of_all_requests_have_no_label_and_never_fall() -> None:
@@ -27,3 +27,19 @@ def test_a_status_that_does_not_exist_counts_as_5xx() -> None:
     assert metrics.answers() == [0, 1, 0, 1, 2]
     metrics.forget("Server-1")
     assert metrics.answers() == [0, 1, 0, 1, 2]
+
+
+def test_a_scrape_goes_service_by_service_and_leaves_empty_histograms_out() -> None:
+    services = {"busy": Metrics(), "idle": Metrics()}
+    parts = []
+    for number, part in enumerate(render(collect_all(Metrics(), services))):
+        services["busy"].count(f"S{number % 50}", 200, 0.1)  # Requests go on between the steps.
+        parts.append(part)
+    lines = b"".join(parts).decode().splitlines()
+    assert 'lb_requests_in_flight{service="idle"} 0.0' in lines
+    assert {name for name in services for line in lines if "_bucket" in line and name in line} == {"busy"}
+    assert len(lines) == len(set(lines))
+    family = ""
+    for line in lines:
+        family = line.split()[2] if line.startswith("#") else family
+        assert family in line, "the lines of a family stand together"
