@@ -1,0 +1,51 @@
+"""`--admin-listen` and sessions with containers: the image's health check, and a standby."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from tests.docker.conftest import docker
+from tests.docker.project import Project
+from tests.docker.test_standby import health, pair
+from tests.harness import LoadBalancer, eventually, free_port, request
+from tests.integration.test_guards import TOKEN, sign_in
+
+pytestmark = pytest.mark.usefixtures("images")
+
+
+@pytest.mark.parametrize("address", ["127.0.0.1:5001", "unix:/tmp/admin.sock"])
+def test_the_health_check_and_the_commands_of_the_image_find_the_admin_paths(address: str) -> None:
+    project = Project(LB_ADMIN_LISTEN=address, LB_REPLICAS="0")
+    lb = f"{project.name}-lb-1"
+    project.run("up", "--detach")
+    try:
+        eventually(lambda: "loadbalancer.url" in docker("exec", lb, "ls", "/tmp"), "it serves")
+        assert f"{project.name}-a" in docker("exec", lb, "loadbalancer", "add", "1", f"{project.name}-a")
+        check = json.loads(docker("inspect", "--format", "{{json .Config.Healthcheck.Test}}", lb))
+        docker("exec", lb, *check[1:])
+        assert [project.call("GET", path).status for path in ("/home", "/lb/health")] == [200, 404]
+    finally:
+        project.__exit__(None, None, None)
+
+
+def test_a_standby_passes_on_from_its_admin_port_alone(fleet: str) -> None:
+    port = free_port()
+    options = ("--backend", "docker", "--fleet", fleet, "--standby", "--admin-listen")
+    standby = LoadBalancer(*options, f"127.0.0.1:{port}", replicas=0)
+    with LoadBalancer(*options, f"127.0.0.1:{free_port()}", replicas=0), standby:
+        assert standby.call("GET", "/rep").status == 404
+        assert request(port, "GET", "/rep").status == 200
+        assert request(port, "GET", "/lb/health").json["message"].endswith("(standby)")
+        long_file = {"env": [f"V{number}={'x' * 1000}" for number in range(100)]}
+        assert request(port, "PUT", "/lb/services?check=true", long_file).status == 200
+
+
+def test_a_takeover_keeps_sessions_and_brings_none_back(fleet: str, tmp_path: Path) -> None:
+    with pair(fleet, env={"LB_ADMIN_TOKEN": TOKEN, "XDG_STATE_HOME": str(tmp_path)}) as (active, other):
+        kept, ended = sign_in(active), sign_in(other)
+        assert active.call("DELETE", "/lb/session", None, ended).status == 200
+        assert [other.call("GET", "/lb/metrics", None, one).status for one in (kept, ended)] == [200, 401]
+        active.kill()
+        eventually(lambda: health(other).endswith("(active)"), "the other one takes over")
+        assert [other.call("GET", "/lb/replicas", None, one).status for one in (kept, ended)] == [200, 401]
