@@ -101,6 +101,7 @@ services:
       LB_DRAIN_TIMEOUT:
       LB_STOP_TIMEOUT:
       LB_ON_EXIT:
+      LB_FRESH:
       LB_ADMIN_TOKEN:
       LB_WEBHOOK:
       LB_ACCESS_LOG:

@@ -5,9 +5,7 @@ The modules, in reading order:
 - `app`: builds the whole from the settings, runs it, tears it down. Only it knows every part.
 - `settings`: every option, once: type, default, limits, help.
 - `option_types`: the types of options.
-- `configuration`: its own options, and its services with their addresses; what differs between two. Pure.
-- `active`: from one takeover to the next: a keeper for each service, the webhook, changes of the services.
-- `keeper`: keeps one service while this load balancer is active: fleet, admin application, announcer.
+- `configuration`: its own options, and its services with their addresses. Pure.
 - `directory`: the services as this process serves them, in every role: their snapshots, and their counts.
 - `publication`: the current snapshot, the news of the next, and pauses, from the fleet or a follower.
 - `listening`: the port for clients, opened first: during the start their connections wait in the kernel.

@@ -20,10 +20,12 @@ import uvloop
 from hypercorn.typing import ASGIFramework
 
 from loadbalancer import open_files
-from loadbalancer.active import Active, Common
 from loadbalancer.admin.exposure import REMEDY, exposure
 from loadbalancer.certificates.parts import certificates_of, proofs_by_http, renewing
 from loadbalancer.configuration import Configuration, ServiceSettings
+from loadbalancer.control.active import Active
+from loadbalancer.control.common import Common
+from loadbalancer.control.plan import Given
 from loadbalancer.directory import Directory
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.backends.base import Backend
@@ -35,7 +37,6 @@ from loadbalancer.fleet.backends.ownership import open_claim as open_volume_clai
 from loadbalancer.fleet.backends.process import ProcessBackend
 from loadbalancer.fleet.backends.swarm.backend import SwarmBackend
 from loadbalancer.fleet.backends.swarm.claim import open_claim as open_swarm_claim
-from loadbalancer.fleet.token import FleetToken
 from loadbalancer.inner_server import inner_server
 from loadbalancer.listening import CannotListenError, Port, listen_for_peers, open_admin, open_port
 from loadbalancer.option_types import listen_url, parse_listen
@@ -117,9 +118,9 @@ async def _run(configuration: Configuration, port: Port, shutdown: Shutdown) -> 
     settings, rng = configuration.settings, new_rng()
     common = Common(configuration, settings, Directory(configuration.services, rng), shutdown, rng)
     # Signals that came during the start are obeyed as soon as this function waits.
-    if configuration.file is not None:
-        shutdown.on_config = common.follow_file
     async with AsyncExitStack() as stack:
+        await common.open()
+        stack.push_async_callback(common.close)
         certificates = common.certificates = await stack.enter_async_context(
             certificates_of(settings, lambda: common.directory.hosts)
         )
@@ -133,6 +134,7 @@ async def _run(configuration: Configuration, port: Port, shutdown: Shutdown) -> 
         with _queueing(port):
             front = await stack.enter_async_context(_build(common, certificates.in_use))
         if not shutdown.asked.is_set():
+            _remember(configuration)
             _tell_serving(settings)
             async with renewing(settings, certificates):
                 await front.serve(port.listeners, port.claim, shutdown, apart)
@@ -207,6 +209,13 @@ def moving_clients(settings: Settings) -> str:
     )
 
 
+def _remember(configuration: Configuration) -> None:
+    try:
+        configuration.remember()
+    except OSError as error:
+        log.warning("a mistake in the file of options would stop the next start", reason=str(error))
+
+
 def _log_failure(error: BaseException) -> None:
     log.error("load balancer failed", reason=str(error) or type(error).__name__, exc_info=error)
 
@@ -240,28 +249,29 @@ async def _run_alone(common: Common) -> AsyncIterator[_Role]:
     """Be the active load balancer of replicas that no other can reach."""
     machine = Machine(common.rng)
     inherited = without_own(os.environ)
-    alone = len(common.directory.services) == 1
 
-    def make_backend(service: ServiceSettings, token: FleetToken | None) -> Backend:
+    def cannot_start(reason: str) -> None:
+        if len(common.directory.services) == 1:
+            common.shutdown.end(reason)
+        else:
+            log.error("a service cannot start", reason=reason)
+
+    def make_backend(service: ServiceSettings) -> Backend:
         settings = service.settings
-        end = common.shutdown.end if alone else _go_on
-        return ProcessBackend(machine, settings.fleet, inherited, token, end, _state_file(settings))
+        return ProcessBackend(
+            machine, settings.fleet, inherited, end=cannot_start, file=_state_file(settings)
+        )
 
     await machine.open()
     active = Active(common, make_backend)
     try:
         await active.begin()
-        common.directory.show(active.publications)
         yield active.admin, active.stopping
     finally:
         try:
             await active.end()
         finally:
             await machine.close()
-
-
-def _go_on(reason: str) -> None:
-    log.error("a service cannot start", reason=reason)
 
 
 @asynccontextmanager
@@ -286,11 +296,14 @@ async def _run_among_others(common: Common) -> AsyncIterator[_Role]:
         roles = Roles(settings.fleet, fleet_claim, election, new_term, link, directory, own_admin)
         peers = Peers(key, roles, directory)
         common.others = peers.demand
+        link.given = lambda: common.offer
+        peers.on_given = lambda given: common.on_given(Given.model_validate_json(given))
         closed = asyncio.Event()
         server = inner_server(settings, peers, listener, closed.wait, "server for standbys")
         server.start()
         try:
             await roles.open(waits=settings.standby)
+            common.takes_over = True
             yield roles, roles.stopping
         finally:
             try:
@@ -309,20 +322,18 @@ def _new_term(common: Common, fence: Fence, *, in_container: bool) -> Active:
         in_container: Whether this load balancer runs in a container of the engine.
     """
 
-    def make_backend(service: ServiceSettings, token: FleetToken | None) -> Backend:
+    def make_backend(service: ServiceSettings) -> Backend:
         settings = service.settings
         if settings.effective_backend() == "swarm":
             return SwarmBackend(
                 fleet=settings.fleet,
                 in_container=in_container,
-                token=token,
                 grace=settings.stop_timeout,
                 fence=fence,
             )
         return DockerBackend(
             fleet=settings.fleet,
             in_container=in_container,
-            token=token,
             fence=fence,
             end=common.shutdown.end,
         )

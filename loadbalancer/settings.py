@@ -265,6 +265,9 @@ class Settings(ServiceOptions):
     stop_timeout: SecondsOrZero = Field(
         5.0, description="seconds between SIGTERM and SIGKILL for a leaving replica"
     )
+    fresh: bool = Field(
+        False, description="begin anew with the options: forget what was added, deployed and applied"
+    )
     on_exit: Literal["remove", "keep"] = Field(
         "remove", description="whether an orderly shutdown removes or keeps the replicas"
     )
@@ -342,7 +345,8 @@ SHARED = frozenset(
             "max_connections",
             "max_client_connections",
         ),
-        *("on_exit", "admin_token", "webhook", "access_log", "access_log_file", "access_log_format"),
+        *("fresh", "on_exit"),
+        *("admin_token", "webhook", "access_log", "access_log_file", "access_log_format"),
         *("admin_listen", "otlp", "trace_sample", "log_level", "log_format"),
     )
 )

@@ -11,7 +11,7 @@ from quart_schema import document_querystring, document_response
 from loadbalancer.admin.changes import read_json
 from loadbalancer.admin.queries import read_query
 from loadbalancer.admin.responses import success
-from loadbalancer.admin.schemas import AppliedAnswer, FailureAnswer
+from loadbalancer.admin.schemas import AppliedAnswer, FailureAnswer, SentenceAnswer
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,8 +49,8 @@ _SENTENCES = {
 }
 
 
-def add_apply_route(app: Quart, apply: Apply) -> None:
-    """Add `PUT /lb/services` to the admin application."""
+def add_apply_route(app: Quart, apply: Apply, forget: Callable[[str], Awaitable[None]]) -> None:
+    """Add `PUT /lb/services` and `DELETE /lb/retired/NAME` to the admin application."""
 
     @app.put("/lb/services")
     @document_querystring(ApplyQuery)
@@ -62,3 +62,13 @@ def add_apply_route(app: Quart, apply: Apply) -> None:
         check = read_query(ApplyQuery, _SENTENCES).check
         table = read_json(await request.body, example='{"service": {"api": {"image": "api:7"}}}')
         return success(asdict(await apply(table, check)))
+
+    @app.delete("/lb/retired/<name>")
+    @document_response(SentenceAnswer)
+    @document_response(FailureAnswer, 400)
+    @document_response(FailureAnswer, 403)
+    @document_response(FailureAnswer, 409)
+    async def forget_service(name: str) -> Response:
+        """Remove the versions of a service that has left."""
+        await forget(name)
+        return success(f"{name} is forgotten")

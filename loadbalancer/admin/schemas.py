@@ -65,13 +65,16 @@ class ServiceState:
     version: int
     image: str | None
     trouble: str | None
+    waiting: bool
 
 
 @dataclass
 class ServiceStates:
-    """All services."""
+    """All services, what keeps options from being in force, and the names of those that have left."""
 
     services: list[ServiceState]
+    mistakes: list[str]
+    retired: list[str]
 
 
 @dataclass

@@ -1,6 +1,6 @@
 """`/lb/services` lists them, and `/lb/services/NAME/…` has the paths of one."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Protocol
 
 from hypercorn.typing import Scope
@@ -27,7 +27,7 @@ class UnknownServiceError(LoadBalancerError):
 
 
 class Kept(Protocol):
-    """A service with its replicas; see `keeper.Keeper`."""
+    """A service with its replicas; see `control.keeper`."""
 
     service: ServiceSettings
     fleet: Fleet
@@ -72,14 +72,20 @@ def at_home(error: StrangerError, services: Mapping[str, Kept]) -> BadRequestErr
     return error
 
 
-def add_service_routes(app: Quart, services: Mapping[str, Kept]) -> None:
-    """Add `/lb/services` to the admin application."""
+def add_service_routes(
+    app: Quart,
+    services: Mapping[str, Kept],
+    mistakes: Callable[[], Sequence[str]] = tuple,
+    retired: Callable[[], Sequence[str]] = tuple,
+) -> None:
+    """Add `/lb/services` to the admin application; see `Whole`."""
 
     @app.get("/lb/services")
     @document_response(ServicesAnswer)
     async def every_service() -> Response:
         """List the services, with their addresses and replicas."""
-        return success({"services": [await _describe(one) for one in services.values()]})
+        described = [await _describe(one) for one in [*services.values()]]
+        return success({"services": described, "mistakes": [*mistakes()], "retired": [*retired()]})
 
     @app.route("/lb/services/<name>", defaults={"rest": ""}, methods=["GET", "POST", "DELETE"])
     @app.route("/lb/services/<name>/<path:rest>", methods=["GET", "POST", "DELETE"])
@@ -100,4 +106,5 @@ async def _describe(kept: Kept) -> dict[str, object]:
         "version": version.number,
         "image": version.image,
         "trouble": fleet.trouble or None,
+        "waiting": not service.addresses,
     }

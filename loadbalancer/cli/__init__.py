@@ -9,6 +9,7 @@ The modules, in reading order:
 - `habits`: takes the words of other tools, or shows the right ones.
 - `systemd`: writes a unit.
 - `sources`: options from the command line, the environment and a file.
+- `last_good`: a start whose file has a mistake goes on with what ran last.
 - `further_services`: tables and variables of services.
 - `origins`: where a value comes from, for errors.
 - `operator_commands`: all other commands.

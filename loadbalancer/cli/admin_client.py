@@ -31,6 +31,13 @@ class CommandError(click.ClickException):
     """The command failed. The text gives the reason."""
 
 
+class NotRunningError(CommandError):
+    """Nothing listens at the address."""
+
+
+_NOBODY = (ConnectionRefusedError, FileNotFoundError)
+
+
 class NotFoundError(CommandError):
     """The load balancer has no such path."""
 
@@ -146,7 +153,8 @@ async def _request(
     except BrokenPipeError:
         raise  # of our own output
     except (aiohttp.ClientError, OSError) as error:
-        raise CommandError(_why_not_reached(error, _shown(url))) from None
+        kind = NotRunningError if isinstance(getattr(error, "os_error", None), _NOBODY) else CommandError
+        raise kind(_why_not_reached(error, _shown(url))) from None
     except ValueError:  # of a header
         raise CommandError("the admin token has characters that cannot be sent") from None
 

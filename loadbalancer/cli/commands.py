@@ -19,6 +19,7 @@ from click.shell_completion import get_completion_class
 from loadbalancer import __version__
 from loadbalancer.cli import habits
 from loadbalancer.cli.early_port import EarlyPort
+from loadbalancer.cli.last_good import load_for_start
 from loadbalancer.cli.serve_options import TOPICS, WithServeOptions
 from loadbalancer.cli.sources import SettingsError, load_all
 from loadbalancer.cli.systemd import Unit
@@ -27,7 +28,7 @@ from loadbalancer.listening import CannotListenError
 GROUPS = {
     "Run": ("serve", "unit"),
     "Look": ("status", "logs", "services", "versions"),
-    "Change": ("deploy", "rollback", "restart", "scale", "apply"),
+    "Change": ("deploy", "rollback", "restart", "scale", "apply", "forget"),
 }
 """The usual commands. The help has only the names of the others, so that it fits on a screen."""
 
@@ -134,7 +135,7 @@ def serve(early: EarlyPort, /, config: Path | None, **options: Any) -> int:
     """Run the load balancer."""
     notes: list[str] = []
     try:
-        configuration = load_all(options, config, os.environ, notes)
+        configuration = load_for_start(options, config, os.environ, notes)
     except SettingsError as error:
         raise click.UsageError(str(error)) from None
     try:

@@ -9,7 +9,7 @@ from typing import Any
 from yarl import URL
 
 from loadbalancer.cli.origins import Origin, SettingsError, Source, nearest, with_field_names
-from loadbalancer.configuration import DEFAULT, ServiceSettings
+from loadbalancer.configuration import DEFAULT, MOST_SERVICES, ServiceSettings
 from loadbalancer.option_types import lines
 from loadbalancer.proxy.admin_paths import is_admin_target
 from loadbalancer.settings import SERVICE_PREFIX, SHARED, Settings
@@ -42,7 +42,10 @@ def tables(table: Any, file: str, environ: Mapping[str, str]) -> dict[str, list[
     variables = _variables(environ)
     if not isinstance(table, dict) or not all(isinstance(one, dict) for one in table.values()):
         raise SettingsError(f"service in {file}: must be tables such as [service.api]")
-    for key in [*table, *(name for name in variables if name not in table)]:
+    keys = [*table, *(name for name in variables if name not in table)]
+    if len(keys) > MOST_SERVICES:
+        raise SettingsError(f"{file}: has {len(keys)} services, and at most {MOST_SERVICES} are possible")
+    for key in keys:
         name = key.replace("_", "-")
         if name == DEFAULT:
             raise SettingsError(f"[service.{key}]: the options at the top describe the service {DEFAULT}")

@@ -17,6 +17,7 @@ from loadbalancer import bundled
 from loadbalancer.cli import admin_client, chart, deployment, distribution, status_picture, terminal
 from loadbalancer.cli import status as live_status
 from loadbalancer.cli.options import DEFAULTS, from_environment
+from loadbalancer.cli.sources import SettingsError, load_all
 from loadbalancer.fleet.deployment import BAKE, BATCH, CANARY
 from loadbalancer.fleet.names import command
 from loadbalancer.option_types import listen_url
@@ -442,7 +443,7 @@ def _show_members(message: Any) -> None:
 
 @operator_commands.command(short_help="Bring the services to what a file says.")
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
-@click.option("--check", is_flag=True, help="Only tell what would change.")
+@click.option("--check", is_flag=True, help="Only look for mistakes, and tell what would change.")
 @_with_url
 def apply(file: Path, check: bool, url: str, token: str | None) -> None:
     """Bring a running load balancer to what the options of FILE say, without losing a request.
@@ -455,7 +456,13 @@ def apply(file: Path, check: bool, url: str, token: str | None) -> None:
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     path = "/lb/services?check=true" if check else "/lb/services"
-    applied = admin_client.call(url, "PUT", path, token, table)
+    try:
+        applied = admin_client.call(url, "PUT", path, token, table)
+    except admin_client.NotRunningError:
+        if not check:
+            raise
+        _check_alone(file, table)
+        return
     begun = [f"{service}: is being deployed already" for service in applied["deploying"]]
     for change in applied["changes"] or begun or ["nothing changes"]:
         print(change)
@@ -474,22 +481,48 @@ def apply(file: Path, check: bool, url: str, token: str | None) -> None:
         raise admin_client.CommandError("\n".join(failures))
 
 
+def _check_alone(file: Path, table: dict[str, Any]) -> None:
+    """Look for mistakes in a file as `serve --config` would here."""
+    from loadbalancer.certificates.by_hand import mistakes
+
+    # The file of a load balancer in a container need not name its backend.
+    environ = os.environ if "backend" in table else {"LB_BACKEND": "swarm", **os.environ}
+    try:
+        configuration = load_all({}, file, environ)
+    except SettingsError as error:
+        raise admin_client.CommandError(str(error)) from None
+    if unusable := mistakes(configuration.settings):
+        raise admin_client.CommandError("\n".join(unusable))
+    print(f"{file} has no mistake; no load balancer runs to compare it with")
+
+
+@operator_commands.command(short_help="Remove the versions of a service that has left.")
+@click.argument("name")
+@_with_url
+def forget(name: str, url: str, token: str | None) -> None:
+    """Remove the versions of the service NAME, which has left the file. If it comes back, it begins anew."""
+    print(admin_client.call(url, "DELETE", f"/lb/retired/{quote(name, safe='')}", token))
+
+
 @operator_commands.command(short_help="List the services, with their addresses.")
 @_with_url
 def services(url: str, token: str | None) -> None:
     """List the services, with their addresses and the number of their replicas."""
+    listed = admin_client.call(url, "GET", "/lb/services", token)
+    if retired := ", ".join(listed.get("retired", ())):
+        print(f"gone, with their versions kept (loadbalancer forget NAME): {retired}", file=sys.stderr)
     if sys.stdout.isatty() and (seen := _status(url, token)):
         Console().print(status_picture.overview(seen))
         return
     rows: list[tuple[str, ...]] = [
         (
             one["service"],
-            ", ".join(one["host"]) or "every host",
+            "none yet" if one.get("waiting") else ", ".join(one["host"]) or "every host",
             ", ".join(one["path"]) or "/",
             f"{one['up']} of {one['N']}",
             one["trouble"] or "",
         )
-        for one in admin_client.call(url, "GET", "/lb/services", token)["services"]
+        for one in listed["services"]
     ]
     terminal.print_table("services", ("service", "hosts", "paths", "up", "trouble"), rows)
 

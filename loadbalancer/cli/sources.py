@@ -7,7 +7,8 @@ import os
 import re
 import sys
 from collections import ChainMap
-from collections.abc import Mapping, Sequence
+from collections.abc import Generator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +28,8 @@ WITHOUT_EFFECT = ("image", "replica_port", "network")
 
 _USER_IN_URL = re.compile(r"(?<=://).*@|(?<=^['\"])[^/]*:(?!//).*@")
 """User and password in a quoted URL, also in one without a scheme, or with signs that none may have."""
+
+EMPTY = "the file describes no service, so nothing would serve: is it empty by accident?"
 
 _PLAIN = {
     **dict.fromkeys(("int_parsing", "int_type", "int_from_float"), "is not a whole number"),
@@ -68,28 +71,65 @@ def load_all(
     Raises:
         SettingsError: A value is unknown or impossible. The text names the first such value and its source.
     """
-    notes = [] if notes is None else notes
-    file = _read_file(config) if table is None else with_field_names(table, "the file")
-    place = "the file" if config is None or table is not None else str(config)
-    tables = further_services.tables(file.pop("service", {}), place, environ)
+    loading = _loading(options, config, environ, [] if notes is None else notes, table)
+    try:
+        while True:
+            next(loading)
+    except StopIteration as end:
+        configuration: Configuration = end.value
+        return configuration
+
+
+def load_top(
+    options: Mapping[str, Any], config: Path, environ: Mapping[str, str], top: Mapping[str, Any]
+) -> Configuration:
+    """Read the options of the load balancer as a whole, with a copy of the top of its file."""
+    known = {name: value for name, value in top.items() if name in Settings.model_fields}
+    settings = _read(_sources(options, environ, known, f"{config} as it ran last"), environ, [])
+    read = partial(_again, options, config, environ, bool(top.keys() - SHARED))
+    return Configuration(settings, (ServiceSettings(DEFAULT, settings),), read, config)
+
+
+def _sources(
+    options: Mapping[str, Any], environ: Mapping[str, str], file: dict[str, Any], place: str
+) -> list[Source]:
     variables = ((name, environ.get(environment_name(name))) for name in Settings.model_fields)
-    sources: list[Source] = [
+    return [
         (option_name, {name: value for name, value in options.items() if value not in (None, ())}),
         (environment_name, {name: text for name, text in variables if text}),
         (lambda name: f"{name.replace('_', '-')} in {place}", file),
     ]
+
+
+def _again(
+    options: Mapping[str, Any],
+    config: Path | None,
+    environ: Mapping[str, str],
+    had_services: bool,
+    table: Mapping[str, Any] | None,
+) -> Generator[None, None, Configuration]:
+    again = yield from _loading(options, config, environ, [], table)
+    if had_services and not again.describes_replicas:
+        raise SettingsError(EMPTY)
+    return again
+
+
+def _loading(
+    options: Mapping[str, Any],
+    config: Path | None,
+    environ: Mapping[str, str],
+    notes: list[str],
+    table: Mapping[str, Any] | None,
+) -> Generator[None, None, Configuration]:
+    """Do the work of `load_all`, with a pause after each service."""
+    file = read_file(config) if table is None else with_field_names(table, "the file")
+    place = "the file" if config is None or table is not None else str(config)
+    tables = further_services.tables(file.pop("service", {}), place, environ)
+    yield
+    sources = _sources(options, environ, file, place)
     settings = _read(sources, environ, notes)
-
     described = any(values.keys() - SHARED for _, values in sources)
-
-    def read(other: Mapping[str, Any] | None) -> Configuration:
-        again = load_all(options, config, environ, table=other)
-        if (described or tables) and not again.describes_replicas:
-            raise SettingsError(
-                "the file describes no service, so nothing would serve: is it empty by accident?"
-            )
-        return again
-
+    read = partial(_again, options, config, environ, described or bool(tables))
     if not tables:
         alone = (ServiceSettings(DEFAULT, settings),)
         return _checked(Configuration(settings, alone, read, config, describes_replicas=described))
@@ -97,14 +137,14 @@ def load_all(
         told = next(describe(name) for describe, values in sources for name in values if name not in SHARED)
         notes.append(f"{told}: makes a service 'default' for all requests that have no other service")
     shared = {name: getattr(settings, name) for name in SHARED}
-    services = [
-        further_services.with_addresses(name, _read(own, environ, notes, shared), own)
-        for name, own in tables.items()
-    ]
-    services.insert(0, ServiceSettings(DEFAULT, settings, described=described))
+    services = [ServiceSettings(DEFAULT, settings, described=described)]
+    for name, own in tables.items():
+        service = further_services.with_addresses(name, _read(own, environ, notes, shared), own)
+        services.append(service.within(settings))
+        yield
     if reason := conflict(services):
         raise SettingsError(reason)
-    return _checked(Configuration(settings, tuple(one.within(settings) for one in services), read, config))
+    return _checked(Configuration(settings, tuple(services), read, config))
 
 
 def _checked(configuration: Configuration) -> Configuration:
@@ -263,7 +303,8 @@ def _check_https(settings: Settings, origin: Origin) -> None:
         raise SettingsError(f"{origin('http_port')}: {settings.port} is the port for HTTPS already")
 
 
-def _read_file(path: Path | None) -> dict[str, Any]:
+def read_file(path: Path | None) -> dict[str, Any]:
+    """Read the file of `--config`, or raise `SettingsError`."""
     if path is None:
         return {}
     try:

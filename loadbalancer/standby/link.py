@@ -67,6 +67,8 @@ class Link:
         self._directory = directory
         self._election = election
         self._settings = settings
+        self.given: Callable[[], str] = str
+        """Returns what the options of this load balancer say: see `Candidacy`."""
         self._clock = asyncio.get_running_loop().time
         self._followers: list[Followers] = []
         """Those whose rotations are in use; the last follow the present connection."""
@@ -172,10 +174,11 @@ class Link:
             await socket.send_str((await outbox.get()).model_dump_json())
 
     async def _report(self, followers: Followers, outbox: asyncio.Queue[Message]) -> None:
-        said: bool | None = None
+        said: tuple[bool, str] | None = None
         while True:
-            if said is not self._election.willing:
-                said = self._election.willing
-                outbox.put_nowait(Candidacy(willing=said))
+            willing, given = self._election.willing, self.given()
+            if said != (willing, given):
+                said = willing, given
+                outbox.put_nowait(Candidacy(willing=willing, given=given))
             await asyncio.sleep(PULSE)
             followers.report(self._clock())

@@ -39,10 +39,12 @@ class News(Message):
 
 
 class Candidacy(Message):
-    """Whether a load balancer that stands by would take over."""
+    """Whether a load balancer that stands by would take over, and which services its options describe."""
 
     kind: Literal["candidacy"] = "candidacy"
     willing: bool
+    given: str = Field(default="", repr=False)
+    """A `control.plan.Given` as JSON; empty: its options say nothing."""
 
 
 Word = Candidacy | Report | LeaseEnded

@@ -7,6 +7,7 @@ claim to the fleet, which only those can read who may use the engine.
 import asyncio
 import hmac
 from collections import Counter, defaultdict
+from collections.abc import Callable
 
 import structlog
 from hypercorn.typing import ASGIReceiveCallable, ASGISendCallable, Scope, WebsocketScope
@@ -48,6 +49,8 @@ class Peers:
         self._changes = 0
         """How often the services have changed since the start, with which those that stand by began."""
         directory.on_change.append(self._note_change)
+        self.on_given: Callable[[str], None] = lambda given: None
+        """Hears what the options of another one say: see `Candidacy`."""
         self.leaving = False
         """Whether this load balancer asks another one to take over."""
 
@@ -115,6 +118,8 @@ class Peers:
                 lessor.end_one(word)
             elif isinstance(word, Candidacy):
                 (self._willing.add if word.willing else self._willing.discard)(lessor)
+                if word.given:
+                    self.on_given(word.given)
 
     async def _tell(self, lessor: Lessor, send: ASGISendCallable) -> None:
         clock = asyncio.get_running_loop().time

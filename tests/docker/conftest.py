@@ -58,8 +58,8 @@ def documents(fleet: str) -> list[str]:
 def forget(fleet: str) -> None:
     """Remove what stays for the next start: what should run, and the images of former versions."""
     kept = documents(fleet)
-    if kept:
-        docker("volume", "rm", *kept)
+    if volumes := [*kept, *documents(f"{fleet}._plan")]:
+        docker("volume", "rm", *volumes)
     images = docker("images", "--format", "{{.Repository}}:{{.Tag}}", f"loadbalancer-kept:{fleet}-*").split()
     if images:
         docker("rmi", *images)

@@ -46,6 +46,7 @@ OUTCOMES = {
     "_beat": (Outcome.RESUMED, "instance of Server-N"),
     "next_heartbeat": (Outcome.RESUMED, "instance of Server-N"),
     "_eject_while_failing": (Outcome.RESUMED, "instance of Server-N"),
+    "services": (Outcome.RESUMED, "services"),
     "steering": (Outcome.RESUMED, "steering"),
     "wait": (Outcome.RESUMED, "fleet"),
     "output of Server-N": (Outcome.RESUMED, "output of Server-N"),

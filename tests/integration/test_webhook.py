@@ -129,7 +129,7 @@ async def test_the_life_of_a_fleet_is_told_to_its_end() -> None:
     url = f"http://127.0.0.1:{receiver.port}/hook"
     async with receiver.running():
         lb = LoadBalancer("--command", replica("odd"), "--webhook", url, replicas=1)
-        lb.change("loadbalancer.active", WEBHOOK_PATIENCE=600)
+        lb.change("loadbalancer.control.active", WEBHOOK_PATIENCE=600)
         await asyncio.to_thread(lb.__enter__)
         await receiver.until(2)
         await asyncio.to_thread(lb.stop)

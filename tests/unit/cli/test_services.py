@@ -1,11 +1,13 @@
 """Several services, as their users write them."""
 
+import asyncio
 from pathlib import Path
 
 import pytest
 
 from loadbalancer.cli.sources import SettingsError, load_all
 from loadbalancer.configuration import Configuration
+from loadbalancer.control.common import read_again
 
 TWO = """
 port = 443
@@ -109,6 +111,6 @@ def test_a_file_that_describes_nothing_any_more_is_refused(tmp_path: Path, text:
     running = read(tmp_path, TWO)
     (tmp_path / "lb.toml").write_text(text)
     with pytest.raises(SettingsError, match="the file describes no service"):
-        running.read(None)
+        asyncio.run(read_again(running, None))
     sample = read(tmp_path, text)
-    assert sample.read(None).services == sample.services
+    assert asyncio.run(read_again(sample, None)).services == sample.services

@@ -1,0 +1,123 @@
+"""What a load balancer has in every role: above all its own options, which it reads again at SIGHUP."""
+
+import asyncio
+import random
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+import structlog
+
+from loadbalancer.certificates.overview import Certificates
+from loadbalancer.configuration import Configuration, after_restart
+from loadbalancer.control.plan import Entry, Given
+from loadbalancer.directory import Directory
+from loadbalancer.errors import BadRequestError
+from loadbalancer.fleet.scaler import Demand
+from loadbalancer.pacing import give_way
+from loadbalancer.settings import Settings
+from loadbalancer.shutdown import Shutdown
+from loadbalancer.surroundings import wall_time
+from loadbalancer.tasks import Jobs
+
+REMEDY = "what ran last goes on: mend the file, and send SIGHUP"
+
+log = structlog.get_logger("loadbalancer")
+
+
+@dataclass
+class Common:
+    """What a load balancer has in every role.
+
+    Args:
+        configuration: The options that it was started with.
+        settings: Those of the load balancer as a whole.
+        directory: The services.
+        shutdown: Tells when to stop, and when to hurry.
+        rng: Source of names, of random choices and of jitter.
+        others: Returns the requests that other load balancers send to the replicas of a service, for scaling.
+        certificates: The certificates for HTTPS.
+    """
+
+    configuration: Configuration
+    settings: Settings
+    directory: Directory
+    shutdown: Shutdown
+    rng: random.Random
+    others: Callable[[str], Demand] = lambda service: Demand()
+    certificates: Certificates = field(default_factory=Certificates)
+
+    def __post_init__(self) -> None:
+        self.given: Given | None = None
+        """What its options said when they were read last; None: they never could be."""
+        self.offer = ""
+        """The same as JSON, for another load balancer; empty: they describe no service."""
+        self.mistake = self.configuration.mistake
+        """What is wrong in the file of `--config`; empty: nothing was when it was read last."""
+        self.takes_over = False
+        """Whether its start is over, so that it can only become active in the place of another one."""
+        self.on_given: Callable[[Given], None] = lambda given: None
+        """Hears of options that this or another load balancer has read anew."""
+        self._reading = asyncio.Lock()
+        self._readings = Jobs()
+
+    async def open(self) -> None:
+        """Take note of the options of the start, and read them again at each SIGHUP."""
+        if self.configuration.file is not None:
+            self.shutdown.on_config = lambda: self._readings.start(self._read_again(), "file of options")
+        if self.mistake:
+            log.error("options not applied", reason=self.mistake, remedy=REMEDY)
+        else:
+            async with self._reading:
+                self._note(await given_by(self.configuration), self.configuration)
+
+    async def close(self) -> None:
+        """Read nothing any more."""
+        await self._readings.cancel()
+
+    async def read_file(self) -> Configuration | None:
+        """Return the options with what the file has now; None: it has a mistake, which is noted."""
+        try:
+            configuration = await read_again(self.configuration, None)
+        except BadRequestError as error:
+            self.mistake = str(error)
+            return None
+        self.mistake = ""
+        return configuration
+
+    async def _read_again(self) -> None:
+        async with self._reading:
+            if (configuration := await self.read_file()) is None:
+                log.error("options not applied", reason=self.mistake, remedy=REMEDY)
+                return
+            if later := after_restart(self.configuration.settings, configuration.settings):
+                log.warning("options count after a restart", after_restart=later)
+            given = await given_by(configuration)
+            self._note(given, configuration)
+            self.on_given(given)
+
+    def _note(self, given: Given, configuration: Configuration) -> None:
+        self.given = given
+        self.offer = given.model_dump_json(exclude_defaults=True) if configuration.describes_replicas else ""
+
+
+async def read_again(configuration: Configuration, table: Mapping[str, Any] | None) -> Configuration:
+    """Read the options while requests go on: see `Configuration.read`."""
+    reading = configuration.read(table)
+    try:
+        while True:
+            next(reading)
+            await give_way()
+    except StopIteration as end:
+        configuration = end.value
+    return configuration
+
+
+async def given_by(configuration: Configuration) -> Given:
+    """Return what options say that have just been read."""
+    services = []
+    for service in configuration.services:
+        if service.described:
+            services.append(Entry.of(service))
+            await give_way()
+    return Given(services=tuple(services), read_at=wall_time())

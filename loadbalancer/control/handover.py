@@ -1,0 +1,102 @@
+"""Which service has an address while the plan comes about. Pure.
+
+An address changes hands when its new owner serves there, and not before:
+
+- A service gets its addresses once it serves with the options that are wanted. An address that nobody would
+  answer it gets earlier, so that requests wait for it.
+- It keeps a former address while it lacks a new one, and while its heir there does not serve yet.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from loadbalancer.configuration import Place, places
+from loadbalancer.control.plan import Entry, Plan, by_name
+
+
+@dataclass(frozen=True, slots=True)
+class Attained:
+    """How far a service has come.
+
+    Args:
+        options: Its options in force.
+        deployed: Whether its replicas are made of them.
+        serves: Whether a replica is in rotation, or none is wanted.
+    """
+
+    options: dict[str, Any]
+    deployed: bool
+    serves: bool
+
+
+def handed_over(plan: Plan, attained: Mapping[str, Attained]) -> Plan:
+    """Return the plan with the options and the addresses that are in force from now on.
+
+    Args:
+        plan: The plan.
+        attained: How far each service has come that has begun.
+    """
+    if plan.services == plan.wanted:
+        return plan
+    present, wanted = by_name(plan.services), by_name(plan.wanted)
+    owners = {place: one.name for one in plan.services for place in one.addresses}
+    answered = _Areas(owners)
+    asked = {one.name: one.addresses for one in plan.wanted}
+    behind: set[str] = set()
+    for name, entry in wanted.items():
+        state = attained.get(name)
+        current = state is not None and state.options == entry.options and state.deployed
+        if name in present and not current:
+            behind.add(name)
+        elif state is not None and current and state.serves:
+            owners.update(dict.fromkeys(asked[name], name))
+        else:
+            owners.update((place, name) for place in asked[name] if not answered.cover(place))
+    lacking = {place: name for name in wanted for place in asked[name] if owners.get(place) != name}
+    awaited, waiting = _Areas(lacking), set(lacking.values())
+    inherited = {wider for place in lacking for wider in answered.covering(place)}
+    held: dict[str, list[Place]] = defaultdict(list)
+    for place, name in owners.items():
+        if place in asked.get(name, ()) or name in waiting or place in inherited or awaited.cover(place):
+            held[name].append(place)
+    services = []
+    for name in {**wanted, **present}:
+        entry = present[name] if name in behind or name not in wanted else wanted[name]
+        if name in attained and attained[name].options != entry.options:
+            entry = entry.model_copy(update={"options": attained[name].options})
+        services.append(_at(entry, held[name]))
+    return plan.model_copy(update={"services": tuple(services)})
+
+
+def _at(entry: Entry, addresses: Sequence[Place]) -> Entry:
+    """Return a service at just these addresses."""
+    if set(entry.addresses) == set(addresses):
+        return entry
+    hosts, paths = entry.hosts, entry.paths
+    if addresses:
+        hosts = tuple(dict.fromkeys(host for host, _ in addresses))
+        paths = tuple(dict.fromkeys(path or "/" for _, path in addresses))
+        hosts, paths = (() if hosts == ("",) else hosts), (() if paths == ("/",) else paths)
+    without = tuple(place for place in places(hosts, paths) if place not in addresses)
+    return entry.model_copy(update={"hosts": hosts, "paths": paths, "without": without})
+
+
+class _Areas:
+    """Addresses, each with the hosts and the paths below it."""
+
+    def __init__(self, addresses: Iterable[Place]) -> None:
+        self._addresses = set(addresses)
+
+    def covering(self, place: Place) -> list[Place]:
+        """Return those that would take the requests for an address."""
+        host, path = place
+        parts = path.split("/")
+        paths = ["/".join(parts[:length]) for length in range(1, len(parts) + 1)]
+        hosts = (host, f"*.{host.partition('.')[2]}", "")
+        return [(one, above) for one in hosts for above in paths if (one, above) in self._addresses]
+
+    def cover(self, place: Place) -> bool:
+        """Whether any would."""
+        return bool(self._addresses) and bool(self.covering(place))

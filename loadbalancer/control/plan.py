@@ -1,0 +1,168 @@
+"""The plan of the whole load balancer: its services, with their options and addresses. Pure.
+
+`apply`, `forget`, SIGHUP and each start are edits of it. The members, the versions and the deployment of a
+service are a part of their own (`fleet.plan`), so that `/add` writes one service down, and not all.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Self
+
+from pydantic import BaseModel, ConfigDict, Field
+
+from loadbalancer.configuration import Place, ServiceSettings, conflict, places
+from loadbalancer.errors import BadRequestError, ConflictError
+from loadbalancer.fleet.ledger import Storable
+from loadbalancer.settings import SHARED, Settings
+
+OWN = tuple(name for name in Settings.model_fields if name not in SHARED)
+"""The options of one service."""
+
+_WHERE = {"hosts": "host", "paths": "path", "strip_path": "strip-path"}
+"""The fields that say where a service is, with their names in a file."""
+
+
+class Entry(BaseModel):
+    """One service: a `ServiceSettings` that has only those options which differ from their defaults."""
+
+    model_config = ConfigDict(frozen=True)
+
+    name: str
+    options: dict[str, Any] = Field(default={}, repr=False)
+    hosts: tuple[str, ...] = ()
+    paths: tuple[str, ...] = ()
+    strip_path: bool = False
+    without: tuple[Place, ...] = ()
+
+    @classmethod
+    def of(cls, service: ServiceSettings) -> Self:
+        """Make the entry of a service."""
+        options = service.settings.model_dump(mode="json", exclude=set(SHARED), exclude_defaults=True)
+        return cls(name=service.name, options=options, **{name: getattr(service, name) for name in _WHERE})
+
+    @property
+    def addresses(self) -> list[Place]:
+        """Where requests reach it."""
+        return places(self.hosts, self.paths, self.without)
+
+    def settings(self, whole: Settings) -> Settings:
+        """Return its options in a load balancer. Those that only a later release knows are left out."""
+        own = Settings.model_validate({name: value for name, value in self.options.items() if name in OWN})
+        return ServiceSettings(self.name, own).within(whole).settings
+
+    def service(self, settings: Settings) -> ServiceSettings:
+        """Return a service with these settings, at its addresses."""
+        return ServiceSettings(
+            self.name, settings, self.hosts, self.paths, self.strip_path, without=self.without
+        )
+
+    def differing(self, other: "Entry") -> list[str]:
+        """Name what differs in another one, as it is written in a file."""
+        moved = [key for name, key in _WHERE.items() if getattr(self, name) != getattr(other, name)]
+        if not moved and self.without != other.without:
+            moved = ["host" if self.hosts else "path"]
+        if self.options == other.options:
+            return moved
+        changed = (name for name in OWN if self.options.get(name) != other.options.get(name))
+        return [*moved, *(name.replace("_", "-") for name in changed)]
+
+    def edited(self, before: "Entry", after: "Entry") -> Self:
+        """Return it with what has changed from one entry to another."""
+        changed = {name for name in OWN if before.options.get(name) != after.options.get(name)}
+        options = {name: value for name, value in self.options.items() if name not in changed}
+        options |= {name: value for name, value in after.options.items() if name in changed}
+        moved = {
+            name: getattr(after, name) for name in _WHERE if getattr(before, name) != getattr(after, name)
+        }
+        return self.model_copy(update={"options": options, **moved})
+
+
+class Given(BaseModel):
+    """What the command line, the environment and the file of `--config` say.
+
+    Args:
+        services: The services.
+        read_at: When they were read, in seconds since 1970.
+    """
+
+    model_config = ConfigDict(frozen=True)
+
+    services: tuple[Entry, ...] = ()
+    read_at: float = 0.0
+
+
+class Plan(Storable):
+    """What should run.
+
+    Args:
+        given: The options that were brought in last. Only what differs from them is a change.
+        wanted: The services that the last edit asks for.
+        services: Those that are there, with the options and the addresses in force: see `handover`.
+        retired: Names of the services that have left, and keep their versions.
+    """
+
+    given: Given = Given()
+    wanted: tuple[Entry, ...] = ()
+    services: tuple[Entry, ...] = ()
+    retired: tuple[str, ...] = ()
+
+    def applied(self, services: Sequence[Entry]) -> Self:
+        """Ask for these services, and no others."""
+        names = by_name(services)
+        retired = tuple(name for name in self.retired if name not in names)
+        return self.model_copy(update={"wanted": tuple(services), "retired": retired})
+
+    def brought_in(self, given: Given) -> Self:
+        """Bring in what has changed in the options. What was applied stays, unless it is in their way."""
+        before, after, wanted = by_name(self.given.services), by_name(given.services), by_name(self.wanted)
+        services = given.services
+        if wanted != before:
+            for name in before.keys() - after.keys():
+                wanted.pop(name, None)
+            for name, entry in after.items():
+                if entry != before.get(name):
+                    known = name in before and name in wanted
+                    wanted[name] = wanted[name].edited(before[name], entry) if known else entry
+            if wanted and not conflict(wanted.values()):
+                services = tuple(wanted.values())
+        return self.applied(services).model_copy(update={"given": given})
+
+    def left(self, name: str, *, keeps_versions: bool) -> Self:
+        """Note that the replicas of a service are gone. It stays if it is wanted again meanwhile."""
+        if name in by_name(self.wanted):
+            return self
+        services = tuple(one for one in self.services if one.name != name)
+        retired = [other for other in self.retired if other != name] + ([name] if keeps_versions else [])
+        return self.model_copy(update={"services": services, "retired": tuple(retired)})
+
+    def check_retired(self, name: str) -> None:
+        """Check that a service can be forgotten.
+
+        Raises:
+            ConflictError: It is still there.
+            BadRequestError: Nothing is kept of it.
+        """
+        if name in by_name(self.services):
+            raise ConflictError(f"the service '{name}' is still there: apply a file without it first")
+        if name not in self.retired:
+            kept = ", ".join(self.retired) or "none"
+            raise BadRequestError(f"no versions of a service '{name}' are kept; these have left: {kept}")
+
+    def changes(self, services: Sequence[Entry], again: Mapping[str, Sequence[str]]) -> list[str]:
+        """Tell in words what other services would change, a line for each.
+
+        Args:
+            services: All services.
+            again: What a fault has kept from coming out, by the names of services. It is tried again.
+        """
+        before, after, lines = by_name(self.services), by_name(services), []
+        for name in {**before, **after}:
+            if name not in before or name not in after:
+                lines.append(f"{name}: {'goes' if name in before else 'comes'}")
+            elif options := dict.fromkeys((*before[name].differing(after[name]), *again.get(name, ()))):
+                lines.append(f"{name}: {', '.join(options)}")
+        return lines
+
+
+def by_name(services: Iterable[Entry]) -> dict[str, Entry]:
+    """Return services by their names."""
+    return {one.name: one for one in services}
