@@ -63,6 +63,12 @@ def level_of(state: State) -> Level:
     return Level.GOOD if state in (State.SERVING, State.ASLEEP) else Level.WARN
 
 
+def state_for_clients(state: State, certificate: CertificateState | None) -> State:
+    """Return the state of a service, which fails with good replicas too if clients refuse its certificate."""
+    refused = certificate is not None and _level_of_certificate(certificate) is Level.BAD
+    return State.FAILING if refused and not state.is_outage else state
+
+
 def addresses_of(service: ServiceSettings) -> list[str]:
     """Write the addresses of a service; `*` is every host."""
     return [(host or "*") + path for host, path in service.addresses]

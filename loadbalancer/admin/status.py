@@ -85,14 +85,16 @@ def _row(
     service: ServiceSettings, recorder: Recorder, how: Condition, certificates: Sequence[CertificateState]
 ) -> ServiceRow:
     fleet = recorder.fleet
+    certificate = overview.certificate_of(service, certificates)
+    state = overview.state_for_clients(how.state, certificate)
     return ServiceRow(
         service=service.name,
         addresses=overview.addresses_of(service),
-        state=how.state,
-        level=overview.level_of(how.state),
+        state=state,
+        level=overview.level_of(state),
         N=fleet.size,
         up=fleet.census()["up"],
         version=fleet.deployer.version.number,
         traffic=recorder.rates.traffic(),
-        certificate=overview.certificate_of(service, certificates),
+        certificate=certificate,
     )

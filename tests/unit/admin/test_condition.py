@@ -5,7 +5,14 @@ from dataclasses import replace
 import pytest
 
 from loadbalancer.admin.condition import Condition, Facts, Fault, State, judge
-from loadbalancer.admin.overview import Level, ServiceRow, certificate_of, problems_of, verdict_of
+from loadbalancer.admin.overview import (
+    Level,
+    ServiceRow,
+    certificate_of,
+    problems_of,
+    state_for_clients,
+    verdict_of,
+)
 from loadbalancer.certificates.schedule import DAY, Validity
 from loadbalancer.certificates.standing import Standing
 from loadbalancer.configuration import ServiceSettings
@@ -80,6 +87,7 @@ def test_a_certificate_counts_for_the_services_that_use_it(day: int, level: Leve
     certificate = Standing("shop.pem", ["*.example"], "file", Validity(0, 90 * DAY)).describe(day * DAY)
     assert verdict_of(ROWS, problems_of(BOTH, [certificate], [], [])) == (level, verdict)
     assert [certificate_of(one, [certificate]) for one in (SHOP, API)] == [certificate, None]
+    assert state_for_clients(State.SERVING, certificate).is_outage == (level is Level.BAD)
 
 
 @pytest.mark.parametrize(
