@@ -55,6 +55,13 @@ def test_all_surfaces_tell_of_an_outage_in_the_same_words(tmp_path: Path) -> Non
         run(lb, "scale blog=0")
         lb.wait_for("service is stopped", service="blog")
 
+        lb.call("GET", "/", None, {"Host": "shpo.example"})
+        eventually(lambda: "shop has 'shop.example'" in str(status(lb)), "a worker tells of a wrong address")
+        (tmp_path / "lb.toml").write_text(SERVICES + "replicsa = 2")
+        lb.process.send_signal(signal.SIGHUP)
+        eventually(lambda: status(lb)["level"] == "bad", "the mistake of the file is told")
+        assert "replicsa" in shown(json.loads(run(lb, "status --json")))
+
 
 def test_an_idle_server_leaves_the_log_silent(tmp_path: Path) -> None:
     command = f"{sys.executable} -m http.server $PORT --bind 127.0.0.1 --directory {tmp_path}"

@@ -10,8 +10,9 @@ from loadbalancer.fleet.backends.base import Lines, Output
 from loadbalancer.fleet.heartbeat import USER_AGENT
 from loadbalancer.telemetry.printable import printable
 
-SEARCHED = 10_000
-"""Last lines of an output among which those are looked for that are not about heartbeats."""
+SEARCHED = 2000
+"""Last lines of an output among which those are looked for that are not about heartbeats. Requests wait
+while they are sorted."""
 
 _GOOD_STATUS = re.compile(r"(?<![\w.])[234]\d\d(?![\w.])")
 
