@@ -12,13 +12,14 @@ import time
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
+from dataclasses import dataclass
 
 STANDS_STILL = 10.0
 """Seconds of processor time that one event of a run may take. Usual ones take microseconds."""
 LOOKS = 10
 """Number of looks in that time that find no progress, after which a run is ended."""
-LEAST_WAIT = 0.01
-"""Least seconds between two looks at the processor time."""
+WAIT = 0.02
+"""Seconds between two looks at the processor time."""
 
 
 class OverdueError(KeyboardInterrupt):
@@ -78,28 +79,59 @@ def _watched(seconds: float, due: Callable[[], bool]) -> Iterator[None]:
     if seconds == math.inf or sys.platform == "emscripten":
         yield
         return
-    runner = ctypes.c_ulong(threading.get_ident())
-    over = threading.Event()
-
-    def watch() -> None:
-        rings = time.process_time() + seconds
-        while not over.wait(max(rings - time.process_time(), LEAST_WAIT)):
-            if time.process_time() >= rings:
-                if due():
-                    _raise(runner, ctypes.py_object(OverdueError))
-                # Counted from now: this thread may be late, and the block has its whole time all the same.
-                rings = time.process_time() + seconds
-
-    thread = threading.Thread(target=watch, name="limit of a run", daemon=True)
-    thread.start()
+    watch = _Watch(threading.get_ident(), seconds, due, time.process_time() + seconds)
     try:
-        yield
+        try:
+            _watcher.add(watch)
+            yield
+        finally:
+            _watcher.discard(watch)
     finally:
-        over.set()
-        thread.join()
-        _raise(runner, None)  # the block may have ended in the last moment
+        # The error may come in the last moment. It is not taken back: Python 3.11 would then leave a flag
+        # set, with which a run under a debugger or a profiler never ends.
+        _watcher.discard(watch)
 
 
-def _raise(thread: ctypes.c_ulong, error: "ctypes.py_object[type[BaseException]] | None") -> None:
-    """Raise an error in a thread as soon as it runs Python; None takes back one that was not raised yet."""
-    ctypes.pythonapi.PyThreadState_SetAsyncExc(thread, error)
+@dataclass(eq=False)
+class _Watch:
+    runner: int
+    seconds: float
+    due: Callable[[], bool]
+    rings: float
+
+
+class _Watcher:
+    """The thread that looks. It ends when it finds no block to watch, so the runs of a search share it."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._watches: set[_Watch] = set()
+        self._thread: threading.Thread | None = None
+
+    def add(self, watch: _Watch) -> None:
+        with self._lock:
+            self._watches.add(watch)
+            if self._thread is None or not self._thread.is_alive():
+                self._thread = threading.Thread(target=self._look, name="limits of runs", daemon=True)
+                self._thread.start()
+
+    def discard(self, watch: _Watch) -> None:
+        with self._lock:
+            self._watches.discard(watch)
+
+    def _look(self) -> None:
+        while True:
+            time.sleep(WAIT)
+            with self._lock:
+                if not self._watches:
+                    self._thread = None
+                    return
+                for watch in (each for each in self._watches if time.process_time() >= each.rings):
+                    if watch.due():
+                        runner, error = ctypes.c_ulong(watch.runner), ctypes.py_object(OverdueError)
+                        ctypes.pythonapi.PyThreadState_SetAsyncExc(runner, error)
+                    # Counted from now: this thread may be late, and the block has its whole time.
+                    watch.rings = time.process_time() + watch.seconds
+
+
+_watcher = _Watcher()

@@ -1,6 +1,7 @@
 """The command `simulate` with algorithms as people write them first: with endless loops, and with prints."""
 
 import json
+import subprocess
 import sys
 import time
 from pathlib import Path
@@ -202,3 +203,9 @@ def test_what_is_wrong_in_a_first_algorithm_is_told(tmp_path: Path, read: str, t
     result = simulate(tmp_path, source)
     assert result.exit_code == 2, "it is no success"
     assert told in result.output
+
+
+def test_runs_end_under_a_profiler() -> None:
+    program = "from analysis.simulation.run import *; simulate(Settings('abd', steps=50))"
+    profiled = f"import sys; sys.setprofile(lambda *_: None); {program}"
+    subprocess.run([sys.executable, "-c", profiled], check=True, timeout=120)
