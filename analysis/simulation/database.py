@@ -92,8 +92,8 @@ class Database(Node):
     def __init__(self, surroundings: Surroundings) -> None:
         super().__init__(surroundings)
         self.open: dict[str, Transaction] = {}
-        self.ended: OrderedDict[str, None] = OrderedDict()
-        """Transactions that have ended lately. A late message does not begin them again."""
+        self.ended: OrderedDict[str, None] = OrderedDict.fromkeys(self.storage.get("begun", ()))
+        """Transactions that have ended lately, also by a crash. A late message does not begin them again."""
         self.owners: dict[Row, str] = {}
         """The transaction that has the lock of each row."""
         self.queues: dict[Row, list[tuple[str, asyncio.Future[None]]]] = {}
@@ -114,6 +114,8 @@ class Database(Node):
         name, row = message.transaction, message.row
         if name in self.ended:
             raise RefusedError("the transaction has ended")
+        if name not in self.open:
+            self.storage["begun"] = (*self.storage.get("begun", ())[-MOST_ENDED:], name)
         transaction = self.open.setdefault(name, Transaction(self.now()))
         if self.owners.setdefault(row, name) != name:
             granted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
