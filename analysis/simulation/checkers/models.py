@@ -1,4 +1,4 @@
-"""Sequential specifications: a register, a counter, a queue, and the seats of an offer.
+"""Sequential specifications: a register, a counter, a queue, a lock, and the seats of an offer.
 
 A map is a register for each key, because the checkers split a history by the key of its operations.
 """
@@ -8,7 +8,19 @@ from typing import Any
 from analysis.simulation.checkers.history import Operation
 
 
-class Register:
+class Model:
+    """The base of a model, which adds `initial` and `apply`. These methods only make checks faster."""
+
+    def is_read(self, operation: Operation) -> bool:
+        """Whether the operation leaves every state as it is."""
+        return operation.kind == "read"
+
+    def overwrites(self, operation: Operation) -> bool:
+        """Whether the operation leads to the same state from every state."""
+        return False
+
+
+class Register(Model):
     """A register: `write(v)`, `read() -> v`, and `cas((old, new)) -> bool`."""
 
     def __init__(self, initial: Any = None) -> None:
@@ -26,16 +38,12 @@ class Register:
             return not operation.completed or operation.result == done, new if done else state
         raise ValueError(f"a register has no operation {operation.kind!r}")
 
-    def is_read(self, operation: Operation) -> bool:
-        """Whether the operation leaves every state as it is."""
-        return operation.kind == "read"
-
     def overwrites(self, operation: Operation) -> bool:
         """Whether the operation leads to the same state from every state."""
         return operation.kind == "write"
 
 
-class Counter:
+class Counter(Model):
     """A counter: `add(n)`, which may return the new count, and `read() -> count`."""
 
     initial = 0
@@ -49,16 +57,8 @@ class Counter:
             return not operation.completed or operation.result in (None, after), after
         raise ValueError(f"a counter has no operation {operation.kind!r}")
 
-    def is_read(self, operation: Operation) -> bool:
-        """Whether the operation leaves every state as it is."""
-        return operation.kind == "read"
 
-    def overwrites(self, operation: Operation) -> bool:
-        """Whether the operation leads to the same state from every state: none does."""
-        return False
-
-
-class Queue:
+class Queue(Model):
     """A queue, first in, first out: `put(v)`, and `take() -> v`, which returns None when it is empty."""
 
     initial: tuple[Any, ...] = ()
@@ -76,12 +76,31 @@ class Queue:
         """Whether the operation leaves every state as it is."""
         return operation.kind == "take" and operation.completed and operation.result is None
 
-    def overwrites(self, operation: Operation) -> bool:
-        """Whether the operation leads to the same state from every state: none does."""
-        return False
+
+class Lock(Model):
+    """A lock: `acquire() -> bool`, and `release()`, which does nothing unless its client holds the lock.
+
+    An attempt may fail although the lock is free, as when two rivals each get half of the votes.
+    """
+
+    initial = None
+
+    def apply(self, state: str | None, operation: Operation) -> tuple[bool, str | None]:
+        """Apply an operation. The state is the client that holds the lock."""
+        if operation.kind == "release":
+            return True, None if state == operation.client else state
+        if operation.kind != "acquire":
+            raise ValueError(f"a lock has no operation {operation.kind!r}")
+        if self.is_read(operation):
+            return True, state
+        return state in (None, operation.client), operation.client
+
+    def is_read(self, operation: Operation) -> bool:
+        """Whether it is an attempt after which its client does not count on the lock."""
+        return operation.kind == "acquire" and not (operation.completed and operation.result)
 
 
-class Seats:
+class Seats(Model):
     """The seats of one offer: `book(n) -> bool`, `cancel(n)`, and `left() -> n`.
 
     A booking succeeds exactly when so many seats are left.
@@ -107,7 +126,3 @@ class Seats:
         return operation.kind == "left" or (
             operation.kind == "book" and operation.completed and operation.result is False
         )
-
-    def overwrites(self, operation: Operation) -> bool:
-        """Whether the operation leads to the same state from every state: none does."""
-        return False

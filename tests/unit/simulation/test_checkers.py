@@ -17,7 +17,7 @@ from analysis.simulation.checkers.history import (
     Specification,
     fixed,
 )
-from analysis.simulation.checkers.models import Counter, Queue, Register, Seats
+from analysis.simulation.checkers.models import Counter, Lock, Queue, Register, Seats
 
 MODELS: dict[str, tuple[Specification, Sequence[tuple[str, Sequence[Any], Sequence[Any]]]]] = {
     "register": (
@@ -233,3 +233,12 @@ def test_convergence() -> None:
 def test_times_are_written_without_an_exponent() -> None:
     assert str(Operation("c1", "write", 1, None, 5e-324, 16.0)) == "c1 write(1), 0-16"
     assert str(Operation("c1", "write", 1, None, 0.25, 1_234_560.0)) == "c1 write(1), 0.25-1234560"
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "holds"), [(False, False, True), (True, False, True), (True, True, False)]
+)
+def test_rivals_for_a_lock_may_both_fail(first: bool, second: bool, holds: bool) -> None:
+    history = [Operation("c1", "acquire", None, first, 0, 2), Operation("c2", "acquire", None, second, 1, 5)]
+    assert linearizability.check(history, Lock()).holds is holds
+    assert linearizability.check([*history, Operation("c1", "release", None, None, 3, 4)], Lock())
