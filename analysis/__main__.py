@@ -17,6 +17,7 @@ PLACES = {
     "bookings-rate": "analysis.scenarios.rates:bookings_a_second",
     "client": "analysis.clients:client",
     "fleet-simulation": "analysis.simulation.fleet_command:fleet_simulation",
+    "grade": "analysis.simulation.grade:grade",
     "likes-rate": "analysis.scenarios.rates:likes_a_second",
     "product-simulation": "analysis.simulation.product.command:product_simulation",
     "replay": "analysis.simulation.command:replay_of",

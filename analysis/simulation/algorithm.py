@@ -4,10 +4,12 @@ The last subclass of `Node` in the file runs. It may have further attributes:
 
 - `client`: the class of its clients (`clients.Client`),
 - `companions`: classes of further nodes by id, which no client asks, such as a database,
+- `hazards`: the faults that it promises to bear,
 - `arrange`: a class method that gets the world before the nodes start, and may listen to it.
 """
 
 import importlib
+import inspect
 import sys
 import types
 from collections.abc import Callable, Mapping
@@ -17,6 +19,7 @@ from typing import TYPE_CHECKING
 
 from analysis.simulation.clients import Client
 from analysis.simulation.errors import tell
+from analysis.simulation.hazards import NETWORK_AND_CRASHES, Hazards
 from server.cluster.node import Node
 
 if TYPE_CHECKING:
@@ -41,6 +44,8 @@ class Algorithm:
         client: Class of its clients.
         companions: Classes of further nodes by id.
         arrange: Called with the world before the nodes start.
+        hazards: The faults that it promises to bear.
+        missing: A sentence about a method that clients call, and its nodes lack; empty: there is none.
     """
 
     name: str
@@ -49,6 +54,8 @@ class Algorithm:
     client: type[Client]
     companions: Mapping[str, type[Node]]
     arrange: "Callable[[World], None] | None"
+    hazards: Hazards = NETWORK_AND_CRASHES
+    missing: str = ""
 
     def shared(self) -> dict[str, str]:
         """The values that all nodes have in common, as text: those of the module and its classes of nodes.
@@ -149,5 +156,16 @@ def of(node: type[Node], name: str) -> Algorithm:
     client = getattr(node, "client", Client)
     if not (isinstance(client, type) and issubclass(client, Client)):
         raise AlgorithmError(f"{path}: {node.__name__}.client is no subclass of Client")
+    hazards = getattr(node, "hazards", NETWORK_AND_CRASHES)
     companions = getattr(node, "companions", {})
-    return Algorithm(name, path, node, client, companions, getattr(node, "arrange", None))
+    return Algorithm(
+        name, path, node, client, companions, getattr(node, "arrange", None), hazards, _missing(node)
+    )
+
+
+def _missing(node: type[Node]) -> str:
+    for name, method in inspect.getmembers(node, lambda each: getattr(each, "__isabstractmethod__", False)):
+        caller = getattr(node, f"{name}_for_client", None)
+        if caller is not None and caller.__module__ == method.__module__:
+            return f"{node.__name__} has no method {name}({', '.join(inspect.signature(method).parameters)})"
+    return ""

@@ -20,7 +20,7 @@ from analysis.simulation.messages import Read, Write
 from analysis.simulation.network import Message
 from analysis.simulation.settings import Role
 from analysis.simulation.trace import plain
-from server.cluster.node import NoAnswerError, RefusedError, TimedOutError
+from server.cluster.node import NoAnswerError, Node, RefusedError, TimedOutError
 from server.cluster.surroundings import Envelope, Kind
 
 if TYPE_CHECKING:
@@ -71,11 +71,15 @@ class Client:
 
     async def operate(self) -> None:
         """Call one operation. It may raise `NoAnswerError`."""
-        if self.role is Role.READER or (self.role is Role.BOTH and self.rng.random() < 0.5):
+        if self.reads_next():
             await self.call("read", Read())
         else:
             value = self.world.next_value()
             await self.call("write", Write(value), argument=value)
+
+    def reads_next(self) -> bool:
+        """Draw whether the next operation is a read."""
+        return self.role is Role.READER or (self.role is Role.BOTH and self.rng.random() < 0.5)
 
     def harmless(self, refusal: str) -> bool:
         """Whether a refusal means that the operation has had no effect, as without an endpoint."""
@@ -94,6 +98,12 @@ class Client:
         if check == "sequential":
             return sequential.check(history, cls.model)
         return causal.check(history, cls.model.initial) if check == "causal" else HOLDS
+
+    @classmethod
+    def state_of(cls, node: Node) -> Any:
+        """The state of a node for `converges`: what its method `state` returns, or its storage."""
+        state = getattr(node, "state", None)
+        return state() if callable(state) else plain(node.storage)
 
     @classmethod
     def judge_end(cls, history: Sequence[Operation], states: Mapping[str, Any]) -> Verdict:

@@ -1,7 +1,12 @@
 """Errors of an algorithm in a sentence, with the line."""
 
 import re
+import sys
 import traceback
+import warnings
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
 
 
 def tell(error: BaseException, path: str | None, kind: type | None = None) -> str:
@@ -28,6 +33,32 @@ def tell(error: BaseException, path: str | None, kind: type | None = None) -> st
 def function(error: BaseException, path: str) -> str | None:
     """Name the first function of a file that an error came through."""
     return next((frame.name for frame in _frames(error, path)), None)
+
+
+@contextmanager
+def forgotten_awaits(path: str, note: Callable[[str], None]) -> Iterator[None]:
+    """Turn Python's warning about a coroutine that a file makes, and never awaits, into a sentence.
+
+    Args:
+        path: Path of the file.
+        note: Gets the sentence, with the line.
+    """
+    show, depth = warnings.showwarning, sys.get_coroutine_origin_tracking_depth()
+
+    def hear(message: Warning | str, *args: Any, **kwargs: Any) -> None:
+        found = re.search(r"(\w+)' was never awaited\n.*\n  File \"(.*)\", line (\d+), in (.*)", str(message))
+        if found and found[2] == path:
+            note(f"{found[4]}: line {found[3]}: await is missing before {found[1]}(…), in an async def")
+        else:
+            show(message, *args, **kwargs)
+
+    with warnings.catch_warnings(action="always", category=RuntimeWarning):
+        warnings.showwarning = hear
+        sys.set_coroutine_origin_tracking_depth(1)
+        try:
+            yield
+        finally:
+            sys.set_coroutine_origin_tracking_depth(depth)
 
 
 def _frames(error: BaseException, path: str | None) -> list[traceback.FrameSummary]:

@@ -33,6 +33,11 @@ class Hazards:
     reorder: bool = True
     draws: Draws = MANY
 
+    @property
+    def any_timing(self) -> bool:
+        """Whether a timer may fire at any moment, as seen from other nodes."""
+        return bool(self.draws.pauses and self.draws.skews)
+
 
 NETWORK_AND_CRASHES = Hazards()
 """Everything but the loss of storage."""

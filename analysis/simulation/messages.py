@@ -24,6 +24,13 @@ class Write:
 
 
 @dataclass(frozen=True, slots=True)
+class Add:
+    """Add to a counter."""
+
+    amount: int
+
+
+@dataclass(frozen=True, slots=True)
 class Leader:
     """A node tells the gateway that it leads: `self.send(GATEWAY, Leader())`. It repeats this to stay the
     leader.

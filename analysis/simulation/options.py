@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from analysis.simulation import algorithm as algorithms
-from analysis.simulation import delays, faults, run
+from analysis.simulation import delays, exercises, faults, ordered, run, script
 from analysis.simulation.declaring import option, options
 from analysis.simulation.delays import Delay
 from analysis.simulation.faults import Draws, Fault, Storage
@@ -131,6 +131,10 @@ with_clients = options(
     option(
         "--check", click.Choice(run.CHECKS), None, "What must hold; by default what the algorithm promises."
     ),
+    click.option("--script", default="", help="Operations of each client: n1:write/n2:read,n3:read."),
+    click.option("--order", default="", help="Order of all events, as a complete search writes it."),
+    click.option("--answered", is_flag=True, help="Each operation must get an answer."),
+    option("--exercise", click.Choice(list(exercises.ladder())), None, "Check a solution of this exercise."),
 )
 """Adds the options of clients, and the check of what they see."""
 
@@ -154,6 +158,13 @@ def settings_of(file: str, options: dict[str, Any]) -> Settings:
         roles = tuple(Role(role) for role in options.pop("roles").split(","))
     except ValueError:
         raise click.UsageError("--roles: write both, reader or writer, or several with commas") from None
+    if options["script"]:
+        try:
+            options["clients"] = len(script.parse(options["script"]))
+        except ValueError as error:
+            raise click.UsageError(f"--script: {error}") from None
+    elif options["order"]:
+        raise click.UsageError("--order needs the --script that it was found with")
     return Settings(
         file, faults=tuple(schedule), draws=drawn, roles=roles, pause=options.pop("pause_between"), **options
     )
@@ -174,13 +185,20 @@ def read(name: str, words: Sequence[str]) -> Settings:
 
 
 def check_names(settings: Settings, found: algorithms.Algorithm) -> None:
-    """Check that the faults name nodes of the world.
+    """Check that the faults, the script and the order name nodes of the world.
 
     Raises:
         UsageError: They name others.
     """
     nodes = [*(f"n{number}" for number in range(1, settings.nodes + 1)), *found.companions]
     clients = [f"c{number}" for number in range(1, settings.clients + 1)]
+    for steps in script.parse(settings.script).values() if settings.script else ():
+        if unknown := {step.node for step in steps} - set(nodes[: settings.nodes]):
+            raise click.UsageError(f"--script: there is no {min(unknown)}")
+    for _, event in ordered.timetable(settings.order):
+        parts = ordered.EVENT.fullmatch(event)
+        if not parts or parts["party"] not in (nodes if parts["crash"] else [*nodes, *clients]):
+            raise click.UsageError(f"--order: {event!r} is no event of this world")
     for fault in settings.faults:
         known = nodes if isinstance(fault, faults.Crash | faults.Pause | faults.Skew) else [*nodes, *clients]
         for name in faults.names(fault):

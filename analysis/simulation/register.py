@@ -1,13 +1,44 @@
 """A register, for a first algorithm: two methods are enough."""
 
-from typing import Any
+from abc import abstractmethod
+from typing import Any, ClassVar
 
+from analysis.simulation.clients import Client
 from analysis.simulation.messages import Read, Write
 from server.cluster.endpoints import endpoint
 from server.cluster.node import Node
 
 
-class Register(Node):
+class Peer(Node):
+    """A node among equals."""
+
+    client: ClassVar[type[Client]] = Client
+
+    @property
+    def nodes(self) -> tuple[str, ...]:
+        """Ids of all nodes, this one included. A node may ask itself, too."""
+        return tuple(sorted((self.id, *self.others)))
+
+    @property
+    def majority(self) -> int:
+        """Number of nodes of which any two groups have a node in common."""
+        return len(self.nodes) // 2 + 1
+
+
+class Readable(Peer):
+    """A node that clients read."""
+
+    @abstractmethod
+    def read(self) -> Any:
+        """Return the value."""
+
+    @endpoint(Read)
+    def read_for_client(self, message: Read, sender: str) -> Any:
+        """Answer a client's read."""
+        return self.read()
+
+
+class Register(Readable):
     """A node of a register. Clients read and write it, at any node.
 
     class Mine(Register):
@@ -20,28 +51,9 @@ class Register(Node):
     Both may be `async def`, and wait for other nodes.
     """
 
-    def read(self) -> Any:
-        """Return the value."""
-        raise NotImplementedError(f"{type(self).__name__} has no method read(self)")
-
+    @abstractmethod
     def write(self, value: Any) -> Any:
         """Store a value. The write has ended when this returns."""
-        raise NotImplementedError(f"{type(self).__name__} has no method write(self, value)")
-
-    @property
-    def nodes(self) -> tuple[str, ...]:
-        """Ids of all nodes, this one included. A node may ask itself, too."""
-        return tuple(sorted((self.id, *self.others)))
-
-    @property
-    def majority(self) -> int:
-        """Number of nodes of which any two groups have a node in common."""
-        return len(self.nodes) // 2 + 1
-
-    @endpoint(Read)
-    def read_for_client(self, message: Read, sender: str) -> Any:
-        """Answer a client's read."""
-        return self.read()
 
     @endpoint(Write)
     def write_for_client(self, message: Write, sender: str) -> Any:

@@ -6,16 +6,18 @@ from functools import partial
 from typing import Any
 
 from analysis.simulation import algorithm as algorithms
+from analysis.simulation import exercises
 from analysis.simulation.alarm import moving
 from analysis.simulation.algorithm import Algorithm, AlgorithmError
 from analysis.simulation.checkers import convergence
-from analysis.simulation.checkers.history import Operation, Verdict
+from analysis.simulation.checkers.history import HOLDS, Operation, Verdict
 from analysis.simulation.checkers.linearizability import TooManyConfigurationsError
 from analysis.simulation.clients import CHECKS
 from analysis.simulation.contradiction import contradiction
 from analysis.simulation.errors import tell
 from analysis.simulation.loop import StuckError
 from analysis.simulation.network import TooManyMessagesError
+from analysis.simulation.ordered import OrderedWorld
 from analysis.simulation.settings import Settings
 from analysis.simulation.trace import Event, Recorder, TooLongError, plain
 from analysis.simulation.world import World
@@ -94,8 +96,8 @@ def simulate(
     """
     found = algorithms.load(settings.algorithm) if algorithm is None else algorithm
     recorder = Recorder(listener, keep=record) if record or listener else None
-    world = World(settings, found, recorder)
-    check = check_of(settings, found)
+    world = world_of(settings, found, recorder)
+    check = check_of(settings, world.algorithm)
     try:
         with moving(world.loop.progress):
             world.start()
@@ -108,7 +110,7 @@ def simulate(
                 {
                     "t": round(world.now, 6),
                     "e": "verdict",
-                    "check": check,
+                    "check": verdict.check,
                     "holds": verdict.holds,
                     "sentence": verdict.sentence,
                     "operations": list(verdict.operations),
@@ -133,6 +135,12 @@ def simulate(
         world.close()
 
 
+def world_of(settings: Settings, algorithm: Algorithm, recorder: Recorder | None) -> World:
+    """Make the world of some settings."""
+    kind = OrderedWorld if settings.order else World
+    return kind(settings, exercises.applied(settings, algorithm), recorder)
+
+
 def check_of(settings: Settings, algorithm: Algorithm) -> str:
     """The check of a run: the one that was asked for, or the one that the algorithm promises to pass."""
     return settings.check or algorithm.client.check
@@ -148,6 +156,12 @@ def judge(world: World, check: str, *, explain: bool = True) -> Judgement:
     numbered = operations(world)
     if check == "none":
         return Judgement(check, None, "nothing is checked")
+    if world.algorithm.missing:
+        return Judgement(check, None, world.algorithm.missing)
+    if world.settings.answered and world.unanswered and not world.errors:
+        return Judgement(
+            "available", False, f"not available: {world.unanswered[0]} is refused, or has no answer"
+        )
     try:
         verdict = _check(world, check, [operation for _, operation in numbered])
     except (TooManyConfigurationsError, ValueError) as error:
@@ -175,18 +189,21 @@ def judge(world: World, check: str, *, explain: bool = True) -> Judgement:
 
 def _check(world: World, check: str, history: list[Operation]) -> Verdict:
     if check == "converges":
-        found = states(world)
+        try:
+            found = states(world)
+        except Exception as error:
+            world.report("world", "state", error)
+            return HOLDS  # The error leaves the check undecided.
         return convergence.check(found) and world.algorithm.client.judge_end(history, found)
     return world.algorithm.client.judge(check, history)
 
 
 def states(world: World) -> dict[str, Any]:
-    """The state of each node: the plain values that its method `state` returns, or its storage."""
+    """The state of each node."""
     found = {}
     for id in world.nodes[: world.settings.nodes]:
         machine = world.machines[id]
-        state = getattr(machine.node, "state", None)
-        found[id] = state() if callable(state) else plain(machine.stored)
+        found[id] = world.algorithm.client.state_of(machine.node) if machine.node else plain(machine.stored)
     return found
 
 

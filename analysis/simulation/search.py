@@ -163,10 +163,9 @@ def _run(chunk: tuple[Settings, int, int]) -> Found:
 def for_seed(settings: Settings, seed: int, algorithm: Algorithm) -> Settings:
     """The settings of the run of one seed, with the faults that the seed chooses."""
     mine = replace(settings, seed=seed)
-    if not hazards.is_calm(settings):
+    if settings.answered or not hazards.is_calm(settings):
         return mine
-    borne = getattr(algorithm.node, "hazards", hazards.NETWORK_AND_CRASHES)
-    return hazards.choose(mine, borne)
+    return hazards.choose(mine, algorithm.hazards)
 
 
 def written_out(settings: Settings, algorithm: Algorithm) -> Settings:
@@ -182,7 +181,8 @@ def command(settings: Settings) -> str:
     Args:
         settings: The settings, with all faults written out.
     """
-    return shlex.join(["python", "-m", "analysis", "simulate", settings.algorithm, *options_of(settings)])
+    words = [settings.algorithm, *options_of(settings), *(["--once"] if settings.exercise else [])]
+    return shlex.join(["python", "-m", "analysis", "simulate", *words])
 
 
 def options_of(settings: Settings) -> list[str]:

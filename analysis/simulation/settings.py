@@ -45,6 +45,10 @@ class Settings:
         patience: Steps that a client waits for an answer.
         operations: Maximum number of operations of each client; None: as many as fit.
         settle: Steps after the end of the clients, without faults, before `converges` compares the nodes.
+        script: The operations of each client (`script`); empty: they are drawn.
+        order: The order of all events (`ordered`); empty: it follows from the delays.
+        answered: Whether each operation of the script must get an answer.
+        exercise: Name of the exercise whose clients run; None: those of the algorithm.
     """
 
     algorithm: str
@@ -65,6 +69,10 @@ class Settings:
     patience: float = 200.0
     operations: int | None = None
     settle: int = 1000
+    script: str = ""
+    order: str = ""
+    answered: bool = False
+    exercise: str | None = None
 
     def describe(self) -> dict[str, Any]:
         """The settings as values of JSON, for the first line of the trace."""

@@ -97,6 +97,8 @@ class _Shrinker:
                 "repeated: does the algorithm use a real clock, `random`, the order of a set, or variables "
                 "that its nodes share?"
             )
+        if self._start.script:  # Its operations are chosen already, and name their nodes.
+            return Shrunk(simulate(self._start, algorithm=self._algorithm), 1)
         self._limit = max(TIMES_AS_LONG * (time.process_time() - began), LEAST_TIME)
         best = self._calm(first) or self._simplify(self._cut(first), SEEDS)
         best = self._simplify(self._fewest_operations(best), MANY_SEEDS)

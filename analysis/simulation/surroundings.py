@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from analysis.simulation.faults import Storage
 from analysis.simulation.network import Message
 from server.cluster.node import Node, RefusedError
-from server.cluster.surroundings import Envelope, Kind
+from server.cluster.surroundings import Envelope, Handle, Kind
 
 if TYPE_CHECKING:
     from analysis.simulation.world import World
@@ -192,7 +192,7 @@ class Machine:
         self._latest = max(self._latest, self._clock())
         return self._latest / self._loop.steps_per_second
 
-    def call_later(self, seconds: float, callback: Callable[[], None]) -> Timer:
+    def call_later(self, seconds: float, callback: Callable[[], None]) -> Handle:
         """Call a function after a time, by the node's clock."""
         timer = Timer(self, callback)
         steps = seconds * self._loop.steps_per_second / self._factor

@@ -16,12 +16,13 @@ from analysis.simulation import faults
 from analysis.simulation.algorithm import Algorithm
 from analysis.simulation.checkers.history import Operation
 from analysis.simulation.clients import Client
-from analysis.simulation.errors import function, tell
+from analysis.simulation.errors import forgotten_awaits, function, tell
 from analysis.simulation.faults import Crash, Fault, Partition, Pause, Skew, Slow, Storage
 from analysis.simulation.gateway import Gateway
 from analysis.simulation.loop import StuckError, VirtualLoop
 from analysis.simulation.messages import GATEWAY
 from analysis.simulation.network import Message, Network
+from analysis.simulation.script import Scripted
 from analysis.simulation.settings import STEPS_PER_SECOND, Settings
 from analysis.simulation.surroundings import Machine, State
 from analysis.simulation.trace import VERSION, Event, Recorder, plain
@@ -43,24 +44,25 @@ class World:
         recorder: Gets the events; None: nothing is recorded.
     """
 
+    make_loop: type[VirtualLoop] = VirtualLoop
+    make_network: type[Network] = Network
+    make_machine: type[Machine] = Machine
+    follower: type[Scripted] = Scripted
+    """Makes the clients follow a script."""
+
     def __init__(self, settings: Settings, algorithm: Algorithm, recorder: Recorder | None = None) -> None:
         self.settings = settings
         self.algorithm = algorithm
         self.recorder = recorder
-        self.loop = VirtualLoop(STEPS_PER_SECOND)
+        self.loop = self.make_loop(STEPS_PER_SECOND)
         self.loop.set_exception_handler(self._on_loop_error)
-        self.network = Network(self.loop, settings, recorder)
+        self.network = self.make_network(self.loop, settings, recorder)
         main = [f"n{number}" for number in range(1, settings.nodes + 1)]
         self.nodes = (*main, *algorithm.companions)
-        self.machines = {
-            id: Machine(
-                self,
-                id,
-                tuple(other for other in main if other != id),
-                algorithm.companions.get(id, algorithm.node),
-            )
-            for id in self.nodes
-        }
+        self.machines = {id: self._machine(id) for id in self.nodes}
+        self._kind_of_client = algorithm.client
+        if settings.script:
+            self._kind_of_client = type("Client", (self.follower, algorithm.client), {})
         self.gateway = Gateway(self.loop, self.network, main, recorder)
         self.clients: dict[str, Client] = {}
         self.clients_go_on = True
@@ -68,6 +70,8 @@ class World:
         """The operations with their numbers, in the order of their ends; failed ones are left out."""
         self.failed = 0
         """Number of operations that had no effect."""
+        self.unanswered: list[Operation] = []
+        """The operations that have ended without an answer."""
         self.errors: list[str] = []
         """Errors of the code of nodes and clients, as sentences."""
         self._shared = algorithm.shared()
@@ -78,7 +82,7 @@ class World:
         self._open: dict[int, Operation] = {}
         """The operations in progress by number."""
         self._operations = 0
-        self._values = 0
+        self.last_value = 0
         self._last_stamp = 0.0
         self._partition: Partition | None = None
         self._slow: dict[tuple[str, str], float] = {}
@@ -90,12 +94,21 @@ class World:
 
     # -- life ----------------------------------------------------------------------------------------------
 
+    def _machine(self, id: str) -> Machine:
+        others = tuple(other for other in self.nodes[: self.settings.nodes] if other != id)
+        return self.make_machine(self, id, others, self.algorithm.companions.get(id, self.algorithm.node))
+
+    def _client(self, id: str) -> Client:
+        roles = self.settings.roles
+        return self._kind_of_client(self, id, roles[(int(id[1:]) - 1) % len(roles)])
+
+    def _start_client(self, client: Client) -> None:
+        self._tasks.append(self.loop.create_task(client.run(), name=client.id))
+        self._tasks[-1].add_done_callback(partial(self._client_ended, client.id))
+
     def start(self) -> None:
         """Start nodes and clients, and schedule the faults."""
-        settings = self.settings
-        for number in range(1, settings.clients + 1):
-            role = settings.roles[(number - 1) % len(settings.roles)]
-            self.clients[f"c{number}"] = self.algorithm.client(self, f"c{number}", role)
+        self.clients = {f"c{n}": self._client(f"c{n}") for n in range(1, self.settings.clients + 1)}
         self.network.parties = {**self.machines, **self.clients, GATEWAY: self.gateway}
         self.network.steady = set(self.clients)
         schedule = self.schedule()
@@ -117,12 +130,12 @@ class World:
         for machine in self.machines.values():
             machine.start()
         for client in self.clients.values():
-            self._tasks.append(self.loop.create_task(client.run(), name=client.id))
-            self._tasks[-1].add_done_callback(partial(self._client_ended, client.id))
+            self._start_client(client)
 
     def run_until(self, end: float) -> None:
         """Run the world until a time, in steps."""
-        self.loop.run_until(end)
+        with forgotten_awaits(self.algorithm.path, partial(self._note_error, "world")):
+            self.loop.run_until(end)
 
     def step(self) -> bool:
         """Run the world to its next recorded event. Return whether there was one."""
@@ -292,8 +305,8 @@ class World:
 
     def next_value(self) -> int:
         """Return a value that no client has written yet: 1, 2, 3 …"""
-        self._values += 1
-        return self._values
+        self.last_value += 1
+        return self.last_value
 
     def invoke(self, client: str, operation: Operation) -> int:
         """Note that a client calls an operation. Return the number of the operation.
@@ -322,7 +335,9 @@ class World:
             operation: The operation with its result; None: as it was called, without an outcome.
         """
         called = self._open.pop(number)
-        operation = called if operation is None else operation
+        if operation is None:
+            operation = called
+            self.unanswered.append(called)
         if outcome == "failed":
             self.failed += 1
         else:
@@ -339,7 +354,9 @@ class World:
     def report(self, id: str, where: str, error: BaseException) -> None:
         """Note an error of the code of a node or a client."""
         path = self.algorithm.path
-        text = f"{function(error, path) or where}: {tell(error, path, self.algorithm.node)}"
+        self._note_error(id, f"{function(error, path) or where}: {tell(error, path, self.algorithm.node)}")
+
+    def _note_error(self, id: str, text: str) -> None:
         if len(self.errors) < MAX_ERRORS:
             self.errors.append(f"{id}, {text}")
         self._record({"e": "error", "node": id, "text": text})

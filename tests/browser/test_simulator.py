@@ -9,14 +9,16 @@ from collections.abc import AsyncIterator, Iterator
 from functools import partial
 from http.server import ThreadingHTTPServer
 from pathlib import Path
+from time import monotonic
 
 import pytest
 import pytest_asyncio
 from playwright.async_api import Browser, Locator, Page, Route, expect
 
-from analysis.simulation import algorithm
+from analysis.simulation import algorithm, exercises
 from analysis.simulation.page import runtime, site
 from tests.browser.conftest import check_sizes_and_schemes, is_complaint
+from tests.unit.simulation.half_solutions import MISTAKES, WAITS, half, right, shipped
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
@@ -70,6 +72,7 @@ async def simulator(opened: tuple[Page, list[str]]) -> AsyncIterator[Page]:
     if await page.locator("#stop").is_enabled():
         await press(page, "Stop")
     await is_ready(page)
+    await press(page, "Playground")
     await page.locator("#settings").evaluate("form => form.reset()")
     await choose(page, "example")
     yield page
@@ -150,8 +153,10 @@ async def test_each_shipped_algorithm_runs(simulator: Page) -> None:
 
 async def test_a_violation_is_found_among_a_few_seeds(simulator: Page, tmp_path: Path) -> None:
     await choose(simulator, "majority")
+    await simulator.get_by_label("More options").fill("--patience 300")  # This leaves small worlds out.
     await press(simulator, "Find a violation")
     await expect(simulator.locator("#verdict")).to_contain_text("✗ not linearizable", timeout=LOADS_WITHIN)
+    await press(simulator, "Take these options")
     assert int(await simulator.get_by_role("spinbutton", name="Seed").input_value()) < 100
     listed = simulator.locator("#contradictions li")
     await expect(listed.first).to_have_text(re.compile(r"^c\d (write\(\d+\)|read\(\) → \d+), \d+–\d+$"))
@@ -166,6 +171,58 @@ async def test_a_violation_is_found_among_a_few_seeds(simulator: Page, tmp_path:
         await press(simulator, "Download the replay")
     await (await download.value).save_as(tmp_path / "replay.html")
     assert '"holds":false' in (tmp_path / "replay.html").read_text()
+
+
+async def test_a_search_leaves_the_options_as_they_are(simulator: Page) -> None:
+    for name in ("example", "majority"):
+        await choose(simulator, name)
+        await press(simulator, "Find a violation")
+        await expect(simulator.locator("#note")).to_contain_text("Wrong in a run of 3", timeout=LOADS_WITHIN)
+        await expect(simulator.locator("#verdict")).to_contain_text("✗ not linearizable")
+        await expect(simulator.locator("#found")).to_contain_text("--order")
+        await expect(simulator.get_by_label("More options")).to_have_value("")
+    await press(simulator, "Take these options")
+    await expect(simulator.get_by_label("More options")).to_have_value(re.compile("--order"))
+
+
+async def check(page: Page, exercise: str, source: str) -> None:
+    await page.locator("#ladder").get_by_text(exercise).click()
+    await page.locator("#code").fill(source)
+    await press(page, "Check my solution")
+    await is_ready(page)
+
+
+async def test_an_exercise_is_done_and_the_next_goes_on_from_it(simulator: Page) -> None:
+    await check(simulator, "copies", half("copies", "await self", "self"))
+    await expect(simulator.locator("#note")).to_contain_text("line 20: await is missing")
+    await expect(simulator.locator("#output")).to_be_empty()
+    await check(simulator, "copies", half("copies", WAITS, "pass"))
+    await expect(simulator.locator("#note")).to_contain_text("The usual mistake: the write returns before")
+    await expect(simulator.locator("#ladder .done")).to_have_count(0)
+    await check(simulator, "copies", right("copies"))
+    await expect(simulator.locator("#verdict")).to_contain_text("✓ copies: right in all")
+    await expect(simulator.locator("#ladder .done")).to_have_text("1. copies ✓")
+    await press(simulator, "2. majority")
+    await expect(simulator.locator("#code")).to_have_value(right("copies"))
+    await simulator.get_by_text("Hint 1").click()
+    await expect(simulator.get_by_text("Any two majorities have")).to_have_count(1)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("exercise", exercises.ladder())
+async def test_each_mistake_is_named_within_half_a_minute(simulator: Page, exercise: str) -> None:
+    seconds = []
+    for _, old, new, words in (row for row in MISTAKES if row[0] == exercise):
+        began = monotonic()
+        await check(simulator, exercise, half(exercise, old, new))
+        await expect(simulator.locator("#note")).to_contain_text(words.replace("`", ""))
+        await expect(simulator.locator("#verdict")).to_contain_text("✗")
+        seconds.append(monotonic() - began)
+    await check(simulator, exercise, shipped(exercise))
+    await expect(simulator.locator("#verdict")).to_contain_text("right in all")
+    await expect(simulator.locator("#verdict")).not_to_contain_text("the first")
+    print(f"{exercise}: at most {max(seconds):.1f} s")
+    assert max(seconds) < 30
 
 
 async def test_a_run_pauses_at_a_violation_and_goes_on(simulator: Page) -> None:

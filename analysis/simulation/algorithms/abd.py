@@ -27,7 +27,6 @@ from typing import Any, ClassVar, NamedTuple
 
 from analysis.simulation.clients import Client
 from analysis.simulation.messages import Read, Write
-from analysis.simulation.settings import Role
 from server.cluster.endpoints import endpoint
 from server.cluster.node import Node
 
@@ -75,7 +74,7 @@ class Registers(Client):
     async def operate(self) -> None:
         """Read or write one of the registers."""
         key = self.rng.choice("xy")
-        if self.role is Role.READER or (self.role is Role.BOTH and self.rng.random() < 0.5):
+        if self.reads_next():
             await self.call("read", Read(key), key=key)
         else:
             value = self.world.next_value()

@@ -16,24 +16,14 @@ It breaks
   behind the greater sum that the others remember of it.
 """
 
-from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, ClassVar
+from typing import ClassVar
 
-from analysis.simulation.checkers.history import HOLDS, Operation, Specification, Verdict
-from analysis.simulation.checkers.models import Counter
 from analysis.simulation.clients import Client
-from analysis.simulation.messages import Read
-from analysis.simulation.settings import Role
+from analysis.simulation.exercises.clients import CounterClient
+from analysis.simulation.messages import Add, Read
 from server.cluster.endpoints import endpoint, timer
 from server.cluster.node import Node
-
-
-@dataclass(frozen=True, slots=True)
-class Add:
-    """A client adds to the counter."""
-
-    amount: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,33 +31,6 @@ class Sums:
     """What a node knows: for each node, the sum of what was added there."""
 
     sums: dict[str, int]
-
-
-class CounterClient(Client):
-    """A client that adds 1, 2 or 3, and reads the count."""
-
-    model: ClassVar[Specification] = Counter()
-    check: ClassVar[str] = "converges"
-
-    async def operate(self) -> None:
-        """Add or read."""
-        if self.role is Role.READER or (self.role is Role.BOTH and self.rng.random() < 0.5):
-            await self.call("read", Read())
-        else:
-            amount = self.rng.randint(1, 3)
-            await self.call("add", Add(amount), argument=amount)
-
-    @classmethod
-    def judge_end(cls, history: Sequence[Operation], states: Mapping[str, Any]) -> Verdict:
-        """Check that each addition with an answer counts once, and each other one at most once."""
-        additions = [operation for operation in history if operation.kind == "add"]
-        least = sum(operation.argument for operation in additions if operation.completed)
-        most = sum(operation.argument for operation in additions)
-        for node, count in states.items():
-            if not least <= count <= most:
-                expected = f"{least}" if least == most else f"{least} to {most}"
-                return Verdict(False, f"{node} counts {count} in the end, and {expected} were added")
-        return HOLDS
 
 
 class GossipCounter(Node):

@@ -8,6 +8,8 @@ Commands come as JSON, and each gets one reply:
   `heal` call the method of `World` of that name; further keys are its arguments.
 - `{"do": "find", …}` runs some seeds, and `{"do": "shorten"}` looks for a shorter run whose check fails too.
   The reply has the `options` of the run that was found.
+- `{"do": "examine", …}` begins the trials of an exercise, or of small worlds, and `{"do": "go on"}` works on
+  them for a moment. The reply has the `findings` so far, and in the end a `grade` with its `summary`.
 - `{"do": "replay"}` gets the `replay` as HTML.
 
 The reply has the new `events` of the trace, the time `now`, the `verdict` as it stands, whether the run has
@@ -20,7 +22,7 @@ import json
 import re
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import redirect_stderr, redirect_stdout
 from dataclasses import asdict, replace
 from types import CodeType
@@ -30,7 +32,7 @@ import click
 
 from analysis.simulation import algorithm as algorithms
 from analysis.simulation import options as commands
-from analysis.simulation import replay, run, search, shrink
+from analysis.simulation import replay, run, search, shrink, trials
 from analysis.simulation.errors import tell
 from analysis.simulation.faults import Storage
 from analysis.simulation.settings import Settings
@@ -50,6 +52,8 @@ SEARCH_SECONDS = 0.3
 """Duration of a part of a search. Between two parts the page shows how far it is."""
 CALM_SEEDS = 30
 """Number of seeds that are tried as the options say, before each seed draws faults too."""
+EFFORT = 100_000
+"""Limit of the search of each small world outside of exercises."""
 SHORTEN_RUNS = 600
 """Maximum number of runs to shorten one."""
 MANY_TURNS = 200_000
@@ -67,6 +71,7 @@ class Player:
         self._told = 0
         self._verdict: Reply | None = None
         self._next_check = 0.0
+        self._examining: Iterator[Reply] = iter(())
 
     def answer(self, text: str) -> str:
         """Carry out a command, and return the reply, both as JSON."""
@@ -76,6 +81,8 @@ class Player:
             "open": self._open,
             "run": self._run,
             "find": self._find,
+            "examine": self._examine,
+            "go on": self._go_on,
             "shorten": self._shorten,
             "replay": self._replay,
         }
@@ -104,7 +111,7 @@ class Player:
             self._world.close()
         self._world, self._events, self._told, self._verdict, self._next_check = None, [], 0, None, 0.0
         found, settings = _read(code, name, options)
-        self._world = World(settings, found, Recorder(self._events.append, keep=False))
+        self._world = run.world_of(settings, found, Recorder(self._events.append, keep=False))
         self._world.start()
         return self._news()
 
@@ -127,6 +134,10 @@ class Player:
         return self.world.now >= self.world.settings.steps
 
     @property
+    def _unavailable(self) -> bool:
+        return self.world.settings.answered and bool(self.world.unanswered)
+
+    @property
     def _check_name(self) -> str:
         return run.check_of(self.world.settings, self.world.algorithm)
 
@@ -143,7 +154,7 @@ class Player:
         began = time.monotonic()
         if began < self._next_check and not self._ended:
             return
-        if self._check_name == "converges" and not self._ended:
+        if self._check_name == "converges" and not self._ended and not self._unavailable:
             judgement = run.Judgement("converges", None, "converges: the end of the run will tell")
         else:
             judgement = run.judge(self.world, self._check_name)
@@ -157,6 +168,20 @@ class Player:
         return {"replay": replay.make(line(event) for event in [*self._events, last]).html}
 
     # -- many worlds ---------------------------------------------------------------------------------------
+
+    def _examine(self, code: str, name: str, options: list[str]) -> Reply:
+        with silent():
+            found, settings = _read(code, name, options)
+        if settings.exercise:
+            planned = trials.of_exercise(settings.exercise, name)
+        else:
+            planned = trials.small_worlds(settings, found, EFFORT)
+        self._examining = _examination(planned, found)
+        return {"findings": []}
+
+    def _go_on(self) -> Reply:
+        with silent():
+            return next(self._examining)
 
     def _find(self, code: str, name: str, options: list[str], skip: int) -> Reply:
         """Run seeds for a moment. The reply says how many, and has the options of a run whose check fails.
@@ -185,6 +210,26 @@ class Player:
         settings = replace(self.world.settings, steps=steps)
         found = shrink.shrink(settings, algorithm=self.world.algorithm, most_runs=SHORTEN_RUNS)
         return {"options": search.options_of(found.outcome.settings)}
+
+
+def _examination(planned: list[trials.Trial], algorithm: algorithms.Algorithm) -> Iterator[Reply]:
+    """Go through trials, and yield a reply after each moment."""
+    found: list[trials.Finding] = []
+    last, told = trials.Finding(trials.Grade.RIGHT, ""), time.monotonic()
+    for trial in planned:
+        for last in trials.attempt(trial, algorithm):
+            if time.monotonic() > told + SEARCH_SECONDS:
+                yield {"findings": [each.sentence for each in (*found, last)], "of": len(planned)}
+                told = time.monotonic()
+        found.append(last)
+        if last.grade is not trials.Grade.RIGHT:
+            break
+    yield {
+        "findings": [each.sentence for each in found],
+        "grade": last.grade.name.lower(),
+        "summary": trials.summary(found) if found else "",
+        "options": last.run and search.options_of(last.run),
+    }
 
 
 def start(busy: Callable[[int], object]) -> Callable[[str], str]:

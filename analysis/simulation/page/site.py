@@ -18,6 +18,7 @@ import click
 import analysis
 import server
 from analysis.simulation import algorithm as algorithms
+from analysis.simulation import exercises
 from analysis.simulation.page import runtime
 
 STATIC = Path(__file__).parent / "static"
@@ -39,8 +40,12 @@ PARTS = ((analysis, "simulation"), (server, ""), (click, ""))
 """Packages and their parts that run in the browser."""
 
 
-def build(folder: Path) -> None:
+def build(folder: Path, *, solutions: bool = True) -> None:
     """Write the page to a folder. Older files of it are replaced.
+
+    Args:
+        folder: The folder.
+        solutions: Whether it has the solutions of the exercises, and the algorithms that are some.
 
     Raises:
         MissingError: Python for the browser cannot be had.
@@ -51,12 +56,25 @@ def build(folder: Path) -> None:
     runtime.unpack(python)
     for path in STATIC.iterdir():
         shutil.copyfile(path, folder / ("index.html" if path.name == "page.html" else path.name))
-    (folder / "algorithms.json").write_text(json.dumps(offered()), encoding="utf-8")
+    ladder = exercises.ladder()
+    answers = {name: algorithms.SHIPPED.parent / each.solution for name, each in ladder.items()}
+    hidden = set() if solutions else {*answers.values(), algorithms.SHIPPED / "abd.py"}
+    tasks = [
+        {
+            "name": name,
+            **{field: getattr(each, field) for field in ("text", "hints", "start", "options")},
+            "solution": answers[name].read_text(encoding="utf-8") if solutions else None,
+        }
+        for name, each in ladder.items()
+    ]
+    shown = [each for each in offered() if algorithms.SHIPPED / f"{each['name']}.py" not in hidden]
+    (folder / "algorithms.json").write_text(json.dumps(shown), encoding="utf-8")
+    (folder / "exercises.json").write_text(json.dumps(tasks), encoding="utf-8")
     with zipfile.ZipFile(folder / "simulator.zip", "w", zipfile.ZIP_DEFLATED) as archive:
         for package, part in PARTS:
             top = Path(str(package.__file__)).parent
             for path in sorted({top / "__init__.py", *(top / part).rglob("*")}):
-                if path.suffix in (".py", ".js", ".css", ".html"):
+                if path.suffix in (".py", ".js", ".css", ".html", ".toml") and path not in hidden:
                     archive.write(path, path.relative_to(top.parent).as_posix())
 
 
@@ -85,18 +103,19 @@ class Files(SimpleHTTPRequestHandler):
         """Print nothing for each request."""
 
 
-def serve(port: int | None) -> None:
+def serve(port: int | None, *, solutions: bool = True) -> None:
     """Serve the page until Ctrl-C, and print its address.
 
     Args:
         port: The port on 127.0.0.1; 0: a free one; None: the usual one, or a free one if that is taken.
+        solutions: See `build`.
 
     Raises:
         MissingError: Python for the browser cannot be had.
         OSError: The port is taken.
     """
     with tempfile.TemporaryDirectory() as folder:
-        build(Path(folder))
+        build(Path(folder), solutions=solutions)
         files = partial(Files, directory=folder)
         try:
             listener = ThreadingHTTPServer((HOST, PORT if port is None else port), files)

@@ -9,6 +9,7 @@ import sys
 import tarfile
 import threading
 import urllib.request
+import zipfile
 from collections.abc import Sequence
 from http.server import ThreadingHTTPServer
 from pathlib import Path
@@ -215,3 +216,14 @@ def test_the_page_takes_no_file() -> None:
     refused = CliRunner().invoke(commands, ["simulate", "majority", "--serve"])
     assert refused.exit_code == 2
     assert "the page takes no FILE" in refused.output
+
+
+@pytest.mark.usefixtures("package")
+def test_an_export_can_leave_the_solutions_out(tmp_path: Path) -> None:
+    for options, shown in (([], True), (["--no-solutions"], False)):
+        CliRunner().invoke(commands, ["simulate", "--export", str(tmp_path), *options])
+        with zipfile.ZipFile(tmp_path / "simulator.zip") as archive:
+            packed = b"".join(map(archive.read, archive.namelist())).decode()
+        offered = "".join(path.read_text() for path in tmp_path.glob("*.json"))
+        for name in ("Solution", "Abd", "Majority", "WriteAll", "GossipCounter"):
+            assert (f"class {name}(" in packed, f"class {name}(" in offered) == (shown, shown)

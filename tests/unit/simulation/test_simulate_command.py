@@ -302,3 +302,9 @@ def test_the_solutions_of_the_lesson_hold_as_far_as_it_says(tmp_path: Path) -> N
     assert last.count("message.copy > self.copy") == last.count("Put(newest)") == 1
     (tmp_path / "last.py").write_text(last)
     assert "no check fails" in simulate(tmp_path / "last.py", "--steps", 500, "--search", 20).stdout
+
+
+def test_the_complete_search_of_the_page_is_true() -> None:
+    shown = re.search(r"\$ python -m analysis simulate ([^\n]* --complete)\n(.*?)```", PAGE, re.DOTALL)
+    assert shown
+    assert simulate(*shown[1].split()).stdout == shown[2]

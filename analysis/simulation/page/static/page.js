@@ -4,6 +4,7 @@
 import { Run, brief, describe, describeOperation, showTime, stored } from "./model.js";
 import { make, showTip } from "./draw.js";
 import { Editor } from "./editor.js";
+import { Ladder, prose } from "./ladder.js";
 import { Simulation, pack, unpack } from "./link.js";
 import { World } from "./world.js";
 
@@ -27,8 +28,11 @@ const FIELDS = {
 const byId = (id) => document.getElementById(id);
 const editor = new Editor(byId("code"), byId("lines"), byId("colours"));
 
-/** What the page does: `empty`, `busy`, `running` or `paused`. A simulation is open when it runs or is paused. */
-const page = { state: "empty", ready: false, run: new Run(), shown: 0, known: 0, stamp: 0, opened: null, changed: false, asking: false, algorithms: [] };
+/** What the page does: `empty`, `busy`, `running` or `paused`. A simulation is open when it runs or is paused.
+ *  `found` has the options of a run that a search has found, `result` what a search says while no run is shown. */
+const page = { found: null, result: null, state: "empty", ready: false, run: new Run(), shown: 0, known: 0, stamp: 0, opened: null, changed: false, asking: false, algorithms: [] };
+
+const ladder = new Ladder(await (await fetch("exercises.json")).json(), chooseExercise);
 
 const simulation = new Simulation({
   ready(ready) {
@@ -94,16 +98,22 @@ function options() {
     const { value } = byId(id);
     if (value !== usual) words.push(option, factor === 100 ? String(Number(value) / 100) : value);
   }
+  if (ladder.chosen) words.push("--exercise", ladder.chosen.name);
   return [...words, ...byId("set-more").value.split(/\s+/).filter(Boolean)];
 }
 
 /** Show options in their fields. */
 function fill(words) {
   const left = [...words];
+  if (left.includes("--exercise")) left.splice(left.indexOf("--exercise"), 2);
   for (const [option, [id, usual, factor]] of Object.entries(FIELDS)) {
     const place = left.indexOf(option);
     const value = place < 0 ? usual : left.splice(place, 2)[1];
     byId(id).value = factor === 100 ? String(Number((Number(value) * 100).toPrecision(6))) : value;
+    if (byId(id).validity.rangeOverflow) {
+      byId(id).value = usual;
+      left.push(option, value);
+    }
   }
   byId("set-more").value = left.join(" ");
 }
@@ -129,6 +139,7 @@ async function takeLink() {
   if (location.hash.length < 2) return false;
   try {
     const { name, code, options: words } = await unpack(location.hash.slice(1));
+    ladder.choose(words.includes("--exercise") ? words[words.indexOf("--exercise") + 1] : "");
     byId("algorithm").value = code === undefined ? name : OWN;
     editor.text = code ?? chosen().code;
     fill(words);
@@ -142,19 +153,20 @@ async function takeLink() {
 
 // -- commands --------------------------------------------------------------------------------------------------
 
-/** Open a simulation. Returns whether the algorithm and the options are right. */
-async function open() {
+/** Open a simulation, with the user's options or those of a run that was found. Returns whether the algorithm and the options are right. */
+async function open(found = null) {
   if (!byId("settings").reportValidity()) return false;
-  Object.assign(page, { run: new Run(), shown: 0, known: 0, opened: present() });
+  Object.assign(page, { run: new Run(), shown: 0, known: 0, opened: present(), result: null });
+  offer(found);
   byId("output").textContent = "";
   note(null);
   editor.mark(null);
   enter("busy");
-  const reply = await ask({ do: "open", ...opening() });
+  const reply = await ask({ do: "open", ...opening(), options: found ?? options() });
   if (reply.stopped) return false;
   if (reply.refused) {
-    enter("empty");
     preview();
+    conclude("It cannot run.", null);
     return false;
   }
   world.show(page.run);
@@ -187,33 +199,68 @@ function stop() {
   enter("empty");
 }
 
-/** Open a run whose check fails, and run it up to there. */
-async function showViolation(words) {
-  fill(words);
-  if (!(await open())) return;
+/** Show the options of a run that was found beside the user's own. */
+function offer(words) {
+  page.found = words;
+  byId("found").hidden = !words;
+  byId("found-options").textContent = words?.join(" ") ?? "";
+}
+
+/** Open a run whose check fails, run it up to there, and say why. */
+async function showViolation(words, why) {
+  if (!(await open(words))) return;
   enter("busy");
   let reply = {};
-  while (page.run.verdict?.holds !== false && !reply.ended && !reply.stopped && !reply.refused) reply = await ask({ do: "run", until: page.known + LEAP });
-  if (!reply.stopped) enter("paused");
+  while (page.run.verdict?.holds !== false && !reply.ended && !reply.stopped && !reply.refused) {
+    reply = await ask({ do: "run", until: page.known + Math.max(LEAP, page.known / 10) });
+  }
+  if (reply.stopped) return;
+  if (why) note(why[0].toUpperCase() + why.slice(1), true);
+  enter("paused");
+}
+
+/** Say what a search has come to, in the place of the verdict. */
+function conclude(sentence, holds, state = "empty") {
+  page.result = { sentence, holds };
+  enter(state);
+}
+
+/** Go through the trials of the exercise, or through small worlds. Returns the last reply. */
+async function examine(subject) {
+  let reply = await ask({ do: "examine", ...subject });
+  while (reply.findings) {
+    byId("covered").hidden = !reply.findings.length;
+    byId("findings").replaceChildren(...reply.findings.map((finding) => make("li", finding)));
+    if (reply.grade) break;
+    if (reply.of) conclude(`Trial ${reply.findings.length} of ${reply.of} …`, null, "busy");
+    reply = await ask({ do: "go on" });
+  }
+  return reply;
 }
 
 async function find() {
   if (!byId("settings").reportValidity()) return undefined;
   preview();
-  enter("busy");
+  note(null);
   editor.mark(null);
+  conclude("Looking for a violation …", null, "busy");
+  const subject = opening();
   const began = performance.now();
-  let skip = 0;
-  while (performance.now() - began < SEARCH) {
-    note(`Looking for a violation: ${skip} seeds tried`);
-    const reply = await ask({ do: "find", ...opening(), skip });
+  let reply = await examine(subject);
+  if (reply.stopped) return undefined;
+  const { grade, summary } = reply;
+  ladder.judge(grade === "right");
+  if (reply.options) return showViolation(reply.options, grade === "wrong" && summary);
+  if (grade === "fails") return conclude(`No verdict: ${summary}`, null);
+  if (grade && ladder.chosen) return conclude(`${ladder.chosen.name}: ${summary}.`, true);
+  while (!reply.refused && (!reply.tried || performance.now() - began < SEARCH)) {
+    conclude(`Looking for a violation: ${reply.tried ?? 0} seeds tried`, null, "busy");
+    reply = await ask({ do: "find", ...subject, skip: reply.tried ?? 0 });
     if (reply.stopped) return undefined;
-    if (reply.refused) return enter("empty");
     if (reply.options) return showViolation(reply.options);
-    skip = reply.tried;
   }
-  note(`No violation in ${skip} seeds. Unless the options name faults, most of them had losses, crashes and partitions.`);
-  return enter("empty");
+  if (reply.refused) return conclude("It cannot run.", null);
+  return conclude(`No violation in ${reply.tried} seeds${summary && `, and ${summary}`}.`, true);
 }
 
 async function shorten() {
@@ -229,7 +276,9 @@ async function shorten() {
 function preview() {
   const names = (letter, id) => Array.from({ length: Math.min(10, Math.max(1, byId(id).value)) }, (_, index) => `${letter}${index + 1}`);
   page.run = Run.of([{ e: "run", seed: null, nodes: names("n", "set-nodes"), clients: names("c", "set-clients") }]);
-  Object.assign(page, { shown: 0, known: 0, changed: true });
+  Object.assign(page, { shown: 0, known: 0, changed: true, result: null });
+  offer(null);
+  byId("covered").hidden = true;
   byId("output").textContent = "";
   world.show(page.run);
 }
@@ -269,19 +318,19 @@ function nameRun() {
 
 function note(text, wrong = false) {
   byId("note").hidden = !text;
-  byId("note").textContent = text ?? "";
+  byId("note").replaceChildren(prose("span", text ?? ""));
   byId("note").classList.toggle("wrong", wrong);
 }
 
 function showVerdict() {
-  const { verdict } = page.run;
+  const verdict = page.run.verdict ?? page.result;
   const kind = verdict?.holds === true ? "holds" : verdict?.holds === false ? "violated" : "open";
   const violation = `✗ not ${verdict?.check}. These operations contradict each other:`;
-  const text = page.run.violating().size ? violation : { holds: "✓ ", violated: "✗ ", open: "" }[kind] + (verdict?.sentence ?? "Nothing has run yet.");
+  const text = page.run.violating().size && verdict.check !== "converges" ? violation : { holds: "✓ ", violated: "✗ ", open: "" }[kind] + (verdict?.sentence ?? "Nothing has run yet.");
   if (byId("verdict").textContent === text) return;
   byId("verdict").textContent = text;
   byId("verdict").className = `verdict ${kind}`;
-  byId("shorten").hidden = kind !== "violated";
+  byId("shorten").hidden = kind !== "violated" || (page.found ?? options()).includes("--script");
   byId("contradictions").replaceChildren(...Array.from(page.run.violating(), (id) => make("li", describeOperation(page.run.operations.get(id)))));
 }
 
@@ -359,33 +408,30 @@ function frame(stamp) {
 
 // -- the start -------------------------------------------------------------------------------------------------
 
-function keep(text) {
-  try {
-    if (text === undefined) return localStorage.getItem("algorithm");
-    localStorage.setItem("algorithm", text);
-  } catch {
-    // Without storage, a text lives as long as its page.
-  }
-  return null;
-}
-
 async function offerAlgorithms() {
   page.algorithms = await (await fetch("algorithms.json")).json();
   for (const { name, promise } of page.algorithms) byId("algorithm").append(make("option", name, { value: name, title: promise }));
   byId("algorithm").prepend(make("option", "your text", { value: OWN }));
-  if (await takeLink()) return;
-  const own = keep();
+  if (!(await takeLink())) chooseExercise();
+}
+
+/** Show the text and the options of the chosen exercise, or of the playground. */
+function chooseExercise() {
+  fill(ladder.chosen?.options.split(" ").filter(Boolean) ?? []);
+  stop();
+  editor.mark(null);
+  const own = ladder.text();
   byId("algorithm").value = own ? OWN : page.algorithms[0].name;
   editor.text = own ?? page.algorithms[0].code;
 }
 
 function chooseAlgorithm() {
-  editor.text = chosen()?.code ?? keep() ?? page.algorithms[0].code;
+  editor.text = chosen()?.code ?? ladder.text() ?? page.algorithms[0].code;
   nameRun();
 }
 
 function onKey(event) {
-  if (event.ctrlKey || event.altKey || event.metaKey || event.target.closest("input, select, textarea, button, .scroll")) return;
+  if (event.ctrlKey || event.altKey || event.metaKey || event.target.closest("input, select, textarea, button, summary, pre, code, .scroll")) return;
   const act = { " ": play, ArrowRight: step }[event.key];
   if (!act) return;
   event.preventDefault();
@@ -406,6 +452,13 @@ function listen() {
   press("find", find);
   press("stop", stop);
   press("shorten", shorten);
+  press("take", () => {
+    fill(page.found);
+    page.opened = JSON.stringify({ ...JSON.parse(page.opened), options: options() });
+    offer(null);
+    nameRun();
+  });
+  press("save", () => make("a", "", { href: `data:text/x-python,${encodeURIComponent(editor.text)}`, download: `${ladder.chosen?.name ?? "mine"}.py` }).click());
   press("share", share);
   press("replay", () => replay((address) => window.open(address)));
   press("download", () => replay((address) => make("a", "", { href: address, download: `replay-seed-${page.run.header.seed}.html` }).click()));
@@ -417,7 +470,7 @@ function listen() {
     nameRun();
   });
   byId("settings").addEventListener("submit", (event) => event.preventDefault());
-  byId("code").addEventListener("input", () => { byId("algorithm").value = OWN; keep(editor.text); nameRun(); });
+  byId("code").addEventListener("input", () => { byId("algorithm").value = OWN; ladder.save(editor.text); nameRun(); });
   byId("speed").addEventListener("input", () => { page.changed = true; });
   byId("world").addEventListener("pointermove", (event) => showTip(byId("tip"), world.drag ? null : world.tell(event.target), event));
   byId("world").addEventListener("pointerleave", () => { byId("tip").hidden = true; });

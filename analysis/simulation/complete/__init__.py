@@ -1,0 +1,1 @@
+"""The complete search of small worlds: every order of their events."""

@@ -1,0 +1,103 @@
+"""The fingerprint of all that some objects can reach: two nodes with the same one behave alike from now on.
+
+It errs on one side only. An object that cannot be looked into equals nothing, so the search takes longer,
+and misses no run.
+"""
+
+import asyncio
+import gc
+import random
+import types
+from collections.abc import Hashable, Iterable
+from enum import Enum
+from typing import Any
+
+_PLAIN = frozenset({type(None), int, str, bytes})
+_LASTING = (type, types.ModuleType, types.CodeType, Enum)
+"""Kinds of objects that are the same in each run."""
+
+
+class Fingerprint:
+    """A fingerprint that grows.
+
+    Args:
+        outside: Objects that are not looked into.
+    """
+
+    def __init__(self, *outside: object) -> None:
+        self._marks: list[Hashable] = []
+        self._met = {id(each): (place, each) for place, each in enumerate(outside)}
+        """The number of each object that can change, so that two names of one list differ from two lists."""
+
+    def __contains__(self, value: object) -> bool:
+        return id(value) in self._met
+
+    def add(self, *values: Any) -> "Fingerprint":
+        """Add objects, and all that they reach."""
+        mark, met, waiting = self._marks.append, self._met, list(values)
+        while waiting:
+            value = waiting.pop()
+            kind = type(value)
+            if kind in _PLAIN or isinstance(value, _LASTING):
+                mark(value)
+            elif kind is bool or kind is float:  # 1, 1.0 and True are equal, and not the same.
+                mark((kind, repr(value)))
+            elif isinstance(value, tuple):
+                mark((kind, len(value)))
+                waiting += value
+            elif id(value) in met:
+                mark((None, met[id(value)][0]))
+            else:
+                met[id(value)] = len(met), value
+                try:
+                    parts = list(_parts(value))
+                except TypeError:
+                    mark(object())
+                else:
+                    mark((kind, len(parts)))
+                    waiting += parts
+        return self
+
+    def value(self) -> Hashable:
+        """The fingerprint as a value that can be compared."""
+        return tuple(self._marks)
+
+
+def callbacks(future: "asyncio.Future[Any]") -> list[Any]:
+    """The functions that wait for a future."""
+    return [callback for callback, _ in future._callbacks or ()]
+
+
+def _parts(value: Any) -> Iterable[Any]:
+    """What an object consists of.
+
+    Raises:
+        TypeError: That is unknown.
+    """
+    kind = type(value)
+    if kind is dict:
+        return [*value, *value.values()]
+    if kind in (list, set, frozenset):
+        return list(value)
+    if kind is types.CellType or kind is types.MethodType or kind.__name__ == "FutureIter":
+        return gc.get_referents(value)
+    if kind is types.FunctionType:
+        return value.__code__, value.__closure__, value.__defaults__, value.__kwdefaults__
+    if kind is types.CoroutineType or kind is types.GeneratorType:
+        frame = value.cr_frame if kind is types.CoroutineType else value.gi_frame
+        if frame is None:
+            return ()
+        names = tuple(frame.f_locals)
+        # The collector also sees what has no name: the iterator of a loop, or the left half of `a + await b`.
+        return frame.f_lasti, names, *(each for each in gc.get_referents(value) if each is not frame)
+    if isinstance(value, asyncio.Future):
+        work = value.get_coro() if isinstance(value, asyncio.Task) else getattr(value, "__dict__", None)
+        return value._state, value._result, value._exception, work, *callbacks(value)  # type: ignore[attr-defined]
+    if kind is asyncio.TimerHandle:
+        return () if value.cancelled() else (value.when(), value._callback, value._args)
+    if kind is random.Random:
+        return (hash(value.getstate()),)
+    pickled = value.__reduce_ex__(4)
+    if isinstance(pickled, str):
+        return (pickled,)
+    return *pickled[:3], *(tuple(items or ()) for items in pickled[3:5])

@@ -1,0 +1,1 @@
+"""Solutions of the exercises for which no algorithm ships. An export can leave them out."""

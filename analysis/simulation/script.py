@@ -1,0 +1,114 @@
+"""Clients that follow a script, such as `n1:write/n2:read,n3:read`: one writes at n1, another reads twice.
+
+A step may name the value of an update, and the time before which it does not begin: `n1:write=7@300`. Any
+class of clients can follow a script. It draws its operations as always, and those of other kinds are dropped
+before they begin.
+"""
+
+import asyncio
+import re
+from collections import Counter
+from collections.abc import Hashable
+from contextlib import suppress
+from functools import cache
+from itertools import count
+from typing import Any, NamedTuple
+
+from analysis.simulation.clients import Client
+from server.cluster.node import NoAnswerError
+
+DRAWS = 200
+"""Maximum number of draws for one step. In the first half of them, only one key is taken, so that the
+operations of all clients meet."""
+STEP = re.compile(r"(n\d+):([\w-]+)(?:=(\d{1,9}))?(?:@(\d{1,8}))?")
+
+
+class Step(NamedTuple):
+    """One operation of a script."""
+
+    node: str
+    kind: str
+    value: int
+    at: int
+
+
+@cache
+def parse(script: str) -> dict[str, list[Step]]:
+    """Read the steps of each client.
+
+    Raises:
+        ValueError: The text is no script.
+    """
+    values = count(1)
+
+    def step(text: str) -> Step:
+        if not (found := STEP.fullmatch(text)):
+            raise ValueError(f"{text!r} is no operation: write n1:read, or n1:write=7@300")
+        return Step(found[1], found[2], int(found[3] or next(values)), int(found[4] or 0))
+
+    return {f"c{n}": [*map(step, text.split(","))] for n, text in enumerate(script.split("/"), 1)}
+
+
+def kinds(script: str) -> Counter[str]:
+    """Count the operations of each kind."""
+    return Counter(step.kind for steps in parse(script).values() for step in steps)
+
+
+class _UnwantedError(Exception):
+    """The client has drawn an operation that the script does not want now."""
+
+
+class Scripted(Client):
+    """Goes before a class of clients, and makes it follow the script of the settings."""
+
+    _step: Step
+    _draw: int | None
+    """Number of the present draw; None: it is taken, and so is each further call of its `operate`."""
+    _keys: list[Hashable]
+
+    async def run(self) -> None:
+        """Call the operations of the script."""
+        self._keys = []
+        for step in parse(self.world.settings.script)[self.id]:
+            self._step = step
+            with suppress(NoAnswerError):
+                await self._take_step()
+
+    async def _take_step(self) -> None:
+        for draw in range(DRAWS):
+            self._draw = draw
+            self.rng.seed(draw)
+            self.world.last_value = self._step.value - 1
+            with suppress(_UnwantedError):
+                return await self.operate()
+        raise ValueError(f"--script: no operation of these clients begins with {self._step.kind}")
+
+    async def call(self, name: str, message: Any, *, key: Hashable = None, **more: Any) -> Any:
+        """Call an operation in its turn, if the script wants it."""
+        if self._draw is not None:
+            self._keys.append(key)
+            if name != self._step.kind or (key != self._keys[0] and self._draw < DRAWS // 2):
+                raise _UnwantedError
+            self._draw = None
+        await self.turn()
+        try:
+            return await super().call(name, message, key=key, **more)
+        finally:
+            # Further values of this step do not depend on what other clients have done meanwhile.
+            self.world.last_value = 1000 * self._step.value + 10 * self._requests
+
+    async def turn(self) -> None:
+        """Wait until the next message may be sent."""
+        await self.pause()
+        await asyncio.sleep((self._step.at - self.world.now) / self.world.loop.steps_per_second)
+
+    async def _ask(self, message: Any, tries: int) -> Any:
+        """Ask the node of the step, and with each further try the next one."""
+        nodes = self.world.nodes[: self.world.settings.nodes]
+        first = nodes.index(self._step.node)
+        *earlier, last = (nodes[first:] + nodes[:first])[:tries]
+        for node in earlier:
+            with suppress(NoAnswerError):
+                return await self._send(node, message)
+            await self.turn()
+        return await self._send(last, message)

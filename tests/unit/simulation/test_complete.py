@@ -1,0 +1,155 @@
+"""The complete search: it misses no history, and each run that it finds can be repeated."""
+
+import asyncio
+import json
+import shlex
+from collections.abc import Hashable, Iterable
+from contextlib import closing
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner, Result
+
+from analysis.simulation import algorithm, command, options, run
+from analysis.simulation.checkers.history import Operation
+from analysis.simulation.complete.fingerprint import Fingerprint
+from analysis.simulation.complete.search import Search
+from analysis.simulation.hazards import Hazards
+
+BROKEN = Path(__file__).parent / "broken"
+
+
+def simulate(words: str) -> Result:
+    return CliRunner().invoke(command.simulate, shlex.split(words))
+
+
+def shape(history: Iterable[Operation]) -> Hashable:
+    """The answers of a history."""
+    ordered = sorted(history, key=lambda each: (each.client, each.called))
+    return tuple((each.client, each.kind, each.result) for each in ordered if each.completed)
+
+
+def searched(name: str, words: str, *allowed: str, duplicates: bool = True) -> Search:
+    settings = options.read(name, [*words.split(), "--check", "none"])
+    found = replace(algorithm.load(name), hazards=Hazards(duplicate=duplicates))
+    search = Search(settings, found, allowed)
+    with closing(search.parties):
+        list(search.efforts())
+    assert search.found is None
+    return search
+
+
+def test_the_reductions_lose_no_history(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = str(BROKEN / "abd_without_write_back.py"), "--nodes 2 --script n1:write/n2:read,n1:read"
+    reduced = searched(*world)
+    monkeypatch.setattr(Search, "_is_new", lambda *_: True)
+    monkeypatch.setattr(Fingerprint, "value", lambda _: object())
+    whole = searched(*world, duplicates=False)
+    assert whole.runs > 3 * reduced.runs
+    assert whole.histories.keys() == reduced.histories.keys()
+
+
+def test_answers_that_are_given_at_once_lose_no_history() -> None:
+    world = str(BROKEN / "abd_without_write_back.py"), "--nodes 3 --script n1:write/n2:read,n3:read"
+    assert searched(*world).histories.keys() == searched(*world, duplicates=False).histories.keys()
+
+
+def test_random_runs_show_nothing_that_it_has_not() -> None:
+    words = "--nodes 3 --script n1:write,n3:read/n2:write,n1:read"
+    complete = {
+        shape(seen.operations.values())
+        for seen in searched("write_all", words, duplicates=False).histories.values()
+    }
+    settings = options.read("write_all", [*words.split(), "--delay", "1:40"])
+    outcomes = (run.simulate(replace(settings, seed=seed), record=False) for seed in range(100))
+    drawn = {shape(outcome.history.values()) for outcome in outcomes}
+    assert len(drawn) >= 3
+    assert drawn <= complete
+
+
+def test_a_fingerprint_sees_what_has_no_name() -> None:
+    async def adds(numbers: list[int]) -> Any:
+        return numbers.pop() + await asyncio.sleep(0, 0)
+
+    async def loops() -> None:
+        for _ in [0, 0, 0]:
+            await asyncio.sleep(0)
+
+    def after(work: Any, steps: int = 1) -> Hashable:
+        with closing(work):
+            for _ in range(steps):
+                work.send(None)
+            return Fingerprint().add(work).value()
+
+    assert after(adds([1])) == after(adds([1])) != after(adds([2]))
+    assert after(loops()) == after(loops()) != after(loops(), 2)
+    shared: list[int] = []
+    assert Fingerprint().add(shared, shared).value() != Fingerprint().add([], []).value()
+    with Path(__file__).open() as unknown:
+        assert Fingerprint().add(unknown).value() != Fingerprint().add(unknown).value()
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        f"{BROKEN}/abd_without_write_back.py --script n1:write/n2:read,n3:read",
+        "abd --script n1:write,n2:read --allow wipe",
+        "gossip_counter --script n1:add --allow wipe",
+        f"{BROKEN}/bookings_without_keys.py --script n1:book,n2:left --allow timer",
+    ],
+)
+def test_what_it_finds_is_repeated_by_its_command(words: str) -> None:
+    found = simulate(f"{words} --nodes 3 --complete --json")
+    assert found.exit_code == 1, found.output
+    told = json.loads(found.stdout)
+    again = simulate(told["command"].removeprefix("python -m analysis simulate") + " --json")
+    assert again.exit_code == 1
+    assert json.loads(again.stdout)["sentence"] == told["sentence"]
+
+
+@pytest.mark.parametrize(
+    ("words", "ending"),
+    [
+        ("abd --script n1:write/n2:read,n3:read", "one write and two reads"),
+        ("raft --script n1:write", "one write after 2.5 calm seconds"),
+        ("primary_backup --script n1:write,n1:read", "one read after 2.5 calm seconds"),
+        ("bookings --script n1:book,n2:left --allow crash --allow duplicate", "one crash and one duplicate"),
+    ],
+)
+def test_the_verdict_says_what_it_covers(words: str, ending: str) -> None:
+    result = simulate(f"{words} --nodes 3 --complete")
+    assert result.exit_code == 0, result.output
+    assert result.output.count("right in all ") == 2
+    assert ending in result.output
+
+
+def test_a_search_that_ends_early_says_how_far_it_came() -> None:
+    output = simulate("abd --script n1:write/n2:read --complete --effort 100").output
+    assert "events only" in output
+    assert "right in all" not in output
+
+
+def test_it_comes_before_the_seeds() -> None:
+    result = simulate(f"{BROKEN}/abd_without_write_back.py --search 10 --json")
+    assert (result.exit_code, json.loads(result.stdout)["search"]["seeds"]) == (1, 0)
+
+
+@pytest.mark.parametrize(
+    ("words", "sentence"),
+    [
+        ("abd --script write", "'write' is no operation"),
+        ("abd --script n9:read", "there is no n9"),
+        ("abd --script n1:fly --complete", "begins with fly"),
+        ("abd --order c1", "needs the --script"),
+        ("abd --script n1:read --order c1:crash", "is no event"),
+        ("abd --allow crash", "needs --complete"),
+        ("abd --complete --crash 1", "--allow names"),
+        ("lazy_likes --complete", "only seeds"),
+    ],
+)
+def test_what_cannot_be_searched_is_told(words: str, sentence: str) -> None:
+    result = simulate(words)
+    assert result.exit_code == 2
+    assert sentence in result.output
