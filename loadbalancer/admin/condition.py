@@ -170,6 +170,8 @@ def judge(facts: Facts) -> Condition:
 
 def _without_replicas(facts: Facts) -> Condition:
     lack = "no replica is in rotation: "
+    if facts.obstacle == reasons.NOT_BEGUN:
+        return Condition(State.STARTING, lack + facts.obstacle, "wait for its image, and for --before")
     if facts.obstacle:
         return Condition(State.DOWN, lack + facts.obstacle, _remedy(facts, facts.obstacle))
     if fault := _worst(facts):

@@ -106,7 +106,11 @@ def problems_of(
     every = [service for service, _ in services]
     found += _of_certificates(certificates, every)
     remedy = "mend it, then `loadbalancer apply FILE` or SIGHUP"
-    found += [Problem(Level.BAD, "not all options are in force", mistake, remedy) for mistake in mistakes]
+    troubles = {service.name: how.trouble for service, how in services}
+    for mistake in mistakes:
+        name, _, reason = mistake.partition(": ")
+        if name not in troubles or reason not in troubles[name]:  # Else its service has told it.
+            found.append(Problem(Level.BAD, "not all options are in force", mistake, remedy))
     if strays:
         found.append(_of_strays(strays, every))
     return sorted(found, key=lambda one: _ORDER(one.level))

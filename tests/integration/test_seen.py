@@ -63,6 +63,14 @@ def test_all_surfaces_tell_of_an_outage_in_the_same_words(tmp_path: Path) -> Non
         assert "replicsa" in shown(json.loads(run(lb, "status --json")))
 
 
+def test_a_service_that_cannot_begin_tells_why_once(tmp_path: Path) -> None:
+    (tmp_path / "lb.toml").write_text('[service.blog]\ncommand = "nosuch"\npath = "/blog"')
+    with LoadBalancer("--config", str(tmp_path / "lb.toml"), "--command", replica("plain"), replicas=1) as lb:
+        (problem,) = status(lb)["problems"]
+        assert problem["title"] == "blog is down"
+        assert "there is no program 'nosuch'" in problem["trouble"]
+
+
 def test_an_idle_server_leaves_the_log_silent(tmp_path: Path) -> None:
     command = f"{sys.executable} -m http.server $PORT --bind 127.0.0.1 --directory {tmp_path}"
     with LoadBalancer("--command", command, "--heartbeat-interval", "0.05", replicas=1) as lb:

@@ -22,6 +22,9 @@ UNHEALTHY = "its health check says that it is unhealthy"
 UNSEEN = "had ended while no load balancer was watching"
 """Why an instance of an earlier run is replaced."""
 
+NOT_BEGUN = "the service has not begun"
+"""Why there is no instance yet, while nothing has failed."""
+
 _LAST_OUTPUT = "; last output: "
 
 _NO_PROGRAM = re.compile(r"\[FATAL tini \(\d+\)\] exec (\S+) failed: ([^|]+)")

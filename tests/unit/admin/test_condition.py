@@ -16,7 +16,7 @@ from loadbalancer.admin.overview import (
 from loadbalancer.certificates.schedule import DAY, Validity
 from loadbalancer.certificates.standing import Standing
 from loadbalancer.configuration import ServiceSettings
-from loadbalancer.fleet.backends.reasons import ended, with_last_words
+from loadbalancer.fleet.backends.reasons import NOT_BEGUN, ended, with_last_words
 from loadbalancer.fleet.heartbeat import refused
 from loadbalancer.settings import Settings
 from loadbalancer.telemetry.rates import Traffic
@@ -58,6 +58,7 @@ def test_each_cause_has_its_remedy_and_the_output_stands_apart(how: str, output:
         (replace(WELL, up=0), State.STARTING),
         (replace(WELL, up=0, waits=State.BUSY), State.BUSY),
         (replace(WELL, waits=State.PAUSED), State.PAUSED),
+        (Facts(obstacle=NOT_BEGUN), State.STARTING),
         (Facts(), State.STOPPED),
         (Facts(waits=State.ASLEEP), State.ASLEEP),
         (replace(WELL, obstacle="the engine is away"), State.IMPAIRED),
