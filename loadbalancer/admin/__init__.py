@@ -6,6 +6,7 @@ The modules, in reading order:
 - `session`: the sessions of the page, and the bound on guessing.
 - `cross_site`: refuses changes by pages of other sites.
 - `exposure`: what the log says at the start about who can reach these paths.
+- `meant`: the service that a request means.
 - `services`: `/lb/services`, and the paths below it.
 - `applying`: `PUT /lb/services`.
 - `application`: `/rep`, `/add`, `/rm` and `/lb/…` of one service.

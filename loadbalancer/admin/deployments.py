@@ -11,11 +11,11 @@ from quart import Quart, Response, request
 from quart_schema import document_querystring, document_request, document_response
 
 from loadbalancer.admin.changes import allow_null, read_json, sentence_for
+from loadbalancer.admin.meant import meant
 from loadbalancer.admin.queries import Count, read_query
 from loadbalancer.admin.responses import success
 from loadbalancer.admin.schemas import DeploymentAnswer, FailureAnswer, VersionsAnswer
 from loadbalancer.errors import BadRequestError
-from loadbalancer.fleet.deployer import Deployer
 from loadbalancer.fleet.deployment import BAKE, BATCH, CANARY
 from loadbalancer.fleet.deployment_request import DeploymentRequest
 from loadbalancer.option_types import Seconds
@@ -203,13 +203,8 @@ _QUERY_SENTENCES = {
 }
 
 
-def add_deployment_routes(app: Quart, deployer: Deployer) -> None:
-    """Add `/lb/deploy` to the admin application.
-
-    Args:
-        app: The application.
-        deployer: Brings out new versions.
-    """
+def add_deployment_routes(app: Quart) -> None:
+    """Add `/lb/deploy` to the admin application."""
 
     @app.post("/lb/deploy")
     @document_request(DeployRequest)
@@ -221,6 +216,7 @@ def add_deployment_routes(app: Quart, deployer: Deployer) -> None:
     async def deploy() -> Response:
         """Begin to replace every replica by one of a new version. The answer does not wait for the end."""
         asked = read_deploy_request(await request.body)
+        deployer = meant().fleet.deployer
         state = await (deployer.roll_back(asked) if isinstance(asked, int) else deployer.ask(asked))
         return success(state.as_dict(), 202)
 
@@ -228,7 +224,7 @@ def add_deployment_routes(app: Quart, deployer: Deployer) -> None:
     @document_response(DeploymentAnswer)
     async def deployment() -> Response:
         """Tell where the last deployment stands."""
-        return success(deployer.describe().as_dict())
+        return success(meant().fleet.deployer.describe().as_dict())
 
     @app.delete("/lb/deploy")
     @document_querystring(RollbackQuery)
@@ -239,10 +235,10 @@ def add_deployment_routes(app: Quart, deployer: Deployer) -> None:
     async def roll_back() -> Response:
         """Go back to the version before, during a deployment or after it. The answer comes at once."""
         asked = read_query(RollbackQuery, _QUERY_SENTENCES)
-        return success((await deployer.roll_back(asked.version)).as_dict(), 202)
+        return success((await meant().fleet.deployer.roll_back(asked.version)).as_dict(), 202)
 
     @app.get("/lb/versions")
     @document_response(VersionsAnswer)
     async def versions() -> Response:
         """List the versions that the fleet has, or can go back to."""
-        return success({"versions": [asdict(version) for version in deployer.known_versions()]})
+        return success({"versions": [asdict(version) for version in meant().fleet.deployer.known_versions()]})

@@ -7,17 +7,16 @@ missed. If they are no longer kept, or the load balancer was restarted, it gets 
 import asyncio
 import json
 from collections.abc import AsyncIterator
-from dataclasses import asdict
 from typing import Annotated, Any
 
 from pydantic import BaseModel, ConfigDict, Field
 from quart import Quart, Response, request
 from quart_schema import hide
 
+from loadbalancer.admin.meant import Kept, meant
 from loadbalancer.admin.queries import Count, read_query
-from loadbalancer.admin.recorder import Recorder
-from loadbalancer.fleet.fleet import Fleet
-from loadbalancer.telemetry.events import KEPT, EventStream, Numbered
+from loadbalancer.admin.responses import plain
+from loadbalancer.telemetry.events import KEPT, Numbered
 
 KEEP_ALIVE = 15.0
 """Seconds without an event after which a comment is sent, so that no proxy closes the stream."""
@@ -45,15 +44,8 @@ _SENTENCES = {
 }
 
 
-def add_event_routes(app: Quart, fleet: Fleet, events: EventStream, recorder: Recorder) -> None:
-    """Add `/lb/events` to the admin application.
-
-    Args:
-        app: The application.
-        fleet: The fleet, whose whole state comes first.
-        events: The events.
-        recorder: Records the traffic.
-    """
+def add_event_routes(app: Quart) -> None:
+    """Add `/lb/events` to the admin application."""
 
     @app.get("/lb/events")
     @hide
@@ -62,7 +54,7 @@ def add_event_routes(app: Quart, fleet: Fleet, events: EventStream, recorder: Re
         query = read_query(EventsQuery, _SENTENCES)
         last = request.headers.get("Last-Event-ID", "")
         return Response(
-            _Stream(fleet, events, recorder, query).send(last),
+            _Stream(meant(), query).send(last),
             content_type="text/event-stream",
             headers={"Cache-Control": "no-store"},
         )
@@ -71,10 +63,10 @@ def add_event_routes(app: Quart, fleet: Fleet, events: EventStream, recorder: Re
 class _Stream:
     """The stream of one client."""
 
-    def __init__(self, fleet: Fleet, events: EventStream, recorder: Recorder, query: EventsQuery) -> None:
-        self._fleet = fleet
-        self._events = events
-        self._recorder = recorder
+    def __init__(self, kept: Kept, query: EventsQuery) -> None:
+        self._fleet = kept.fleet
+        self._events = kept.events
+        self._recorder = kept.recorder
         self._query = query
         self._sent = 0
         """The number of the last event that the client has."""
@@ -119,7 +111,7 @@ class _Stream:
         missed = self._events.after(last)
         past = self._events.recent(self._query.recent) if missed is None else missed
         end = self._events.last
-        state = asdict(await self._fleet.describe()) if missed is None else None
+        state = await self._fleet.describe() if missed is None else None
         for numbered in past:
             yield self._numbered(numbered)
         if state is not None:
@@ -135,5 +127,5 @@ class _Stream:
 
 def _encode(name: str, data: Any, id: str | None = None) -> bytes:
     named = f"id: {id}\n" if id is not None else ""
-    text = json.dumps(data, ensure_ascii=False, separators=(",", ":"))
+    text = json.dumps(data, ensure_ascii=False, separators=(",", ":"), default=plain)
     return f"event: {name}\ndata: {text}\n{named}\n".encode(errors="backslashreplace")

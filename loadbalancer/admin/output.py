@@ -7,10 +7,10 @@ from pydantic import BaseModel, ConfigDict, Field
 from quart import Quart, Response
 from quart_schema import document_querystring, document_response
 
+from loadbalancer.admin.meant import meant
 from loadbalancer.admin.queries import Count, read_query
 from loadbalancer.admin.schemas import FailureAnswer
 from loadbalancer.fleet.backends.base import Lines
-from loadbalancer.fleet.output import OutputReader
 
 MOST_LINES = 1000
 DEFAULT_LINES = 100
@@ -38,13 +38,8 @@ _SENTENCES = {
 }
 
 
-def add_output_routes(app: Quart, output: OutputReader) -> None:
-    """Add `/lb/logs` to the admin application.
-
-    Args:
-        app: The application.
-        output: Reads the output of the replicas.
-    """
+def add_output_routes(app: Quart) -> None:
+    """Add `/lb/logs` to the admin application."""
 
     @app.get("/lb/logs")
     @document_querystring(OutputQuery)
@@ -52,6 +47,7 @@ def add_output_routes(app: Quart, output: OutputReader) -> None:
     async def logs() -> Response:
         """Send the output of one replica or of all, each line after the replica's hostname."""
         query = read_query(OutputQuery, _SENTENCES)
+        output = meant().fleet.output
         output.check(query.hostname)
         lines = (output.follow if query.follow else output.read)(
             query.hostname, query.tail, heartbeats=query.heartbeats

@@ -5,10 +5,10 @@ from quart import Quart, Response, request
 from quart_schema import document_request, document_response
 
 from loadbalancer.admin.changes import read_json, sentence_for
+from loadbalancer.admin.meant import meant
 from loadbalancer.admin.responses import success
 from loadbalancer.admin.schemas import FailureAnswer, SentenceAnswer
 from loadbalancer.errors import BadRequestError
-from loadbalancer.fleet.pausing import Pauser
 
 LONGEST_PAUSE = 3600.0
 """Seconds."""
@@ -58,13 +58,8 @@ def read_pause(body: bytes) -> float:
         raise BadRequestError(sentence_for(error.errors(), _SENTENCES)) from None
 
 
-def add_pause_routes(app: Quart, pauser: Pauser) -> None:
-    """Add `/lb/pause` and `/lb/resume` to the admin application.
-
-    Args:
-        app: The application.
-        pauser: Begins and ends pauses.
-    """
+def add_pause_routes(app: Quart) -> None:
+    """Add `/lb/pause` and `/lb/resume` to the admin application."""
 
     @app.post("/lb/pause")
     @document_request(PauseRequest)
@@ -74,7 +69,7 @@ def add_pause_routes(app: Quart, pauser: Pauser) -> None:
     async def pause() -> Response:
         """Let requests wait, and send none to replicas, for some seconds or until `/lb/resume`."""
         seconds = read_pause(await request.body)
-        await pauser.pause(seconds)
+        await meant().fleet.pauser.pause(seconds)
         return success(f"requests are paused for {seconds:g} s")
 
     @app.post("/lb/resume")
@@ -82,5 +77,5 @@ def add_pause_routes(app: Quart, pauser: Pauser) -> None:
     @document_response(FailureAnswer, 403)
     async def resume() -> Response:
         """End the pause."""
-        ended = pauser.resume("as asked for")
+        ended = meant().fleet.pauser.resume("as asked for")
         return success("requests go on" if ended else "requests were not paused")

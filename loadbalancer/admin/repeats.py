@@ -13,6 +13,7 @@ from quart import Quart, request
 from quart.typing import ResponseReturnValue
 
 from loadbalancer.admin.cross_site import is_change
+from loadbalancer.admin.meant import meant
 from loadbalancer.errors import BadRequestError
 
 MOST = 1000
@@ -86,5 +87,7 @@ def add_repeats(app: Quart) -> None:
             return None
         body: bytes = await request.body
         change = sha256(f"{request.method} {request.full_path}\n".encode() + body).digest()
-        # A long key takes no more memory than a short one.
-        return await repeats.once(sha256(key.encode()).hexdigest(), change, app.dispatch_request)
+        # A long key takes no more memory than a short one. Each service has its own.
+        return await repeats.once(
+            sha256(f"{meant().service.name} {key}".encode()).hexdigest(), change, app.dispatch_request
+        )

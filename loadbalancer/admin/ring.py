@@ -5,8 +5,6 @@ of a large ring, so another thread does it, once for each ring.
 """
 
 import asyncio
-from collections.abc import Callable
-from dataclasses import asdict, dataclass
 from itertools import islice
 from typing import Annotated
 
@@ -14,12 +12,13 @@ from pydantic import BaseModel, ConfigDict, Field
 from quart import Quart, Response
 from quart_schema import document_querystring, document_response
 
+from loadbalancer.admin.meant import meant
 from loadbalancer.admin.queries import Count, read_query
 from loadbalancer.admin.responses import success
 from loadbalancer.admin.schemas import FailureAnswer, KeyPlace, RingAnswer, RingState, Share
-from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.routing.ring import Ring
 from loadbalancer.routing.snapshot import Snapshot
+from loadbalancer.settings import Settings
 from loadbalancer.tasks import gradually
 
 MOST_CELLS = 2000
@@ -30,21 +29,6 @@ LONGEST_KEY = 4096
 
 LONGEST_ORDER = 10
 """Replicas that are named for a key."""
-
-
-@dataclass(frozen=True)
-class Routing:
-    """The options that a key's place depends on.
-
-    Args:
-        policy: The option `--policy`.
-        hash_on: The option `--hash-on`.
-        load_factor: The option `--load-factor`.
-    """
-
-    policy: str = "consistent-hash"
-    hash_on: str = "request-id"
-    load_factor: float = 1.25
 
 
 class RingQuery(BaseModel):
@@ -66,14 +50,8 @@ _SENTENCES = {
 }
 
 
-def add_ring_routes(app: Quart, fleet: Fleet, routing: Callable[[], Routing]) -> None:
-    """Add `/lb/ring` to the admin application.
-
-    Args:
-        app: The application.
-        fleet: The fleet.
-        routing: Returns the options that a key's place depends on.
-    """
+def add_ring_routes(app: Quart) -> None:
+    """Add `/lb/ring` to the admin application."""
     shares = _Shares()
 
     @app.get("/lb/ring")
@@ -86,30 +64,35 @@ def add_ring_routes(app: Quart, fleet: Fleet, routing: Callable[[], Routing]) ->
         Without a ring, which only the policy consistent-hash uses, there are no shares and places.
         """
         query = read_query(RingQuery, _SENTENCES)
-        snapshot = fleet.snapshot
+        snapshot, settings = meant().fleet.snapshot, meant().service.settings
         exact = await shares.of(snapshot.ring) if snapshot.ring else {}
-        return success(asdict(_describe(snapshot, routing(), exact, query)))
+        return success(_describe(snapshot, settings, exact, query))
 
 
 class _Shares:
-    """The shares of one ring: the last that was asked for."""
+    """The shares of the last rings that were asked for."""
+
+    KEPT = 32
 
     def __init__(self) -> None:
-        self._ring: Ring | None = None
-        self._shares: dict[int, float] = {}
+        self._known: dict[tuple[str, tuple[int, ...]], dict[int, float]] = {}
         self._busy = asyncio.Lock()
 
     async def of(self, ring: Ring) -> dict[int, float]:
         """Return the share of the slots of each member, by number."""
+        name = ring.preset.name, ring.numbers
         async with self._busy:
-            if ring is not self._ring:
+            if name not in self._known:
                 *_, count = await gradually(ring.count_slots())
-                self._shares = {number: slots / ring.slots for number, slots in count.items()}
-                self._ring = ring
-            return self._shares
+                self._known[name] = {number: slots / ring.slots for number, slots in count.items()}
+                if len(self._known) > self.KEPT:
+                    del self._known[next(iter(self._known))]
+            return self._known[name]
 
 
-def _describe(snapshot: Snapshot, routing: Routing, shares: dict[int, float], query: RingQuery) -> RingState:
+def _describe(
+    snapshot: Snapshot, settings: Settings, shares: dict[int, float], query: RingQuery
+) -> RingState:
     ring = snapshot.ring
     names = {upstream.number: upstream.hostname for upstream in snapshot.upstreams}
     cells: list[int] = []
@@ -117,9 +100,9 @@ def _describe(snapshot: Snapshot, routing: Routing, shares: dict[int, float], qu
         count = min(query.cells, ring.slots)
         cells = [ring.slot_owner(cell * ring.slots // count) for cell in range(count)]
     return RingState(
-        policy=routing.policy,
-        hash_on=routing.hash_on,
-        load_factor=routing.load_factor,
+        policy=settings.policy,
+        hash_on=settings.hash_on,
+        load_factor=settings.load_factor,
         ring=ring.preset.name if ring else None,
         slots=ring.slots if ring else None,
         virtual_servers=ring.virtual_servers if ring else None,

@@ -1,18 +1,15 @@
 """`/lb/services` lists them, and `/lb/services/NAME/…` has the paths of one."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Protocol
 
 from hypercorn.typing import Scope
 from quart import Quart, Response, request
 from quart_schema import document_response, hide
 
-from loadbalancer.admin.recorder import Recorder
+from loadbalancer.admin.meant import Kept
 from loadbalancer.admin.responses import success
 from loadbalancer.admin.schemas import ServicesAnswer
-from loadbalancer.configuration import ServiceSettings
 from loadbalancer.errors import BadRequestError, LoadBalancerError, StrangerError
-from loadbalancer.fleet.fleet import Fleet
 
 PREFIX = "/lb/services/"
 
@@ -24,14 +21,6 @@ class UnknownServiceError(LoadBalancerError):
     """There is no service of a name."""
 
     status = 404
-
-
-class Kept(Protocol):
-    """A service with its replicas; see `control.keeper`."""
-
-    service: ServiceSettings
-    fleet: Fleet
-    recorder: Recorder
 
 
 def split(scope: Scope, names: Collection[str]) -> tuple[str, Scope]:

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from typing import Literal
 
 from quart import Quart, Response
@@ -10,6 +10,7 @@ from quart_schema import document_response
 
 from loadbalancer.admin import overview
 from loadbalancer.admin.condition import Condition
+from loadbalancer.admin.meant import meant
 from loadbalancer.admin.overview import Level, Problem, ServiceRow
 from loadbalancer.admin.recorder import Recorder
 from loadbalancer.admin.responses import success
@@ -17,6 +18,7 @@ from loadbalancer.admin.services import names_service
 from loadbalancer.certificates.standing import CertificateState
 from loadbalancer.configuration import DEFAULT, ServiceSettings
 from loadbalancer.surroundings import wall_time
+from loadbalancer.tasks import gradually, start
 from loadbalancer.telemetry.rates import MINUTE, Traffic
 from loadbalancer.telemetry.tallies import Stray
 
@@ -52,12 +54,11 @@ class StatusAnswer:
     status: Literal["successful"]
 
 
-def add_status_route(app: Quart, own: Recorder, know: Callable[[], Known]) -> None:
+def add_status_route(app: Quart, know: Callable[[], Known]) -> None:
     """Add `/lb/status` to the admin application.
 
     Args:
         app: The application.
-        own: Records the service of this application.
         know: Returns what is known now.
     """
 
@@ -65,10 +66,14 @@ def add_status_route(app: Quart, own: Recorder, know: Callable[[], Known]) -> No
     @document_response(StatusAnswer)
     async def status() -> Response:
         """Tell whether all services work, or the one that the path names, and what to do if not."""
-        known = know()
-        conditions = await asyncio.gather(*(recorder.lookout.examine() for _, recorder in known.services))
+        known, own = know(), meant().recorder
+        conditions = await asyncio.gather(
+            *(start(recorder.lookout.examine()) for _, recorder in known.services)
+        )
         judged = list(zip(known.services, conditions, strict=True))
-        rows = [_row(service, recorder, how, known.certificates) for (service, recorder), how in judged]
+        rows = await gradually(
+            _row(service, recorder, how, known.certificates) for (service, recorder), how in judged
+        )
         strays = [one for one in known.strays if wall_time() - one.at < MINUTE]
         services = [(service, how) for (service, _), how in judged]
         problems = overview.problems_of(services, known.certificates, known.mistakes, strays)
@@ -78,7 +83,7 @@ def add_status_route(app: Quart, own: Recorder, know: Callable[[], Known]) -> No
             problems = [one for one in problems if not one.services or name in one.services]
             level, verdict = overview.verdict_of([row for row in rows if row.service == name], problems)
         replicas = {one.hostname: own.rates.traffic_of(one.hostname) for one in own.fleet.board.replicas}
-        return success(asdict(Status(level, verdict, problems, rows, [*known.certificates], name, replicas)))
+        return success(Status(level, verdict, problems, rows, [*known.certificates], name, replicas))
 
 
 def _row(

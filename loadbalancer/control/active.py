@@ -12,9 +12,10 @@ from typing import Any, TypeVar
 import structlog
 from hypercorn.typing import ASGIReceiveCallable, ASGISendCallable, Scope
 
-from loadbalancer.admin.application import Whole
+from loadbalancer.admin.application import Whole, create_admin
 from loadbalancer.admin.applying import Applied
 from loadbalancer.admin.guard import Guard
+from loadbalancer.admin.meant import meaning
 from loadbalancer.admin.recorder import record_without_end
 from loadbalancer.admin.services import split
 from loadbalancer.certificates import by_hand
@@ -58,7 +59,6 @@ class Active:
         settings, directory = common.settings, common.directory
         self._common = common
         self._make_backend = make_backend
-        self._role = role
         self._stack = AsyncExitStack()
         self._applying = asyncio.Lock()
         """Files enter the plan in the order in which they come."""
@@ -70,7 +70,7 @@ class Active:
         self._keepers = Keepers(common, self._store, self._keeper)
         identify = TrustedProxies(settings.trusted_proxies).identify_for_admin
         guard = Guard(settings.admin_token, identify)
-        self._whole = Whole(
+        whole = Whole(
             guard,
             self._keepers.by_name,
             lambda table, check: self._complete(self._apply(table, check)),
@@ -81,6 +81,7 @@ class Active:
             mistakes=lambda: [*filter(None, [common.mistake]), *self._keepers.mistakes],
             retired=lambda: self._plan.retired,
         )
+        self._admin = create_admin(whole, role, needs_token=bool(settings.admin_token))
 
     @property
     def _plan(self) -> Plan:
@@ -199,8 +200,8 @@ class Active:
         """Answer a request for an admin path. `/lb/services/NAME/…` are the paths `/lb/…` of a service."""
         name, scope = split(scope, self._keepers.by_name)
         keeper = self._keepers.by_name[name or self._common.directory.first.service.name]
-        with named(keeper.service.name):
-            await keeper.admin(self._whole, self._role)(scope, receive, send)
+        with named(keeper.service.name), meaning(keeper):
+            await self._admin(scope, receive, send)
 
     async def begin(self, known: Collection[str] = ()) -> None:
         """Start all parts, and adopt or start the replicas. Does not wait until these are up.

@@ -8,11 +8,8 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
 
 import structlog
-from hypercorn.typing import ASGIFramework
 
-from loadbalancer.admin.application import Whole, create_admin
 from loadbalancer.admin.recorder import Recorder
-from loadbalancer.admin.ring import Routing
 from loadbalancer.backoff import doublings
 from loadbalancer.configuration import DEFAULT, ServiceSettings
 from loadbalancer.control.common import Common
@@ -102,28 +99,6 @@ class Keeper:
         metrics.watch_pause(lambda: self.fleet.pauser.left)
         self.recorder = Recorder(self.fleet, metrics)
         """Records the traffic."""
-        self._admin: ASGIFramework | None = None
-
-    def admin(self, whole: Whole, role: str) -> ASGIFramework:
-        """Return the application for the admin paths of this service. It is made when it is first wanted.
-
-        Args:
-            whole: The load balancer that the service belongs to.
-            role: The role that `/lb/health` shows; empty: there are no others that could have it.
-        """
-        if self._admin is None:
-            settings = self.service.settings
-            self._admin = create_admin(
-                self.fleet,
-                self._served.metrics,
-                self.events,
-                settings.admin_token,
-                recorder=self.recorder,
-                routing=lambda: _routing(self.service.settings),
-                role=role,
-                whole=whole,
-            )
-        return self._admin
 
     # -- what it has attained ------------------------------------------------------------------------
 
@@ -312,10 +287,6 @@ def fleet_options(settings: Settings, rng: random.Random) -> FleetOptions:
         before=settings.before or "",
         copies_state=bool(settings.members_path),
     )
-
-
-def _routing(settings: Settings) -> Routing:
-    return Routing(settings.policy, settings.hash_on, settings.load_factor)
 
 
 def _sum(one: Demand, other: Demand) -> Demand:

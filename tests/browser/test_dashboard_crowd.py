@@ -14,7 +14,6 @@ import pytest
 import pytest_asyncio
 from playwright.async_api import Page, expect
 
-from loadbalancer.admin.application import create_admin
 from loadbalancer.admin.recorder import Recorder, record_without_end
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.journal import Journal
@@ -25,6 +24,7 @@ from loadbalancer.routing.snapshot import snapshot_maker
 from loadbalancer.settings import Settings
 from loadbalancer.telemetry.events import EventStream
 from loadbalancer.telemetry.metrics import Metrics
+from tests.unit.admin.one_fleet import create_admin
 from tests.unit.fleet.fakes import FakeBackend
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")

@@ -5,12 +5,12 @@ from typing import Any
 
 import pytest
 
-from loadbalancer.admin.application import create_admin
 from loadbalancer.admin.changes import Change, read_change
 from loadbalancer.answers import answer
 from loadbalancer.errors import BadRequestError
 from loadbalancer.telemetry.events import EventStream
 from loadbalancer.telemetry.metrics import Metrics
+from tests.unit.admin.one_fleet import create_admin
 from tests.unit.fleet.fakes import FakeBackend, make_fleet
 
 

@@ -3,12 +3,12 @@
 import pytest
 from pydantic import SecretStr
 
-from loadbalancer.admin.application import create_admin
 from loadbalancer.admin.deployments import read_deploy_request
 from loadbalancer.errors import BadRequestError
 from loadbalancer.fleet.deployment_request import DeploymentRequest
 from loadbalancer.telemetry.events import EventStream
 from loadbalancer.telemetry.metrics import Metrics
+from tests.unit.admin.one_fleet import create_admin
 from tests.unit.fleet.fakes import FakeBackend, make_fleet
 
 

@@ -5,10 +5,10 @@ import re
 
 import pytest
 
-from loadbalancer.admin.application import create_admin
 from loadbalancer.admin.page import POLICY, read_files
 from loadbalancer.telemetry.events import EventStream
 from loadbalancer.telemetry.metrics import Metrics
+from tests.unit.admin.one_fleet import create_admin
 from tests.unit.fleet.fakes import FakeBackend, make_fleet
 
 FILES = read_files()

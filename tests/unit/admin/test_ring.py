@@ -6,12 +6,11 @@ from typing import Any
 import pytest
 from quart import Quart
 
-from loadbalancer.admin.application import create_admin
-from loadbalancer.admin.ring import Routing
 from loadbalancer.routing.snapshot import Snapshot, snapshot_maker
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.telemetry.events import EventStream
 from loadbalancer.telemetry.metrics import Metrics
+from tests.unit.admin.one_fleet import create_admin
 from tests.unit.fleet.fakes import FakeBackend, make_fleet
 
 
@@ -22,8 +21,9 @@ def make_app(
     upstreams = [Upstream(f"Server-{number}", number, "a", 1) for number in range(1, replicas + 1)]
     snapshot = snapshot_maker(policy, ring, 1.25, random.Random(1))(upstreams)
     fleet.publication.publish(snapshot)
-    routing = Routing(policy, "path", 1.25)
-    return create_admin(fleet, Metrics(), EventStream(), None, routing=lambda: routing), snapshot
+    return create_admin(
+        fleet, Metrics(), EventStream(), None, policy=policy, hash_on="path", load_factor=1.25
+    ), snapshot
 
 
 async def ask(app: Quart, query: str = "") -> Any:

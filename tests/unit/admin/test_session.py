@@ -10,7 +10,6 @@ from pydantic import SecretStr
 from quart import Quart
 from quart.typing import TestClientProtocol as Client
 
-from loadbalancer.admin.application import create_admin
 from loadbalancer.admin.session import BURST, LIFETIME, REGAINED_EACH, Attempts, Sessions
 from loadbalancer.errors import LoadBalancerError
 from loadbalancer.proxy.forwarding import TrustedProxies
@@ -18,6 +17,7 @@ from loadbalancer.settings import state_folder
 from loadbalancer.surroundings import new_token
 from loadbalancer.telemetry.events import EventStream
 from loadbalancer.telemetry.metrics import Metrics
+from tests.unit.admin.one_fleet import create_admin
 from tests.unit.fleet.fakes import FakeBackend, make_fleet
 
 OWN = {"Sec-Fetch-Site": "same-origin"}

@@ -1,0 +1,51 @@
+"""The admin application in front of one fleet, without the rest of a load balancer."""
+
+from types import SimpleNamespace
+from typing import Any, NoReturn
+
+from pydantic import SecretStr
+from quart import Quart
+
+from loadbalancer.admin import application
+from loadbalancer.admin.guard import Guard, Identify, Peer
+from loadbalancer.admin.meant import meaning
+from loadbalancer.admin.recorder import Recorder
+from loadbalancer.certificates.overview import Certificates
+from loadbalancer.configuration import DEFAULT, ServiceSettings
+from loadbalancer.fleet.fleet import Fleet
+from loadbalancer.settings import Settings
+from loadbalancer.telemetry.events import EventStream
+from loadbalancer.telemetry.metrics import Metrics
+
+
+def create_admin(
+    fleet: Fleet,
+    metrics: Metrics,
+    events: EventStream,
+    token: SecretStr | None,
+    *,
+    recorder: Recorder | None = None,
+    identify: Identify = Peer,
+    **options: Any,
+) -> Quart:
+    """Make the application. `options` are those of the service."""
+    service = ServiceSettings(DEFAULT, Settings.model_construct(**options))
+    kept = SimpleNamespace(
+        service=service, fleet=fleet, events=events, recorder=recorder or Recorder(fleet, metrics)
+    )
+
+    def refuse(*_: object) -> NoReturn:
+        raise AssertionError("the services of this application do not change")
+
+    whole = application.Whole(
+        Guard(token, identify), {DEFAULT: kept}, refuse, refuse, metrics.collected, Certificates()
+    )
+    app = application.create_admin(whole, needs_token=token is not None)
+    inner = app.asgi_app
+
+    async def for_the_fleet(*request: Any) -> None:
+        with meaning(kept):
+            await inner(*request)
+
+    app.asgi_app = for_the_fleet  # type: ignore[method-assign, assignment]
+    return app
