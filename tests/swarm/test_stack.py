@@ -1,17 +1,34 @@
 """`stack.yml` as its users run it: deployed on a Swarm, changed, and removed without a trace."""
 
 import json
+import os
+import re
 import subprocess
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
+import trustme
 
 from tests.harness import eventually
-from tests.swarm.engines import IMAGE, PATIENCE, Engines
+from tests.swarm.engines import IMAGE, PATIENCE, Engines, enter_network, host_pid
 
 ROOT = Path(__file__).parent.parent.parent
 STACK = "lbstack"
+SERVER = "python -m http.server $PORT"
+SLOW = """
+import http.server, time
+class Handler(http.server.SimpleHTTPRequestHandler):
+    def do_POST(self):
+        self.send_response(200)
+        self.end_headers()
+        time.sleep(5)
+        self.wfile.write(b"whole")
+http.server.test(Handler, port=5000, bind="0.0.0.0")
+"""
 ASK = (
     "import sys, urllib.request as r; print(r.urlopen(f'http://127.0.0.1:5000{sys.argv[1]}').read().decode())"
 )
@@ -26,20 +43,35 @@ def image(engines: Engines) -> None:
     engines.run("load", "loadbalancer:latest")
 
 
-@pytest.fixture
-def stack(engines: Engines, image: None) -> Iterator[None]:
+@contextmanager
+def deployed(engines: Engines, command: str, *files: Path) -> Iterator[None]:
     socket = engines.nodes[engines.manager]
     options = {
         "LB_IMAGE": IMAGE,
-        "LB_COMMAND": "python -m http.server $PORT",
+        "LB_COMMAND": command,
         "LB_PUBLISH_MODE": "host",  # The mesh of a Swarm needs more of the kernel than containers do.
         "LB_DOCKER_SOCKET": socket.removeprefix("unix://").replace(engines.manager, "{{.Node.Hostname}}"),
     }
-    engines.docker("stack", "deploy", "--compose-file", str(ROOT / "stack.yml"), STACK, env=options)
+    named = [f"--compose-file={file}" for file in (*files, ROOT / "stack.yml")]
+    engines.docker("stack", "deploy", *named, STACK, env=options)
     try:
         yield
     finally:
         engines.docker("stack", "rm", STACK)
+        eventually(lambda: left(engines) == [], "nothing of the stack is left", PATIENCE)
+
+
+@pytest.fixture
+def stack(engines: Engines, image: None) -> Iterator[None]:
+    with deployed(engines, SERVER):
+        yield
+
+
+def healthy(engines: Engines) -> str:
+    """Wait for a load balancer of the stack that serves, and return its container."""
+    listing = ("ps", "--quiet", "--no-trunc", "--filter", f"name={STACK}_lb", "--filter", "health=healthy")
+    eventually(lambda: bool(engines.docker(*listing)), "a load balancer serves", PATIENCE)
+    return engines.docker(*listing).split()[0]
 
 
 def left(engines: Engines) -> list[str]:
@@ -70,3 +102,45 @@ def test_a_stack_serves_and_leaves_nothing(engines: Engines, stack: None) -> Non
     assert sorted(listed) == ["Server-1", "Server-2", "Server-3", f"{STACK}_lb"]
     engines.docker("stack", "rm", STACK)
     eventually(lambda: left(engines) == [], "nothing of the stack is left", PATIENCE)
+
+
+def test_a_load_balancer_of_the_stack_gets_signals_and_finishes_its_requests(
+    engines: Engines, image: None
+) -> None:
+    with deployed(engines, f"python -c '{SLOW}'"):
+        lb = healthy(engines)
+        with closing(HTTPConnection("127.0.0.1", 5000, timeout=PATIENCE)) as client:
+            with ThreadPoolExecutor(1, initializer=enter_network, initargs=(host_pid(lb),)) as inside:
+                inside.submit(client.connect).result()
+            for name in ("HUP", "USR1"):
+                engines.docker("kill", "--signal", name, lb)
+            client.request("POST", "/")
+            answer = client.getresponse()
+            engines.docker("kill", "--signal", "TERM", lb)
+            assert answer.read() == b"whole"
+        assert engines.docker("wait", lb) == "0"
+
+
+@pytest.mark.long
+def test_the_examples_of_the_manual(engines: Engines, image: None, tmp_path: Path) -> None:
+    manual = (ROOT / "docs" / "several-machines.md").read_text()
+    site, commands = re.findall(r"^((?:# site\.yml|lb\(\)).*?)```", manual, re.DOTALL | re.MULTILINE)
+    authority = trustme.CA()
+    certificate = authority.issue_cert("shop.example.com")
+    files = {
+        "site.yml": site.replace("      LB_URL", "      SSL_CERT_FILE: /run/secrets/cert.pem\n      LB_URL"),
+        "lb.toml": "replicas = 1",
+        "shop.env": "WORD=sesame",
+        "cert.pem": (certificate.cert_chain_pems[0].bytes() + authority.cert_pem.bytes()).decode(),
+        "key.pem": certificate.private_key_pem.bytes().decode(),
+    }
+    for name, text in files.items():
+        (tmp_path / name).write_text(text)
+    with deployed(engines, SERVER, tmp_path / "site.yml"):
+        healthy(engines)
+        environment = {**os.environ, "DOCKER_HOST": engines.nodes[engines.manager]}
+        subprocess.run(["sh", "-ec", commands.replace("lb_lb", f"{STACK}_lb")], env=environment, check=True)
+        eventually(lambda: len(engines.services(STACK)) == 1, "one replica is left", PATIENCE)
+        replica = engines.docker("service", "inspect", *engines.services(STACK))
+        assert "WORD=sesame" in replica
+        assert "MODE=production" in replica

@@ -2,10 +2,18 @@
 
 import random
 from collections import Counter
+from dataclasses import replace
 
 import pytest
 
-from loadbalancer.fleet.backends.swarm.placement import Node, choose, constraints_of, satisfies
+from loadbalancer.fleet.backends.swarm.placement import (
+    EMPTIED,
+    Node,
+    choose,
+    constraints_of,
+    next_move,
+    satisfies,
+)
 
 
 def node(name: str, zone: str = "", **changes: str) -> Node:
@@ -104,3 +112,28 @@ def test_names_of_architectures_mean_the_same() -> None:
 
 def test_spreads_are_no_constraints() -> None:
     assert constraints_of(["node.role==worker", "spread=node.labels.zone"]) == ["node.role==worker"]
+
+
+def after_moves(nodes: list[Node], places: str, *placement: str) -> tuple[str, int]:
+    """Move replicas until none has a better node. Return their nodes, and the number of moves."""
+    used, by_id = list(places), {one.id: one for one in nodes}
+    for moves in range(100):
+        if (move := next_move(by_id, placement, used, spreads=True)) is None:
+            return "".join(sorted(used)), moves
+        used[used.index(move[0].id)] = move[1].id
+    raise AssertionError("the moves do not end")
+
+
+def test_replicas_move_only_if_that_spreads_them() -> None:
+    assert after_moves([node("a"), node("b"), node("c")], "aaaaaa") == ("aabbcc", 4)
+    assert after_moves([node("a"), node("b")], "abb") == ("abb", 0)
+    assert after_moves([node("a"), node("b", availability="pause")], "aa") == ("aa", 0)
+    assert after_moves([node("a"), node("b", role="manager")], "aa", "node.role==worker") == ("aa", 0)
+    zones = [node("a", "east"), node("b", "east"), node("c", "west")]
+    assert after_moves(zones, "aabb", "spread=node.labels.zone") == ("abcc", 2)
+
+
+def test_a_node_is_emptied_unless_it_is_the_last() -> None:
+    a, b = (replace(node(name), facts={EMPTIED: ""}) for name in "ab")
+    assert after_moves([a, node("b")], "aab") == ("bbb", 2)
+    assert after_moves([a, b], "aaa") == ("aaa", 0)

@@ -6,6 +6,7 @@ The modules, in reading order:
 - `service`: the configuration and labels of one service.
 - `homes`: the services, one for each instance.
 - `placement`: chooses the node. Pure.
+- `mover`: moves replicas when nodes go and come.
 - `tasks`: who has ended, by polling.
 - `network`: the overlay.
 - `references`: images, secrets, configs.

@@ -26,6 +26,7 @@ from loadbalancer.fleet.backends.swarm import network
 from loadbalancer.fleet.backends.swarm.calls import swarm_call
 from loadbalancer.fleet.backends.swarm.claim import LABEL_TASK
 from loadbalancer.fleet.backends.swarm.homes import Description, Homes
+from loadbalancer.fleet.backends.swarm.mover import Mover
 from loadbalancer.fleet.backends.swarm.placement import choose
 from loadbalancer.fleet.backends.swarm.references import find_digest, find_objects, image_reference
 from loadbalancer.fleet.backends.swarm.service import (
@@ -39,6 +40,7 @@ from loadbalancer.fleet.backends.swarm.service import (
 from loadbalancer.fleet.backends.swarm.shelf import ConfigShelf
 from loadbalancer.fleet.backends.swarm.tasks import (
     ENDED,
+    KILLED,
     NoNodeError,
     TaskWatch,
     container_of,
@@ -47,6 +49,7 @@ from loadbalancer.fleet.backends.swarm.tasks import (
 from loadbalancer.fleet.token import FleetToken
 from loadbalancer.service.version import ServiceSpec
 from loadbalancer.surroundings import new_token
+from loadbalancer.tasks import Service
 
 SERVICE_NAME = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_-]*[a-zA-Z0-9])?")
 """The engine writes this rule as a repetition within another, which takes Python exponential time."""
@@ -104,6 +107,7 @@ class SwarmBackend(Backend):
         """Whether nothing is left of what an earlier release has written."""
         self._tasks: TaskWatch
         self._homes: Homes
+        self._moving: Service
 
     # -- the operations (see `base.Backend`) ----------------------------------------------------------
 
@@ -122,11 +126,15 @@ class SwarmBackend(Backend):
         self._memory = Memory(self._shelf)
         self._homes = Homes(self._docker)
         self._tasks = TaskWatch(self._docker, f"{LABEL}={self._fleet}")
+        self._moving = Service(
+            Mover(self, self._instances, self._tasks, self._in_doubt).run, "moves of replicas"
+        )
 
     async def close(self) -> None:
         """Finish the removals in the background, and disconnect."""
         if not hasattr(self, "_tasks"):
             return  # `open` has not succeeded
+        await self._moving.stop()
         await self._leftovers.close()
         await self._tasks.close()
         await self._docker.close()
@@ -171,6 +179,7 @@ class SwarmBackend(Backend):
                 else:
                     self._watch(instance, home, task, used)
                 instances.append(instance)
+        self._moving.start()
         return instances
 
     async def resolve(self, spec: ServiceSpec) -> str | None:
@@ -192,7 +201,7 @@ class SwarmBackend(Backend):
                 await self._refuse_when_removed()
                 await self._remove_dead(spec)
                 description = await self._describe(instance, start)
-                node = self._choose_node(version.spec)
+                node = self._choose_node(instance)
                 self._coming.append(node)
                 making = asyncio.ensure_future(self._homes.make(spec, description, node))
                 making.add_done_callback(lambda _: self._coming.remove(node))
@@ -234,7 +243,8 @@ class SwarmBackend(Backend):
             await self._homes.remove(home.service)
         if grace > 0 and not instance.lost.done():
             async with swarm_call("stop a replica", within=self._grace + ENDS_WITHIN):
-                await self._tasks.until_ended(home.task)
+                if await self._tasks.until_ended(home.task, grace) == KILLED:
+                    instance.outstayed(grace)
         self._instances.pop(instance, None)
         instance.ended("stopped")
 
@@ -295,12 +305,15 @@ class SwarmBackend(Backend):
             token=self._token,
         )
 
-    def _choose_node(self, spec: ServiceSpec) -> str:
+    def _choose_node(self, instance: Instance) -> str:
         """Choose the node of a new task; empty: none fits as far as we know, so the Swarm chooses."""
+        nodes, used = self._tasks.nodes.values(), [*self._homes.nodes(instance.spec), *self._coming]
+        return choose(nodes, instance.version.spec.placement, used, self._in_doubt()) or ""
+
+    def _in_doubt(self) -> set[str]:
+        """The nodes on which a replica has just stopped answering."""
         now = asyncio.get_running_loop().time()
-        doubted = {node for node, since in self._doubted.items() if now - since < DOUBT}
-        nodes = self._tasks.nodes.values()
-        return choose(nodes, spec.placement, [*self._homes.nodes(), *self._coming], doubted) or ""
+        return {node for node, since in self._doubted.items() if now - since < DOUBT}
 
     async def _remove_dead(self, spec: ReplicaSpec) -> None:
         """Remove the service of an instance that has ended or hangs, so that the next one gets its name."""

@@ -33,9 +33,10 @@ class Homes:
         self._used: dict[str, Home] = {}
         """The services, by their ids."""
 
-    def nodes(self) -> list[str]:
-        """The node of each task."""
-        return [home.node for home in self._used.values() if home.node]
+    def nodes(self, beside: ReplicaSpec) -> list[str]:
+        """The node of each other replica: that of its newest task, because the others are about to end."""
+        newest = {home.spec: home.node for home in self._used.values() if home.node}
+        return [node for spec, node in newest.items() if spec != beside]
 
     def keep(self, home: Home) -> None:
         """Note the service of an earlier run."""

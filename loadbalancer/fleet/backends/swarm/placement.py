@@ -9,11 +9,14 @@ Source of the constraints: Docker's reference of `docker service create --constr
 
 import ipaddress
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 from loadbalancer.service.words import SPREAD
+
+EMPTIED = "node.labels.loadbalancer.drain"
+"""The label by which users have a node emptied before they drain it: a Swarm waits for no replacement."""
 
 _SAME_ARCHITECTURE = {"x86_64": "amd64", "aarch64": "arm64"}
 
@@ -37,6 +40,11 @@ class Node:
     availability: str
     facts: Mapping[str, str] = field(default_factory=dict)
     address: str = ""
+
+    @property
+    def is_emptied(self) -> bool:
+        """Whether its users want all replicas to move to other nodes."""
+        return self.facts.get(EMPTIED, "false") != "false"
 
     @classmethod
     def of(cls, details: dict[str, Any]) -> "Node":
@@ -92,19 +100,52 @@ def choose(
         and node.availability == "active"
         and all(satisfies(node, constraint) for constraint in constraints)
     ]
+    crowd = _crowd(everywhere, placement, used)
+    best = min(
+        able,
+        key=lambda node: (node.is_emptied, node.id in doubted, crowd(node), node.name, node.id),
+        default=None,
+    )
+    return best.id if best else None
+
+
+def next_move(
+    nodes: Mapping[str, Node], placement: Sequence[str], used: Sequence[str], *, spreads: bool
+) -> tuple[Node, Node] | None:
+    """Return from which node a replica should move, and to which; None: no replica has a better one.
+
+    Args:
+        nodes: All nodes by their ids.
+        placement: The values of `--placement`.
+        used: The ids of the nodes of all replicas, one for each replica.
+        spreads: Whether replicas also move to be spread more evenly, and not only to empty a node.
+    """
+    everywhere = nodes.values()
+    sources = [node for node in everywhere if (spreads or node.is_emptied) and node.id in used]
+    for present in sorted(sources, key=_crowd(everywhere, placement, used), reverse=True):
+        others = list(used)
+        others.remove(present.id)
+        best, crowd = (
+            nodes.get(choose(everywhere, placement, others) or ""),
+            _crowd(everywhere, placement, others),
+        )
+        if best and not best.is_emptied and (present.is_emptied or crowd(best) < crowd(present)):
+            return present, best
+    return None
+
+
+def _crowd(
+    nodes: Collection[Node], placement: Sequence[str], used: Sequence[str]
+) -> Callable[[Node], list[int]]:
+    """Return a function that counts the replicas in each group of a node (`spread=`), then on the node."""
     on_node = Counter(used)
     spreads = []
     for one in placement:
         if one.startswith(SPREAD):
             fact = one.removeprefix(SPREAD)
-            values = {node.id: node.facts.get(fact, "") for node in everywhere}
+            values = {node.id: node.facts.get(fact, "") for node in nodes}
             spreads.append((values, Counter(values.get(id, "") for id in used)))
-
-    def cost(node: Node) -> tuple[Any, ...]:
-        shared = [in_group[values[node.id]] for values, in_group in spreads]
-        return node.id in doubted, *shared, on_node[node.id], node.name, node.id
-
-    return min(able, key=cost).id if able else None
+    return lambda node: [*(in_group[values[node.id]] for values, in_group in spreads), on_node[node.id]]
 
 
 def satisfies(node: Node, constraint: str) -> bool:

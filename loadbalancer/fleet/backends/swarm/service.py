@@ -1,8 +1,4 @@
-"""The service of a replica: how it is configured, and what its labels say. No calls to the engine.
-
-A service is the lasting home of a replica: when its task ends, another task follows in the same service. Only
-a deployment gives a replica another service, because the new task has to start before the old one ends.
-"""
+"""The service of a replica: how it is configured, and what its labels say. No calls to the engine."""
 
 import re
 from collections.abc import Iterable

@@ -16,7 +16,7 @@ from aiodocker.multiplexed import multiplexed_result_list, multiplexed_result_st
 
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.backends import reasons
-from loadbalancer.fleet.backends.base import Instance, Output
+from loadbalancer.fleet.backends.base import Instance, Output, Phase
 from loadbalancer.fleet.backends.container_output import in_lines
 from loadbalancer.fleet.backends.deaths import LAST_WORDS_WITHIN, report_last_words
 from loadbalancer.fleet.backends.engine import Contact, unless_missing
@@ -78,6 +78,10 @@ def container_of(task: dict[str, Any]) -> str:
     return str((task["Status"].get("ContainerStatus") or {}).get("ContainerID", ""))
 
 
+def _exit_code(task: dict[str, Any]) -> int:
+    return int((task["Status"].get("ContainerStatus") or {}).get("ExitCode", 0))
+
+
 def how_it_ended(task: dict[str, Any], nodes: Mapping[str, Node], memory: int = 0) -> str | None:
     """Tell in words how a task ended; None: it runs, or will.
 
@@ -92,9 +96,9 @@ def how_it_ended(task: dict[str, Any], nodes: Mapping[str, Node], memory: int = 
     if state == COMPLETE:
         return reasons.exited(0)
     if state == "failed":
-        code = (status.get("ContainerStatus") or {}).get("ExitCode", 0)
+        code = _exit_code(task)
         if "unhealthy" in error:
-            return "its health check says that it is unhealthy"
+            return reasons.UNHEALTHY
         how = reasons.ended(code, False, 0) if code else error or "the Swarm has ended it"
         if code == KILLED and memory:
             how += f"; perhaps it needs more memory than its limit of {format_memory(memory)}"
@@ -173,6 +177,10 @@ class TaskWatch:
         """Stop watching a task, because we end it ourselves."""
         self._watched.pop(task_id, None)
 
+    async def next_picture(self) -> Picture:
+        """Return the result of the next poll."""
+        return await asyncio.shield(self._news)
+
     async def until(self, find: Callable[[Picture], T | None]) -> T:
         """Poll quickly until a function finds something in a picture that is newer than this call."""
         asked = asyncio.get_running_loop().time()
@@ -180,7 +188,7 @@ class TaskWatch:
         self._hurry.set()
         try:
             while True:
-                picture = await asyncio.shield(self._news)
+                picture = await self.next_picture()
                 if picture.asked >= asked and (found := find(picture)) is not None:
                     return found
         finally:
@@ -215,17 +223,32 @@ class TaskWatch:
             raise NoNodeError(f"no node of the Swarm can run it now: {task['Status']['Err']}")
         return task, how
 
-    async def until_ended(self, task_id: str) -> None:
-        """Wait until a task has ended, or its node is down."""
+    async def until_ended(self, task_id: str, grace: float) -> int:
+        """Wait until a task has ended, or its node is down. May raise `DockerError`.
 
-        def has_ended(picture: Picture) -> bool | None:
-            task = picture.tasks.get(task_id)
+        Args:
+            task_id: A task whose service was removed.
+            grace: Seconds after which it may be killed. It is watched closely from then on, because the
+                Swarm shows its exit code for a quarter of a second only.
+
+        Returns:
+            Its exit code; 0 also if none was seen.
+        """
+
+        def exit_code(task: dict[str, Any] | None) -> int | None:
             if task is None or task["Status"]["State"] in ENDED:
-                return True
-            node = picture.nodes.get(task.get("NodeID", ""))
-            return True if node is not None and node.state == "down" else None
+                return _exit_code(task) if task else 0
+            node = self.nodes.get(task.get("NodeID", ""))
+            return 0 if node is not None and node.state == "down" else None
 
-        await self.until(has_ended)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(grace):
+                return await self.until(lambda picture: exit_code(picture.tasks.get(task_id)))
+        while True:
+            found = await self._docker.tasks.list(filters={"id": task_id})
+            if (code := exit_code(dict(found[0]) if found else None)) is not None:
+                return code
+            await asyncio.sleep(QUICK)
 
     async def look(self) -> Picture:
         """Ask for all tasks and nodes.
@@ -269,15 +292,21 @@ class TaskWatch:
 
         A task that somebody else ends is reported at the second poll. `docker stack rm` removes our replicas
         just before ourselves, and by then we know that they need no replacement. The Swarm lets such a task
-        go on for more than two seconds, so no request is lost meanwhile.
+        go on for more than two seconds, so no request is lost meanwhile. If it is being moved, and no
+        other serves, it is used to its last moment.
         """
+        alive = {task["ID"] for task in picture.alive()}
+        others_serve = any(
+            id in alive and one.phase is Phase.SERVING for id, (one, _) in self._watched.items()
+        )
         doomed: set[str] = set()
         for id, (instance, memory) in tuple(self._watched.items()):
             task = picture.tasks.get(id)
             how = how_it_ended(task, picture.nodes, memory) if task else "its service was removed"
             if how is None:
                 continue
-            if (task is None or task["Status"]["State"] not in ENDED) and id not in self._doomed:
+            goes_on = id not in self._doomed or (instance.moves and not others_serve)
+            if goes_on and (task is None or task["Status"]["State"] not in ENDED):
                 doomed.add(id)
                 continue
             del self._watched[id]
