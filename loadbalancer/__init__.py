@@ -18,6 +18,7 @@ The modules, in reading order:
 - `answers`: the answers that are made of them.
 - `tasks`: background tasks that cannot end unnoticed: resumed, done once, or ended together.
 - `pacing`: gives these a slice of each turn of the event loop, so that they hold no request up.
+- `garbage`: says when the garbage collector runs, for the same reason.
 - `backoff`: how long pauses between failures are.
 - `surroundings`: wall time, chance and secrets, which all others get from outside, also in a simulator.
 - `open_files`: the limit of open files: ours is raised, and that of replicas is not.

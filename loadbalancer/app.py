@@ -7,7 +7,6 @@ Its imports take most of the time of a start, so the port is open before this mo
 
 import asyncio
 import contextlib
-import gc
 import os
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager
@@ -37,6 +36,7 @@ from loadbalancer.fleet.backends.ownership import open_claim as open_volume_clai
 from loadbalancer.fleet.backends.process import ProcessBackend
 from loadbalancer.fleet.backends.swarm.backend import SwarmBackend
 from loadbalancer.fleet.backends.swarm.claim import open_claim as open_swarm_claim
+from loadbalancer.garbage import collecting
 from loadbalancer.inner_server import inner_server
 from loadbalancer.listening import CannotListenError, Port, listen_for_peers, open_admin, open_port
 from loadbalancer.option_types import listen_url, parse_listen
@@ -84,15 +84,12 @@ def run(configuration: Configuration, port: Port, notes: Sequence[str] = ()) -> 
     for note in notes:
         log.warning("note on the options", reason=note)
     open_files.allow_many()
-    # The garbage collector skips all objects of the modules from now on. They stay anyway, and to go through
-    # them holds all requests up for 50 ms and more.
-    gc.freeze()
     with closing(standard_error()), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         return runner.run(_serve(configuration, port))
 
 
 async def _serve(configuration: Configuration, port: Port) -> int:
-    with closing(Shutdown()) as shutdown, pacing():
+    with closing(Shutdown()) as shutdown, pacing(), collecting():
         try:
             await _run(configuration, port, shutdown)
         except (BackendError, CannotListenError, CertificateError, LogFileError) as error:

@@ -124,8 +124,12 @@ def paced(work: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
     return work if pace is None else _Paced(work, pace)
 
 
+def is_late() -> bool:
+    """Whether the step that runs has used up the slice. Only that of a paced task can."""
+    return any(precise_time() >= pace.step_ends for pace in _paces.values())
+
+
 async def give_way() -> None:
-    """Go on in a later turn if the slice is used up, and else at once. Only a paced task ever waits."""
-    pace = _paces.get(asyncio.get_running_loop())
-    if pace is not None and precise_time() >= pace.step_ends:
+    """Go on in a later turn if the slice is used up, and else at once."""
+    if is_late():
         await asyncio.sleep(0)

@@ -12,13 +12,14 @@ A fault is an exception that the work does not handle, or a cancellation that th
 
 import asyncio
 import contextlib
+from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from typing import Any, TypeVar
 
 import structlog
 
 from loadbalancer.backoff import doubled, doublings
-from loadbalancer.pacing import give_way, paced
+from loadbalancer.pacing import give_way, is_late, paced
 
 PAUSE, LONGEST_PAUSE = 0.1, 10.0
 """Seconds before a service is resumed; doubled for each fault that follows soon after the one before."""
@@ -187,6 +188,26 @@ class Jobs:
                 _log_fault(task)
         elif not isinstance(task.exception(), self._expected):
             _log_fault(task)
+
+
+class Errands:
+    """Calls that may be made a moment later, in their order, by code that cannot wait: see `pacing`."""
+
+    def __init__(self) -> None:
+        self._waiting: deque[Callable[[], object]] = deque()
+        self._jobs = Jobs()
+
+    def do(self, errand: Callable[[], object]) -> None:
+        """Make a call: at once, unless the slice of this turn is used up, or others wait."""
+        if self._waiting or is_late():
+            self._waiting.append(errand)
+            # With a task for each, all are done before any task that is woken later goes on.
+            self._jobs.start(self._do_next(), "errand")
+        else:
+            errand()
+
+    async def _do_next(self) -> None:
+        self._waiting.popleft()()
 
 
 async def attempts(ended: asyncio.Event, first: float = 1.0, longest: float = 60.0) -> AsyncIterator[None]:

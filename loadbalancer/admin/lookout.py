@@ -39,6 +39,9 @@ class Lookout:
         """The last failed request before a replica came up or was replaced, which may have mended it."""
         self._looks: deque[bool] = deque([False] * STEADY, maxlen=STEADY)
         """Whether there was a fault at each of the last looks."""
+        self._well_with: object = None
+        """The last change of a replica and the number of failed requests, if all was well with them."""
+        self._skipped = 0
         self._logged: set[State] = set()
         """What the log has told since the service was last well."""
         fleet.board.observers.append(self)
@@ -66,8 +69,13 @@ class Lookout:
 
     def look(self) -> None:
         """Log a trouble that lasts, and its end."""
+        signs = self._fleet.board.news, self._tallies.failed
+        if signs == self._well_with and self._skipped < STEADY:  # Most of hundreds of services are so.
+            self._skipped += 1
+            return
         found = self.condition()
         self._looks.append(found.state.is_outage or found.state is State.IMPAIRED)
+        self._well_with, self._skipped = None if any(self._looks) else signs, 0
         words = {
             "service": self._fleet.name,
             "reason": found.trouble,

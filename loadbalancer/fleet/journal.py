@@ -6,6 +6,7 @@ has them ever more rarely while the reason stays the same.
 
 import re
 from dataclasses import asdict
+from functools import partial
 
 import structlog
 
@@ -13,7 +14,8 @@ from loadbalancer.fleet.backends.reasons import without_last_words
 from loadbalancer.fleet.deployment import Stage
 from loadbalancer.fleet.replica import Replica
 from loadbalancer.fleet.state import DeploymentState, ScalingState
-from loadbalancer.telemetry.events import EventStream
+from loadbalancer.tasks import Errands
+from loadbalancer.telemetry.events import Event, EventStream
 from loadbalancer.telemetry.metrics import Metrics
 
 _LEVELS = {"down": "warning", "hung": "warning", "missed": "warning"}
@@ -36,6 +38,8 @@ class Journal:
         self._events = events
         self._metrics = metrics
         self._log = structlog.get_logger("loadbalancer.fleet")
+        self._errands = Errands()
+        """Hundreds of replicas can change in one step, and each line takes a tenth of a millisecond."""
         self._failures: dict[str, str] = {}
         """Why each replica last went down, without its output and without numbers such as ports."""
 
@@ -66,13 +70,15 @@ class Journal:
             "version": replica.version.number,
             "reason": reason,
         }
-        self._events.publish({"event": event, **record})
+        self._publish({"event": event, **record})
         if self._is_repetition(event, replica, reason):
             return
         if event == "down" and replica.downs > 1:
             record["in_a_row"] = replica.downs
-        getattr(self._log, _LEVELS.get(event, "info"))(
-            f"replica {event}", **{key: value for key, value in record.items() if value is not None}
+        self._write(
+            _LEVELS.get(event, "info"),
+            f"replica {event}",
+            **{key: value for key, value in record.items() if value is not None},
         )
 
     def _is_repetition(self, event: str, replica: Replica, reason: str | None) -> bool:
@@ -94,15 +100,15 @@ class Journal:
             event: `paused` or `resumed`.
             reason: For how long, or why, in words.
         """
-        self._events.publish({"event": event, "reason": reason})
-        self._log.info(f"requests {event}", reason=reason)
+        self._publish({"event": event, "reason": reason})
+        self._write("info", f"requests {event}", reason=reason)
 
     def deployment_event(self, deployment: DeploymentState) -> None:
         """Record that a deployment has entered another stage."""
         ended = deployment.state in _ENDS
         if ended:
             self._metrics.deployments.labels(deployment.state).inc()
-        self._events.publish({"event": "deployment", **deployment.as_dict()})
+        self._publish({"event": "deployment", **deployment.as_dict()})
         record = {
             "id": deployment.id,
             "version": deployment.to.version,
@@ -113,7 +119,8 @@ class Journal:
             "reason": deployment.reason,
         }
         level = "warning" if deployment.reason else "info"
-        getattr(self._log, level)(
+        self._write(
+            level,
             f"deployment {deployment.state}",
             **{key: value for key, value in record.items() if value is not None},
         )
@@ -127,7 +134,13 @@ class Journal:
             scaling: The load that was seen.
         """
         self._metrics.scalings.labels("up" if after > before else "down").inc()
-        self._events.publish({"event": "scaling", "before": before, **asdict(scaling)})
-        self._log.info(
-            "replicas scaled", before=before, after=after, mode=scaling.state, reason=scaling.reason
+        self._publish({"event": "scaling", "before": before, **asdict(scaling)})
+        self._write(
+            "info", "replicas scaled", before=before, after=after, mode=scaling.state, reason=scaling.reason
         )
+
+    def _publish(self, event: Event) -> None:
+        self._errands.do(partial(self._events.publish, event))
+
+    def _write(self, level: str, line: str, **fields: object) -> None:
+        self._errands.do(partial(getattr(self._log, level), line, **fields))

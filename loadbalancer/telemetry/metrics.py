@@ -259,8 +259,10 @@ class Metrics(Collector):
         """Add up the ended requests of each replica, by hostname; the hostname is empty for no replica."""
         totals: dict[str, Totals] = {}
         for (replica, status), series in self._series.items():
-            of_replica = totals.setdefault(replica, Totals())
-            of_replica.latency = list(map(add, of_replica.latency, series.latency))
+            if (of_replica := totals.get(replica)) is None:
+                of_replica = totals[replica] = Totals(0, series.latency.copy())
+            else:
+                of_replica.latency = list(map(add, of_replica.latency, series.latency))
             of_replica.seconds += series.seconds
             if status >= 500:
                 of_replica.errors += sum(series.latency)

@@ -28,6 +28,9 @@ STEP = 5
 POINTS = KEPT // STEP
 """Points of a replica's history."""
 
+_NONE = Totals()
+"""The counts of each replica without requests."""
+
 
 class Moment(NamedTuple):
     """The load at one moment.
@@ -104,13 +107,13 @@ class Rates:
         requests = errors = 0.0
         latency = [0] * (len(LATENCY_BUCKETS) + 1)
         for name in in_flight.keys() | totals.keys():
-            past = self._replicas.setdefault(name, _Past())
+            past = self._replicas.get(name) or self._replicas.setdefault(name, _Past())
             past.in_flight = in_flight.get(name, 0)
-            counted = totals.get(name, Totals())
+            counted = totals.get(name, _NONE)
             if not past.records and self._at is not None and self._at < now:  # Its first requests count, too.
                 past.records.append(_Record(self._at, 0, 0, Totals().latency))
             past.records.append(_Record(now, counted.requests, counted.errors, counted.latency))
-            if len(past.records) > 1:
+            if len(past.records) > 1 and past.records[-2].requests != past.records[-1].requests:
                 before, after = past.records[-2], past.records[-1]
                 if after.requests < before.requests:  # another replica of the same name
                     past.records.clear()

@@ -1,12 +1,18 @@
 """The tasks of the control plane share a slice of each turn. The clocks here move only by work."""
 
 import asyncio
+import gc
+import weakref
+from collections.abc import Callable
+from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from loadbalancer import pacing
-from loadbalancer.tasks import gradually, start
+from loadbalancer import garbage, pacing
+from loadbalancer.tasks import Errands, gradually, start
+from tests.harness import until
 
 STEP = 0.001
 
@@ -87,3 +93,43 @@ async def test_errors_and_cancellations_reach_tasks_that_wait(work: Work, turns:
         await start(work.once(100))
     assert [type(end) for end in ends] == [asyncio.CancelledError if one else ValueError for one in cancelled]
     assert sorted(work.done) == list(range(101))
+
+
+async def test_errands_of_one_step_are_spread_and_done_before_it_goes_on(work: Work) -> None:
+    errands = Errands()
+
+    async def tell_all() -> None:
+        for number in range(100):
+            errands.do(partial(work.do, number))
+        await asyncio.sleep(0)
+        assert work.done == list(range(100))
+
+    with pacing.pacing():
+        telling = start(tell_all())
+        assert await work.most_in_a_turn(telling) == 2
+    await telling
+
+
+async def test_old_garbage_is_collected_when_the_objects_have_doubled(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    counts, kept = [100], []
+
+    def count() -> int:
+        kept.append(old() is not None)
+        counts.append(counts[-1] + 25)
+        return counts[-1]
+
+    async def collected() -> bool:
+        return old() is None
+
+    old: Callable[[], object] = object
+    monkeypatch.setattr(garbage, "EVERY", 0.001)
+    monkeypatch.setattr(garbage, "sys", SimpleNamespace(getallocatedblocks=count))
+    with garbage.collecting():
+        first, circle = counts[-1], Work()
+        vars(circle)["itself"], old = circle, weakref.ref(circle)
+        gc.collect(1)
+        del circle
+        await until(collected)
+    assert counts[kept.index(False)] == 2 * first
