@@ -8,6 +8,7 @@ import asyncio
 import json
 import sys
 import time
+from contextlib import redirect_stdout
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +20,8 @@ from analysis.experiments import load as load_experiment
 from analysis.load.generator import Load, Target
 from analysis.simulation.declaring import option, options
 from analysis.system import running
+from loadbalancer.cli.distribution import draw, read_ring
+from loadbalancer.routing.ring import preset_of
 
 REQUESTS, QUICK_REQUESTS = 10_000, 1_000
 
@@ -50,6 +53,7 @@ def make_context(options: dict[str, Any]) -> Context:
         requests=options["requests"] or (QUICK_REQUESTS if options["quick"] else REQUESTS),
         seed=options["seed"],
         quick=options["quick"],
+        ring=options.get("ring"),
         show=sys.stderr.isatty() and not options["as_json"],
         command="python -m analysis " + " ".join(sys.argv[1:]),
     )
@@ -69,6 +73,19 @@ def finish(context: Context, name: str, result: dict[str, Any], *, as_json: bool
     return saved
 
 
+def _checked_ring(context: click.Context, parameter: click.Parameter, value: str | None) -> str | None:
+    try:
+        if value is not None:
+            with redirect_stdout(sys.stderr):
+                draw(preset_of(read_ring(value)), 2, 100, seed=1)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
+    return value
+
+
+with_ring = option("--ring", None, None, "Measure this ring: a preset, or FILE.py.", callback=_checked_ring)
+
+
 def experiment(name: str) -> click.Command:
     """Make the subcommand of an experiment."""
 
@@ -78,7 +95,9 @@ def experiment(name: str) -> click.Command:
         finish(context, name, asyncio.run(report.ALL[name].run(context)), as_json=as_json)
 
     module = report.ALL[name]
-    return click.command(name, help=module.__doc__, short_help=module.TITLE)(command)
+    return click.command(name, help=module.__doc__, short_help=module.TITLE)(
+        with_ring(command) if name in ("a1", "a2", "a3", "a4") else command
+    )
 
 
 for each in report.ALL:

@@ -60,6 +60,7 @@ class Context:
         quick: Whether to run only the smallest cases, as a test.
         show: Whether to show progress on the terminal.
         command: Command line that is stored with the result; empty: that of this process.
+        ring: A value of `--ring` to measure; None: the usual ones of the experiment.
         warnings: Sentences about what has disturbed the measurement. They are saved with its result.
     """
 
@@ -70,6 +71,7 @@ class Context:
     quick: bool = False
     show: bool = True
     command: str = ""
+    ring: str | None = None
     warnings: list[str] = field(default_factory=list)
     _console: Console = field(default_factory=lambda: Console(stderr=True))
 

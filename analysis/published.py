@@ -7,7 +7,8 @@ follows from the arithmetic of the ring, so each published count must be within 
 import functools
 from collections import Counter
 
-from loadbalancer.routing.ring import PRESETS, Ring
+from loadbalancer.cli.distribution import read_ring
+from loadbalancer.routing.ring import Ring, preset_of
 
 IDS = range(100_000, 1_000_000)
 """All 6-digit ids."""
@@ -42,7 +43,7 @@ PUBLISHED: dict[str, list[list[int]]] = {
 
 @functools.cache
 def _ids_by_slot(name: str) -> Counter[int]:
-    preset = PRESETS[name]
+    preset = preset_of(read_ring(name))
     return Counter(preset.hash_key(str(request)) % preset.slots for request in IDS)
 
 
@@ -50,8 +51,8 @@ def exact_share(name: str, ring: Ring) -> dict[int, float]:
     """The share of all 6-digit ids that hash to each member of a ring, by the member's number.
 
     Args:
-        name: Preset of the ring.
-        ring: Ring of that preset.
+        name: A value of `--ring`.
+        ring: Such a ring.
     """
     ids: Counter[int] = Counter()
     for slot, count in _ids_by_slot(name).items():

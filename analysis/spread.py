@@ -22,6 +22,11 @@ Case = tuple[str, int, Sequence[str]]
 """Name in plots and tables, number of replicas, further options of `serve`, each with its value."""
 
 
+def unbounded(ring: str) -> tuple[str, ...]:
+    """The options with which a ring alone chooses the replica."""
+    return "--ring", ring, "--load-factor", "0"
+
+
 async def measure(context: Context, cases: Sequence[Case]) -> list[dict[str, Any]]:
     """Send the same requests to a service for each case, and count the answers of each replica.
 
@@ -38,7 +43,7 @@ async def measure(context: Context, cases: Sequence[Case]) -> list[dict[str, Any
             values["command"] = f"{sys.executable} -m analysis.slow_replica"
         # Replicas have the name of their service, and not `Server`.
         values |= {
-            name.removeprefix("--"): value.replace("Server-", f"c{place}-")
+            name.removeprefix("--"): value.replace("Server-", f"c{place}-") if name == "--weights" else value
             for name, value in zip(options[::2], options[1::2], strict=True)
         }
         prefix = f"LB_SERVICE_C{place}_"

@@ -181,7 +181,7 @@ async def running(
     argv += ["--backend", backend, "--fleet", f"analysis-{port}", "--log-level", "warning", *options]
     with tempfile.TemporaryFile() as log, tempfile.TemporaryDirectory() as state:
         process = await asyncio.create_subprocess_exec(
-            *argv, stderr=log, env={**os.environ, "XDG_STATE_HOME": state, **(environment or {})}
+            *argv, stdout=log, stderr=log, env={**os.environ, "XDG_STATE_HOME": state, **(environment or {})}
         )
         try:
             timeout = aiohttp.ClientTimeout(total=None, sock_connect=5)

@@ -36,6 +36,7 @@ from loadbalancer.option_types import (
     Weights,
     holds_secret,
 )
+from loadbalancer.routing.own_ring import OwnRing
 from loadbalancer.service.options import ServiceOptions
 from loadbalancer.service.version import HEARTBEAT, ServiceSpec
 
@@ -182,8 +183,10 @@ class Settings(ServiceOptions):
     weights: Weights = Field(
         "", description="for weighted-round-robin: HOSTNAME=WEIGHT,…; the weight of all others is 1"
     )
-    ring: Literal["classic", "classic-modified", "classic-sha256", "default"] = Field(
-        "default", description="for consistent-hash: preset of the ring"
+    ring: Literal["classic", "classic-modified", "classic-sha256", "default"] | OwnRing = Field(
+        "default",
+        description="for consistent-hash: classic, classic-modified, classic-sha256, default, "
+        "or FILE.py with hash functions of one's own",
     )
     load_factor: LoadFactor = Field(
         1.25,

@@ -7,6 +7,7 @@ from matplotlib.figure import Figure
 
 from analysis import plots, spread
 from analysis.context import Context
+from loadbalancer.routing.ring import PRESETS
 
 TITLE = "A-1: requests by replica, for every ring and policy"
 
@@ -16,10 +17,7 @@ COLUMNS = 4
 """Plots beside each other."""
 
 CASES = {
-    "ring classic": ("--ring", "classic", "--load-factor", "0"),
-    "ring classic-modified": ("--ring", "classic-modified", "--load-factor", "0"),
-    "ring classic-sha256": ("--ring", "classic-sha256", "--load-factor", "0"),
-    "ring default": ("--ring", "default", "--load-factor", "0"),
+    **{f"ring {name}": spread.unbounded(name) for name in PRESETS},
     "ring default, bounded": (),
     "round-robin": ("--policy", "round-robin"),
     "weighted 2:1:1": ("--policy", "weighted-round-robin", "--weights", "Server-1=2"),
@@ -33,8 +31,11 @@ CASES = {
 
 
 async def run(context: Context) -> dict[str, Any]:
-    """Measure every case."""
+    """Measure every case, or one ring beside `classic` and `default`."""
     cases = [(name, REPLICAS, options) for name, options in CASES.items()]
+    if context.ring:
+        rings = dict.fromkeys((context.ring, "classic", "default"))
+        cases = [(f"ring {name}", REPLICAS, spread.unbounded(name)) for name in rings]
     measured = await spread.measure(context, cases[: 2 * COLUMNS] if context.quick else cases)
     return {"requests": context.requests, "cases": measured}
 
@@ -42,7 +43,9 @@ async def run(context: Context) -> dict[str, Any]:
 def draw(result: dict[str, Any]) -> dict[str, Figure]:
     """Draw a bar chart for each case."""
     title = f"{result['requests']:,} requests on {REPLICAS} replicas"
-    figure, axes = plots.panels(math.ceil(len(result["cases"]) / COLUMNS), COLUMNS, title, height=2.6)
+    figure, axes = plots.panels(
+        math.ceil(len(result["cases"]) / COLUMNS), min(len(result["cases"]), COLUMNS), title, height=2.6
+    )
     top = max(max(case["counts"]) for case in result["cases"])
     for number, (place, case) in enumerate(zip(axes, result["cases"], strict=False)):
         plots.bars(place, [f"S{replica + 1}" for replica in range(REPLICAS)], case["counts"])

@@ -15,10 +15,12 @@ SIZES = range(2, 7)
 async def run(context: Context) -> dict[str, Any]:
     """Measure every number of replicas."""
     sizes = (2, 3) if context.quick else SIZES
-    unbounded = ("--load-factor", "0")
-    cases = [(f"ring default, N = {n}", n, unbounded) for n in sizes]
-    measured = await spread.measure(context, [*cases, *((f"bounded, N = {n}", n, ()) for n in sizes)])
+    ring = context.ring or "default"
+    cases = [(f"ring {ring}, N = {n}", n, spread.unbounded(ring)) for n in sizes]
+    cases += [(f"bounded, N = {n}", n, ("--ring", ring)) for n in sizes]
+    measured = await spread.measure(context, cases)
     return {
+        "ring": ring,
         "requests": context.requests,
         "hashed": measured[: len(sizes)],
         "bounded": measured[len(sizes) :],
@@ -49,7 +51,7 @@ def draw(result: dict[str, Any]) -> dict[str, Figure]:
 def tell(result: dict[str, Any]) -> str:
     """Describe the spread for every number of replicas in a table."""
     lines = [
-        f"The ring `default` spreads {result['requests']:,} requests over N replicas: first without a bound on the load "
+        f"The ring `{result.get('ring', 'default')}` spreads {result['requests']:,} requests over N replicas: first without a bound on the load "
         "(`--load-factor 0`), then with bounded loads (`--load-factor 1.25`).",
         "",
         "| N | mean | standard deviation, no bound | bounded | peak to mean, no bound | bounded |",

@@ -41,7 +41,7 @@ CALLS = (
 async def run(context: Context) -> dict[str, Any]:
     """Call the endpoints; then send the load, kill a replica and record its events."""
     seconds, killed_after = (3.0, 1.0) if context.quick else (SECONDS, KILLED_AFTER)
-    async with running(context.backend, REPLICAS) as system:
+    async with running(context.backend, REPLICAS, ("--ring", context.ring or "default")) as system:
         calls = [await _call(system, *call) for call in CALLS]
         (victim, *_) = await system.replicas()
         seen: dict[str, float] = {}

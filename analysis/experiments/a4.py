@@ -8,6 +8,7 @@ from matplotlib.figure import Figure
 from analysis import plots, spread
 from analysis.context import Context
 from analysis.published import PUBLISHED, REQUESTS, exact_share
+from loadbalancer.cli.distribution import read_ring
 from loadbalancer.routing.ring import Ring
 
 TITLE = "A-4: the classic rings, measured, published and computed"
@@ -18,17 +19,15 @@ NOISE = 4.0
 
 async def run(context: Context) -> dict[str, Any]:
     """Measure every ring with every number of replicas, and compute the exact shares."""
-    known = [(name, row) for name, rows in PUBLISHED.items() for row in (rows[:2] if context.quick else rows)]
+    rings = dict.fromkeys((context.ring, "classic") if context.ring else PUBLISHED)
+    known = [(name, n) for name in rings for n in range(2, 4 if context.quick else 7)]
     measured = await spread.measure(
-        context,
-        [
-            (f"{name}, N = {len(row)}", len(row), ("--ring", name, "--load-factor", "0"))
-            for name, row in known
-        ],
+        context, [(f"{name}, N = {n}", n, spread.unbounded(name)) for name, n in known]
     )
     cases = []
-    for (name, published), case in zip(known, measured, strict=True):
-        ring = Ring.build(name, range(1, len(published) + 1))
+    for (name, n), case in zip(known, measured, strict=True):
+        published = PUBLISHED[name][n - 2] if name in PUBLISHED else []
+        ring = Ring.build(read_ring(name), range(1, n + 1))
         shares = list(exact_share(name, ring).values())
         cases.append(
             {
@@ -38,7 +37,7 @@ async def run(context: Context) -> dict[str, Any]:
                 "slot_share": [float(share) for share in ring.slot_share().values()],
                 "id_share": shares,
                 "noise": noise(case["counts"], shares),
-                "published_noise": noise(published, shares),
+                "published_noise": noise(published, shares) if published else 0.0,
             }
         )
     return {"requests": context.requests, "published_requests": REQUESTS, "cases": cases}
@@ -73,7 +72,7 @@ def draw(result: dict[str, Any]) -> dict[str, Figure]:
             (0, published, "published"),
             (0.27, expected, "computed"),
         ):
-            place.bar([n + 1 + shift for n in places], values, width=0.25, label=label)
+            place.bar([n + 1 + shift for n in places], values or 0, width=0.25, label=label)
         place.set_title(f"{name}, N = {case['replicas']}")
         place.set_xlabel("server")
         place.set_xticks([n + 1 for n in places])
@@ -113,7 +112,7 @@ def tell(result: dict[str, Any]) -> str:
 
 
 def _row(counts: list[int]) -> str:
-    return ", ".join(str(count) for count in counts)
+    return ", ".join(str(count) for count in counts) or "—"
 
 
 def _shares(shares: list[float]) -> str:

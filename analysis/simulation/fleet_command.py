@@ -16,6 +16,7 @@ from analysis.simulation.fleet_figures import Figures
 from analysis.simulation.fleet_requests import LONGEST, Keys, ServiceTime, poisson, read_trace
 from analysis.simulation.fleet_simulation import Change, FleetSettings, FleetSimulation
 from analysis.simulation.parallel import in_order
+from loadbalancer.routing.ring import PRESETS
 from loadbalancer.settings import Settings
 
 MOST_REQUESTS = 100_000_000
@@ -81,7 +82,7 @@ def _changes(kind: str, texts: tuple[str, ...]) -> tuple[Change, ...]:
 @click.option("--replicas", type=click.IntRange(1, 65_535), default=100, show_default=True)
 @click.option("--requests", type=click.IntRange(1, MOST_REQUESTS), default=100_000, show_default=True)
 @click.option("--policy", type=_choices("policy"), default="consistent-hash", show_default=True)
-@click.option("--ring", type=_choices("ring"), default="default", show_default=True)
+@click.option("--ring", type=click.Choice(list(PRESETS)), default="default", show_default=True)
 @click.option("--load-factor", type=float, callback=_load_factor, default=1.25, show_default=True)
 @option(
     "--service",

@@ -12,11 +12,11 @@ from loadbalancer.cli.distribution import Distribution
 from loadbalancer.routing.ring import Ring
 
 WIDTH, HEIGHT = 380, 240
-"""Size of each of the two panels, without their margins."""
+"""Size of each panel, without their margins."""
 LEFT, TOP = 60, 70
 """Margins of a panel."""
 COLOURS = ("#0b6fa4", "#c8102e")
-"""Of bars and means, and of the busiest replicas."""
+"""Of means, and of the busiest replicas."""
 OWNERS = ("#0b6fa4", "#e08a00", "#2a8c4a", "#8a4fbf", "#c8102e", "#6b6b6b")
 """Of the replicas on the ring, in turn."""
 FEW = 40
@@ -36,7 +36,7 @@ def svg(ring: Ring, drawn: Distribution, sizes: Sequence[Distribution]) -> str:
     panels = [_circle(ring), _bars(drawn)]
     if sizes:
         panels.append(_spread(sizes))
-    width, height = len(panels) * (WIDTH + 2 * LEFT), HEIGHT + 2 * TOP
+    width, height = len(panels) * (WIDTH + 2 * LEFT), HEIGHT + 2 * TOP + 20
     return "\n".join(
         [
             f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}" '
@@ -111,7 +111,7 @@ def _bars(drawn: Distribution) -> str:
         x, height = step * (place + 0.5), HEIGHT * count / top
         parts.append(
             f'<rect x="{x - step * 0.35:.1f}" y="{HEIGHT - height:.1f}" width="{step * 0.7:.1f}" '
-            f'height="{height:.1f}" fill="{COLOURS[0]}"/>'
+            f'height="{height:.1f}" fill="{OWNERS[place % len(OWNERS)]}"/>'
         )
         if len(drawn.counts) <= 8:
             labels.append(_text(x, HEIGHT - height - 5, f"{count:,}"))
@@ -140,5 +140,8 @@ def _spread(sizes: Sequence[Distribution]) -> str:
         parts.append(
             f'<path d="M{x:.1f} {ends[0]:.1f}V{ends[1]:.1f}" stroke="{COLOURS[0]}" stroke-width="2"/>'
         )
-        parts.append(_text(x, HEIGHT + 18, str(each.replicas)))
-    return "".join([*parts, _text(WIDTH / 2, HEIGHT + 38, "Replicas")])
+        column = (each.replicas, mean, half, max(each.counts.values()))
+        parts += [_text(x, HEIGHT + 18 * row, f"{value:,.0f}") for row, value in enumerate(column, 1)]
+    names = ("replicas", "mean", "deviation", "busiest")
+    parts += [_text(-6, HEIGHT + 18 * row, name, "end") for row, name in enumerate(names, 1)]
+    return "".join(parts)

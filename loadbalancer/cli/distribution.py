@@ -1,17 +1,14 @@
-"""The distribution of requests over replicas by a ring, for the command `ring`."""
+"""The distribution of requests over replicas by a ring, for the command `ring`; and rings from files."""
 
-import operator
 import random
-import runpy
 from dataclasses import asdict, dataclass
+from itertools import product
 from pathlib import Path
 from typing import Any
 
-from loadbalancer.routing.hashing import key_number
-from loadbalancer.routing.ring import PRESETS, Ring, RingPreset
-
-MOST_SLOTS = 2**28
-"""Maximum number of slots of a ring of one's own. A ring has a few bytes for each in memory."""
+from loadbalancer.routing.own_ring import FUNCTIONS, OwnRing
+from loadbalancer.routing.ring import PRESETS, Ring, RingPreset, preset_of
+from loadbalancer.service.text_file import read_text
 
 
 @dataclass(frozen=True)
@@ -44,46 +41,48 @@ def draw_ids(count: int, seed: int) -> list[str]:
 
 
 def own_preset(path: Path) -> RingPreset:
-    """Read the hash functions of a user's file, for the ring of the coursework.
-
-    The file defines `hash_key(r)`, `hash_point(i, j)`, or both; what it leaves out is that of `classic`. It
-    may also define `SLOTS` and `VIRTUAL_SERVERS`.
+    """Read the hash functions of a user's file.
 
     Raises:
         ValueError: The file cannot be used; the text says why.
     """
-    classic = PRESETS["classic"]
-    try:
-        found = runpy.run_path(str(path))
-    except (Exception, SystemExit) as error:
-        raise ValueError(f"{path}: {type(error).__name__}: {error}") from None
-    if not {"hash_key", "hash_point"} & found.keys():
-        raise ValueError(f"{path} defines neither hash_key(r) nor hash_point(i, j)")
-    slots, virtual_servers = found.get("SLOTS", classic.slots), found.get("VIRTUAL_SERVERS", 9)
-    if not all(type(number) is int and number > 0 for number in (slots, virtual_servers)):
-        raise ValueError(f"{path}: SLOTS and VIRTUAL_SERVERS are whole numbers from 1")
-    if slots > MOST_SLOTS:
-        raise ValueError(f"{path}: SLOTS is {slots:,}, and a ring here has at most {MOST_SLOTS:,}")
+    return preset_of(OwnRing(str(path), read_text(path)))
 
-    def call(name: str, *numbers: int) -> int:
-        what = f"{path}: {name}({', '.join(map(str, numbers))})"
-        try:
-            value = found[name](*numbers)
-        except (Exception, SystemExit) as error:
-            raise ValueError(f"{what}: {type(error).__name__}: {error}") from None
-        try:
-            return operator.index(value)  # also those of NumPy
-        except TypeError:
-            raise ValueError(f"{what} is {value!r}, and not a whole number") from None
 
-    return RingPreset(
-        path.name,
-        slots,
-        virtual_servers,
-        slots // virtual_servers,
-        (lambda key: call("hash_key", key_number(key))) if "hash_key" in found else classic.hash_key,
-        (lambda i, j: call("hash_point", i, j)) if "hash_point" in found else classic.hash_point,
-    )
+def read_ring(value: object) -> str | OwnRing:
+    """Read a value of `--ring`: the name of a preset, or the path of a Python file.
+
+    The admin API takes such values too. So code comes from a file only, and no other program is run.
+
+    Raises:
+        ValueError: It is neither.
+    """
+    if isinstance(value, str) and value in PRESETS:
+        return value
+    if not (isinstance(value, str) and value.endswith(".py")):
+        raise ValueError(f"{value!r} should be {', '.join(PRESETS)}, or a file that ends with .py")
+    source = read_text(Path(value))
+    if not any(name in source for name in FUNCTIONS):
+        raise ValueError(f"{value} defines neither hash_key(r) nor hash_point(i, j)")
+    return OwnRing(value, source)
+
+
+def try_ring(ring: OwnRing, replicas: int, most: int) -> None:
+    """Call the functions of one's own before they serve.
+
+    Args:
+        ring: The functions.
+        replicas: N.
+        most: The largest N that is allowed.
+
+    Raises:
+        ValueError: One of them fails, or the ring is too small.
+    """
+    preset = preset_of(ring)
+    draw(preset, max(replicas, 1), 100, seed=1)
+    if preset.hash_point is not None:
+        for i, j in product(range(min(most, preset.capacity)), range(preset.virtual_servers)):
+            preset.hash_point(i + 1, j + 1)
 
 
 def draw(ring_name: str | RingPreset, replicas: int, requests: int, seed: int) -> Distribution:

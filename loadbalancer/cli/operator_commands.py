@@ -21,7 +21,7 @@ from loadbalancer.cli.sources import SettingsError, load_all
 from loadbalancer.fleet.deployment import BAKE, BATCH, CANARY
 from loadbalancer.fleet.names import command
 from loadbalancer.option_types import listen_url
-from loadbalancer.routing.ring import PRESETS, Ring
+from loadbalancer.routing.ring import PRESETS, Ring, preset_of
 from loadbalancer.service.text_file import read_toml
 
 Command = Callable[..., Any]
@@ -348,7 +348,9 @@ def _follow(first: deployment.State, url: str, token: str | None, aim: str) -> i
 
 
 @operator_commands.command()
-@click.option("--ring", "name", type=click.Choice(list(PRESETS)), default=DEFAULTS.ring, show_default=True)
+@click.option(
+    "--ring", "name", default=DEFAULTS.ring, show_default=True, help=f"{', '.join(PRESETS)}, or FILE.py."
+)
 @click.option("--replicas", type=click.IntRange(1), default=DEFAULTS.replicas, show_default=True, help="N.")
 @click.option("--requests", type=click.IntRange(1, 10_000_000), default=10_000, show_default=True, help="R.")
 @click.option("--seed", type=int, default=1, show_default=True, help="Seed of the random request ids.")
@@ -378,18 +380,20 @@ def ring(
         )
     with redirect_stdout(sys.stderr):  # What functions of one's own print is no part of the result.
         try:
-            preset = distribution.own_preset(hash_file) if hash_file else PRESETS[name]
+            preset = (
+                distribution.own_preset(hash_file) if hash_file else preset_of(distribution.read_ring(name))
+            )
         except ValueError as error:
-            raise click.UsageError(f"--hash: {error}") from None
+            raise click.UsageError(f"--{'hash' if hash_file else 'ring'}: {error}") from None
         try:
             drawn = distribution.draw(preset, replicas, requests, seed)
+            others = range(2, min(preset.capacity, 6) + 1) if picture else ()
+            sizes = [distribution.draw(preset, n, requests, seed) for n in others]
         except ValueError as error:
-            raise click.UsageError(f"--{'hash' if hash_file else 'replicas'}: {error}") from None
+            option = "--hash" if hash_file else "--replicas" if name in PRESETS else "--ring"
+            raise click.UsageError(f"{option}: {error}") from None
         if picture:
             members = Ring.build(preset, range(1, replicas + 1))
-            sizes = [
-                distribution.draw(preset, n, requests, seed) for n in range(2, 7) if n <= preset.capacity
-            ]
             try:
                 picture.write_text(chart.svg(members, drawn, sizes), encoding="utf-8")
             except OSError as error:

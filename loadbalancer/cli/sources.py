@@ -15,6 +15,7 @@ from typing import Any
 from pydantic import ValidationError
 
 from loadbalancer.cli import further_services
+from loadbalancer.cli.distribution import read_ring, try_ring
 from loadbalancer.cli.origins import Origin, Source, nearest, with_field_names
 from loadbalancer.cli.origins import SettingsError as SettingsError
 from loadbalancer.configuration import DEFAULT, Configuration, ServiceSettings, conflict
@@ -172,9 +173,15 @@ def _read(
     if shared is not None:
         given = further_services.without_addresses(given, origin)
     try:
+        if "ring" in given:
+            given["ring"] = read_ring(given["ring"])
         settings = Settings.model_validate(given).model_copy(update=shared)
+        if not isinstance(settings.ring, str):
+            try_ring(settings.ring, settings.replicas, settings.max_replicas)
     except ValidationError as error:
         raise SettingsError(_first_fault(error, origin)) from None
+    except ValueError as error:
+        raise SettingsError(f"{origin('ring')}: {error}{_where(error)}") from None
     _check_together(settings, origin)
     _check_service(settings, origin, notes)
     try:

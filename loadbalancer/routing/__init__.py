@@ -8,6 +8,7 @@ The modules, in reading order:
 - `keys`: takes the key of a request.
 - `hashing`: the hashes of keys and virtual servers.
 - `ring`: goes from a key's slot to its replicas.
+- `own_ring`: hash functions from a user's file.
 - `placement`: which slots are whose.
 - `policies`: choose a replica.
 - `draws`: their random choices.

@@ -25,10 +25,12 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from fractions import Fraction
 from itertools import compress
+from pathlib import PurePath
 from types import MappingProxyType
 from typing import Final
 
 from loadbalancer.routing import hashing
+from loadbalancer.routing.own_ring import OwnRing
 from loadbalancer.routing.placement import (
     HELD,
     STRATA,
@@ -94,13 +96,13 @@ PRESETS: Mapping[str, RingPreset] = MappingProxyType(
 )
 
 
-def capacity(preset_name: str) -> int:
+def capacity(preset_name: str | OwnRing) -> int:
     """Return the maximum number of members of a preset.
 
     Raises:
         ValueError: There is no such preset.
     """
-    return _preset(preset_name).capacity
+    return preset_of(preset_name).capacity
 
 
 @dataclass(frozen=True, slots=True, weakref_slot=True)
@@ -118,7 +120,7 @@ class Ring:
 
     @classmethod
     def build(
-        cls, preset_name: str | RingPreset, numbers: Iterable[int], probing: Probing = linear
+        cls, preset_name: str | OwnRing | RingPreset, numbers: Iterable[int], probing: Probing = linear
     ) -> "Ring":
         """Build the ring of a set of members.
 
@@ -131,7 +133,7 @@ class Ring:
             RingFullError: The ring has too few slots for so many members.
             ValueError: There is no such preset, or a number is out of range.
         """
-        preset = _preset(preset_name) if isinstance(preset_name, str) else preset_name
+        preset = preset_name if isinstance(preset_name, RingPreset) else preset_of(preset_name)
         return _empty(preset, probing).changed_to(numbers)
 
     def changed_to(self, numbers: Iterable[int]) -> "Ring":
@@ -240,7 +242,16 @@ class Ring:
         return float(max(self.slot_share().values(), default=Fraction(0)) * len(self.numbers))
 
 
-def _preset(name: str) -> RingPreset:
+@functools.lru_cache(maxsize=16)
+def preset_of(name: str | OwnRing) -> RingPreset:
+    """Return the arithmetic of a value of `--ring`.
+
+    Raises:
+        ValueError: There is no such preset, or the functions of one's own cannot be used.
+    """
+    if isinstance(name, OwnRing):
+        slots, each, hash_key, hash_point = name.arithmetic()
+        return RingPreset(PurePath(name.path).name, slots, each, slots // each, hash_key, hash_point)
     try:
         return PRESETS[name]
     except KeyError:

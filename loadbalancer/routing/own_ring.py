@@ -1,0 +1,65 @@
+"""Hash functions of one's own, for the ring of the coursework.
+
+A Python file defines `hash_key(r)`, `hash_point(i, j)`, or both; what it leaves out is that of `classic`. It
+may also define `SLOTS` and `VIRTUAL_SERVERS`. Options hold its text, so that each worker has the same ring,
+whatever becomes of the file.
+"""
+
+import operator
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any
+
+from loadbalancer.routing import hashing
+
+MOST_SLOTS = 2**28
+"""Maximum number of slots. A ring has a few bytes for each in memory."""
+FUNCTIONS = ("hash_key", "hash_point")
+
+
+@dataclass(frozen=True)
+class OwnRing:
+    """The path and the text of such a file."""
+
+    path: str
+    source: str = field(repr=False)
+
+    def arithmetic(self) -> tuple[int, int, Callable[[str], int], Callable[[int, int], int]]:
+        """Run the text. Return M, K, H and Φ.
+
+        Raises:
+            ValueError: The text cannot be used; also from H and Φ.
+        """
+        found: dict[str, Any] = {"__name__": __name__, "__file__": self.path}
+        try:
+            exec(compile(self.source, self.path, "exec"), found)  # noqa: S102 - the user asks for it
+        except (Exception, SystemExit) as error:
+            raise ValueError(f"{self.path}: {type(error).__name__}: {error}") from None
+        if not found.keys() & FUNCTIONS:
+            raise ValueError(f"{self.path} defines neither hash_key(r) nor hash_point(i, j)")
+        slots, virtual_servers = found.get("SLOTS", 512), found.get("VIRTUAL_SERVERS", 9)
+        if not all(type(number) is int and number > 0 for number in (slots, virtual_servers)):
+            raise ValueError(f"{self.path}: SLOTS and VIRTUAL_SERVERS are whole numbers from 1")
+        if slots > MOST_SLOTS:
+            raise ValueError(f"{self.path}: SLOTS is {slots:,}, and a ring here has at most {MOST_SLOTS:,}")
+
+        def call(name: str, *numbers: int) -> int:
+            what = f"{self.path}: {name}({', '.join(map(str, numbers))})"
+            try:
+                value = found[name](*numbers)
+            except (Exception, SystemExit) as error:
+                raise ValueError(f"{what}: {type(error).__name__}: {error}") from None
+            try:
+                return operator.index(value)  # also those of NumPy
+            except TypeError:
+                raise ValueError(f"{what} is {value!r}, and not a whole number") from None
+
+        def key(text: str) -> int:
+            return call("hash_key", hashing.key_number(text))
+
+        return (
+            slots,
+            virtual_servers,
+            key if "hash_key" in found else hashing.classic_key,
+            (lambda i, j: call("hash_point", i, j)) if "hash_point" in found else hashing.classic_point,
+        )
