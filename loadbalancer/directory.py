@@ -107,11 +107,8 @@ class Directory:
     @property
     def first(self) -> Served:
         """The service that admin paths without a name mean: `default`, if it has replicas."""
-        return next(served for served in self.services.values() if served.service.described)
-
-    def keeps(self, name: str) -> bool:
-        """Whether a service has replicas."""
-        return name in self.services and self.services[name].service.described
+        described = [served for served in self.services.values() if served.service.described]
+        return next((served for served in described if served.service.addresses), described[0])
 
     def make(self, service: ServiceSettings) -> Served:
         """Make a service that requests do not reach yet, or return the one that had the name."""

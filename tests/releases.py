@@ -12,6 +12,9 @@ ROOT = Path(__file__).parent.parent
 BEFORE_1_0 = "4f5ee20"
 """The last commit that kept its deployments in containers which are never started."""
 
+BEFORE_ONE_PLAN = "00453e4"
+"""The last commit that kept each service, but not which services there are."""
+
 FIRST = "6762202"
 """The first state that people used: without deployments."""
 

@@ -38,12 +38,13 @@ def handed_over(plan: Plan, attained: Mapping[str, Attained]) -> Plan:
         plan: The plan.
         attained: How far each service has come that has begun.
     """
-    if plan.services == plan.wanted:
-        return plan
     present, wanted = by_name(plan.services), by_name(plan.wanted)
     owners = {place: one.name for one in plan.services for place in one.addresses}
     answered = _Areas(owners)
     asked = {one.name: one.addresses for one in plan.wanted}
+    coming = _Areas(place for addresses in asked.values() for place in addresses)
+    given_up = [place for place, name in owners.items() if place not in asked.get(name, ())]
+    wider = {above for place in given_up for above in coming.covering(place)}
     behind: set[str] = set()
     for name, entry in wanted.items():
         state = attained.get(name)
@@ -53,10 +54,11 @@ def handed_over(plan: Plan, attained: Mapping[str, Attained]) -> Plan:
         elif state is not None and current and state.serves:
             owners.update(dict.fromkeys(asked[name], name))
         else:
-            owners.update((place, name) for place in asked[name] if not answered.cover(place))
+            free = [place for place in asked[name] if place not in wider and not answered.cover(place)]
+            owners.update(dict.fromkeys(free, name))
     lacking = {place: name for name in wanted for place in asked[name] if owners.get(place) != name}
     awaited, waiting = _Areas(lacking), set(lacking.values())
-    inherited = {wider for place in lacking for wider in answered.covering(place)}
+    inherited = {above for place in lacking for above in answered.covering(place)}
     held: dict[str, list[Place]] = defaultdict(list)
     for place, name in owners.items():
         if place in asked.get(name, ()) or name in waiting or place in inherited or awaited.cover(place):

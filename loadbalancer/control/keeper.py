@@ -7,8 +7,6 @@ from collections.abc import Callable, Collection
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
 
-import structlog
-
 from loadbalancer.admin.recorder import Recorder
 from loadbalancer.backoff import doublings
 from loadbalancer.configuration import DEFAULT, ServiceSettings
@@ -38,8 +36,6 @@ from loadbalancer.telemetry.events import EventStream
 PAUSE, LONGEST_PAUSE = 1.0, 60.0
 """Seconds before a step that has failed is tried again; doubled for each."""
 
-log = structlog.get_logger("loadbalancer")
-
 
 @dataclass(frozen=True, slots=True)
 class Start:
@@ -64,7 +60,7 @@ class Keeper:
         settings, rng = entry.settings(common.settings), common.rng
         self.service = service = entry.service(settings)
         """The options and the addresses in force."""
-        self._options = entry.options
+        self.options = entry.options
         self._served = common.directory.make(service)
         metrics = self._served.metrics
         self._backend = backend = make_backend(service)
@@ -111,7 +107,7 @@ class Keeper:
     def attained(self) -> Attained:
         """How far it has come."""
         deployed = not self.fleet.deployer.pending and not self._gone_back
-        return Attained(self._options, deployed, self._serves)
+        return Attained(self.options, deployed, self._serves)
 
     @property
     def deploys_options(self) -> bool:
@@ -128,7 +124,7 @@ class Keeper:
 
     def rests_with(self, entry: Entry) -> bool:
         """Whether nothing is left to try for these options."""
-        return self._options == entry.options and not (self.error or self.undone or self._is_new)
+        return self.options == entry.options and not (self.error or self.undone or self._is_new)
 
     def is_under_way(self, *, waits: bool) -> bool:
         """Whether it is yet to be seen if a service serves that is new, or waits for an address."""
@@ -203,15 +199,13 @@ class Keeper:
             unattended = self._start is not None and not self.is_open
             self.note(error, again=unattended or isinstance(error, EngineAwayError))
             return
-        self._options, self.service = entry.options, replace(self.service, settings=settings)
+        self.options, self.service = entry.options, replace(self.service, settings=settings)
         newest = deployer.describe().id
         self._rollout = newest if newest != last or self.deploys_options else 0
         self.note(None)
 
     def note(self, error: LoadBalancerError | None, *, again: bool = False) -> None:
         """Note how a step has ended, and whether it is tried again by itself if it has failed."""
-        if error is not None:
-            log.error("options not applied", reason=str(error))
         self.error, self._again = error, math.inf
         if error is not None and again:
             self._again = asyncio.get_running_loop().time() + next(self._pauses)

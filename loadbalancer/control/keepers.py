@@ -6,7 +6,7 @@ made the plan. So a load balancer that starts, or takes over, in the middle of a
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Collection, Coroutine, Iterable
 from contextlib import AbstractContextManager, suppress
 from typing import Any
 
@@ -55,6 +55,7 @@ class Keepers:
         self._loop = Service(self._run, "services")
         self._news = asyncio.Event()
         self._begun = False
+        self._logged: Collection[str] = ()
 
     @property
     def mistakes(self) -> list[str]:
@@ -99,7 +100,7 @@ class Keepers:
         names = [
             name
             for name, entry in self._wanted.items()
-            if self._waits(name) or not self.by_name[name].rests_with(entry)
+            if self._waits(name) or self._locks[name].locked() or not self.by_name[name].rests_with(entry)
         ]
         await self._each(names, self._tend)
         while True:
@@ -113,6 +114,7 @@ class Keepers:
                 break
             await asyncio.sleep(STEP)
         await self._each([*filter(self._leaves, self.by_name)], self._tend)
+        self._log_mistakes()
 
     async def forget(self, name: str) -> None:
         """Remove the versions of a service that has left; see `Plan.check_retired`."""
@@ -148,11 +150,19 @@ class Keepers:
         """Whether a service is not wanted, and no request reaches it any more."""
         return name not in self._wanted and not self._present[name].addresses
 
+    def _log_mistakes(self) -> None:
+        logged, self._logged = self._logged, dict.fromkeys(self.mistakes)
+        for mistake in self._logged:
+            if mistake not in logged:
+                log.error("options not applied", reason=mistake)
+
     def _handed_over(self, plan: Plan) -> Plan:
         return handed_over(plan, {name: one.attained for name, one in self.by_name.items() if one.is_open})
 
     async def _hand_over(self) -> None:
-        if self.ledger.plan.services != self.ledger.plan.wanted:
+        plan = self.ledger.plan
+        noted = all(one.options == self._present[name].options for name, one in self.by_name.items())
+        if not noted or plan.services != plan.wanted:
             await self.ledger.edit(self._handed_over)
 
     async def _obey(self) -> None:
@@ -179,6 +189,7 @@ class Keepers:
             await self._hand_over()
             due = [name for name, one in self.by_name.items() if one.is_due(leaves=self._leaves(name))]
             await self._start([name for name in due if not self._locks[name].locked()], self._tend)
+            self._log_mistakes()
             await self.ledger.maintain()
             waited_for = any(
                 self._waits(name) and one.is_under_way(waits=True) for name, one in self.by_name.items()

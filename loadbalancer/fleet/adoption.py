@@ -43,8 +43,10 @@ def adopted(
     Raises:
         BackendError: The plan lacks a version that it names.
     """
-    own = options.service
+    own, asleep = options.service, plan.members == ()
     plan = plan.model_copy(update={"versions": tuple(completed(one, plan, own) for one in plan.versions)})
+    if plan.members is None and not found:  # Nothing tells N but the options.
+        plan = plan.retired()
     members = {
         spec: one.version if (one := living(spec, found, serving)) else version
         for spec, version in _members(plan, found).items()
@@ -54,7 +56,9 @@ def adopted(
         return plan.model_copy(update={"told": plan.told.completed(own)})
     first = next((one.spec for one in plan.versions if one.number == 1), None)
     told = first or changed_options.presumed(plan.current.spec, own)
-    return plan.model_copy(update={"told": told, "asked": plan.asked or options.size})
+    return plan.model_copy(
+        update={"told": told, "asked": plan.asked or (options.size if found or asleep else 0)}
+    )
 
 
 def _members(plan: FleetPlan, found: Sequence[Instance]) -> dict[ReplicaSpec, Version]:

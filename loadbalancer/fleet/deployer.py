@@ -381,8 +381,9 @@ class Deployer:
         """Go on with the deployment of an earlier run."""
         if (deployment := self._planned) is None:
             return
-        for replica in self._board.members():
-            # After an orderly end nothing is left of any replica, and none has died.
+        members = self._board.members()
+        # An end of all, as by a reboot, says nothing of a version.
+        for replica in members if any(one.alive for one in members) else ():
             if replica.instances and not replica.alive:
                 reason = "it ended while no load balancer was watching"
                 deployment.decider.died(replica.hostname, replica.version.number, reason)

@@ -234,3 +234,16 @@ def test_one_that_cannot_follow_finds_the_replicas_in_the_engine(
             cut.unlink()
             eventually(lambda: any(requests_by_replica(active).values()), "it follows again, and reports")
         assert set(statuses) == {200}
+
+
+def test_other_options_of_a_standby_come_out_and_stay_after_its_takeover(fleet: str) -> None:
+    first = DockerBalancer(fleet, "--standby", replicas=1)
+    first.change("loadbalancer.fleet.deployer", BAKE=0)
+    with first, DockerBalancer(fleet, "--standby", "--env", "MARK=two", replicas=0) as second:
+        assert first.wait_for("options applied")["changes"] == ["default: env"]
+        first.wait_for("deployment done")
+        before = first.ids()
+        assert first.stop() == 0
+        second.wait_for("active")
+        assert second.ids() == before
+        assert second.call("GET", "/lb/deploy").json["message"]["id"] == 1

@@ -21,6 +21,7 @@ from tests.harness import (
 from tests.integration.test_sticky import VARIANTS
 from tests.integration.test_workers import loading
 from tests.raw import connect
+from tests.releases import BEFORE_ONE_PLAN, unpack
 
 THREE = f"""
 [service.api]
@@ -132,7 +133,7 @@ def test_a_service_whose_options_cannot_be_had_goes_on_as_it_was(lb: LoadBalance
     assert set(statuses) == {200}
 
 
-def test_a_service_that_went_and_comes_back_begins_anew(tmp_path: Path) -> None:
+def test_a_service_that_went_and_comes_back_has_the_n_of_its_file(tmp_path: Path) -> None:
     file = tmp_path / "lb.toml"
     api = f"[service.api]\nreplicas = 1\npath = '/api'\ncommand = '{replica('plain')}'\n"
     file.write_text(api)
@@ -288,3 +289,67 @@ def test_a_file_that_changes_during_the_first_migration_counts_after_it(tmp_path
         assert done.exists()
         assert lb.wait_for("options applied")["changes"] == ["default: env"]
         lb.wait_for("deployment baking", total=2, replaced=1)
+
+
+def test_restarts_keep_what_was_applied_also_with_a_mistake_in_the_file_until_a_fresh_one(
+    tmp_path: Path,
+) -> None:
+    file, other = tmp_path / "lb.toml", tmp_path / "other.toml"
+    file.write_text(THREE)
+    other.write_text(THREE.replace("service.shop", "service.store"))
+    lb = LoadBalancer("--config", str(file), replicas=None)
+    url = ("--url", f"http://127.0.0.1:{lb.port}")
+
+    def restart(owner: str) -> None:
+        mark = lb.mark()
+        lb.kill()
+        lb.start()
+        lb.wait_for("replica up", after=mark, service=owner)
+        assert who(lb.call("GET", "/home", None, {"Host": "shop.example"})) == owner
+
+    with lb:
+        lb.wait_for("replica up", 3)
+        assert loadbalancer("apply", str(other), *url).stdout.splitlines() == ["shop: goes", "store: comes"]
+        file.write_text(THREE.replace("replicas = 1", "replica = 1"))
+        restart("store")
+        assert "perhaps replicas is meant" in " ".join(loadbalancer("status", *url).stderr.split())
+        assert loadbalancer("forget", "shop", *url).stdout == "shop is forgotten\n"
+        file.write_text(THREE)
+        lb.add_options("--fresh")
+        restart("shop")
+    assert loadbalancer("apply", "--check", str(file), *url).returncode == 0
+    other.write_text("replica = 1")
+    checked = loadbalancer("apply", "--check", str(other), *url)
+    assert (checked.returncode, "perhaps replicas is meant" in checked.stderr) == (1, True)
+
+
+def test_processes_of_an_earlier_release_go_on_as_they_were_deployed_and_scaled(tmp_path: Path) -> None:
+    file = tmp_path / "lb.toml"
+    file.write_text(THREE)
+    old = LoadBalancer("--config", str(file), replicas=None, env={"XDG_STATE_HOME": str(tmp_path)})
+    old.wrap("env", "--chdir", str(unpack(BEFORE_ONE_PLAN, tmp_path)))
+    with old:
+        old.wait_for("replica up", 3)
+        assert old.call("POST", "/lb/services/shop/deploy", {"env": {"A": "1"}, "bake": 0}).status == 202
+        old.wait_for("deployment done")
+        members = old.call("POST", "/lb/services/shop/add", {"n": 1}).json
+    lb = LoadBalancer(
+        *old.options, "--port", str(old.port), replicas=None, env={"XDG_STATE_HOME": str(tmp_path)}
+    )
+    lb.port = old.port
+    with lb:
+        assert lb.call("GET", "/lb/services/shop/rep").json == members
+        versions = lb.call("GET", "/lb/services/shop/versions").json["message"]["versions"]
+        assert [(one["version"], one["replicas"]) for one in versions] == [(2, 2), (1, 0)]
+
+
+def test_other_weights_and_no_replicas_reach_the_workers(tmp_path: Path) -> None:
+    file = tmp_path / "lb.toml"
+    text = f"command = '{replica('plain')}'\npolicy = 'weighted-round-robin'\nheartbeat-timeout = 60\n"
+    file.write_text(f"{text}replicas = 2")
+    with LoadBalancer("--config", str(file), "--workers", "2", replicas=None) as lb:
+        lb.wait_for("replica up", 2)
+        assert apply(lb, f"{text}replicas = 2\nweights = 'Server-1=50'")[0] == 0
+        eventually(lambda: all(b"Server-1" in lb.call("GET", "/home").body for _ in range(10)), "weighted")
+        assert apply(lb, f"{text}replicas = 0")[0] == 0
+        eventually(lambda: lb.call("GET", "/home").status == 503, "no request goes to their ports")

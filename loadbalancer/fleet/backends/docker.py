@@ -22,6 +22,7 @@ from loadbalancer.fleet.backends import compose, engine, legacy, network, reason
 from loadbalancer.fleet.backends.base import BEFORE, Backend, Instance
 from loadbalancer.fleet.backends.container import (
     LABEL,
+    LABEL_ASKED,
     asked_before,
     configuration,
     environment_of,
@@ -274,7 +275,8 @@ class DockerBackend(Backend):
 
     async def read(self) -> str:
         """Return what should run."""
-        return await self._memory.read() or await self._read_legacy()
+        ours = await self._memory.read()
+        return ours if self._legacy_is_gone else legacy.on_top_of(await self._read_legacy(ours), ours)
 
     async def write(self, text: str, images: Collection[str]) -> None:
         """Keep what should run, and remove what an earlier release has written."""
@@ -304,12 +306,17 @@ class DockerBackend(Backend):
             inspected = [await self._inspect(container) for container in listed]
         return [details for details in inspected if details]
 
-    async def _read_legacy(self) -> str:
+    async def _read_legacy(self, ours: str) -> str:
+        """Return what an earlier release has left, unless our own plan is newer. Ours removes its records."""
         kinds = [await self._containers(label) for label in (legacy.LABEL_RECORD, legacy.LABEL_SLEEP)]
         records, sleeps = [
             [legacy.Old(labels_of(one), environment_of(one)) for one in kind] for kind in kinds
         ]
-        return legacy.document_of(records, sleeps, asked_before(await self._containers()))
+        replicas = await self._containers()
+        made = [one["Created"] for one in replicas if LABEL_ASKED in labels_of(one)]
+        if ours and not (records or sleeps or (made and await self._memory.is_older(max(made)))):
+            return ""
+        return legacy.document_of(records, sleeps, asked_before(replicas)) or ("{}" if ours else "")
 
     async def _end_command(self, details: dict[str, Any]) -> None:
         """Stop a command of an earlier run, with the grace that it was started with."""

@@ -67,6 +67,31 @@ def document_of(records: Sequence[Old], sleeps: Sequence[Old], asked: int) -> st
     return progress.model_dump_json()
 
 
+def on_top_of(earlier: str, ours: str) -> str:
+    """Return the plan after an earlier release has run the fleet again, as after an upgrade that failed.
+
+    Args:
+        earlier: What it has written since, from `document_of`. That is right about members and deployment.
+        ours: The plan from before, which still knows the options and the way back; empty: there is none.
+    """
+    if not earlier or not ours:
+        return earlier or ours
+    try:
+        newer, older = FleetPlan.model_validate_json(earlier), FleetPlan.model_validate_json(ours)
+    except ValidationError:
+        return earlier
+    taken = {version.number for version in newer.versions}
+    kept = tuple(one for one in older.versions if one.number in older.good and one.number not in taken)
+    fields = {
+        "versions": (*kept, *newer.versions),
+        "good": (*(one.number for one in kept), *newer.good),
+        "since": {number: time for number, time in older.since.items() if number not in taken},
+        "told": older.told,
+        "asked": newer.asked or older.asked,
+    }
+    return newer.model_copy(update=fields).model_dump_json()
+
+
 def _read(record: Old, asked: int) -> FleetPlan | None:
     old = Version.from_label(record.labels.get(_OLD, ""), record.environment)
     new = Version.from_label(record.labels.get(_NEW, ""), {})

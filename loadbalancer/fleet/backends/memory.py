@@ -8,6 +8,7 @@ environment of a replica.
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from dataclasses import dataclass, field
+from datetime import datetime, timedelta
 from typing import Any, Protocol
 from zlib import compress, decompress, error
 
@@ -40,6 +41,8 @@ class Kept:
     order: int
     packed: str = field(repr=False)
     release: str = ""
+    created: str = ""
+    """When it was made, to the second; empty: unknown."""
 
 
 class Shelf(Protocol):
@@ -86,6 +89,12 @@ class Memory:
             kept = await self._shelf.kept()
         return "" if any(one.release for one in kept) else await self.read()
 
+    async def is_older(self, time: str) -> bool:
+        """Whether the text was surely written before a time of the engine. See `read`."""
+        async with engine_call("read what should run"):
+            times = [datetime.fromisoformat(one.created) for one in await self._shelf.kept() if one.created]
+        return bool(times) and max(times) + timedelta(seconds=1) < datetime.fromisoformat(time)
+
     async def write(self, text: str) -> None:
         """Keep a text in place of the earlier one; an empty one only removes that.
 
@@ -130,6 +139,7 @@ class VolumeShelf:
                 order_of(one["Labels"]),
                 one["Labels"].get(LABEL_TEXT, ""),
                 one["Labels"].get(LABEL_RELEASE, ""),
+                one.get("CreatedAt", ""),
             )
             for one in listed["Volumes"] or ()
         ]

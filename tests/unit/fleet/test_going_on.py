@@ -567,3 +567,21 @@ def test_replicas_of_several_versions_without_any_record_go_back_to_that_of_most
         await fleet.close()
 
     run(body())
+
+
+def test_other_options_come_out_without_a_record_but_for_those_that_a_deployment_may_have_set() -> None:
+    async def body() -> None:
+        engine = Engine()
+        engine.create("S1", ReplicaSpec("S1", 1), NEW)
+        options = ServiceSpec(image="shop:0", memory=64 << 20, env=(("A", "2"), ("C", "3")))
+        for _ in range(2):
+            with capture_logs() as log:
+                async with started(engine, options, replicas=1) as fleet:
+                    await until(lambda: not fleet.deployer.running, within=60)
+                    await fleet.close(keep=True)
+            spec = fleet.deployer.version.spec
+            assert (spec.image, spec.memory, spec.env) == ("shop:1", 64 << 20, (*TOLD.env, ("C", "3")))
+        [said] = [line for line in log if line["event"] == "what should run goes on"]
+        assert "loadbalancer deploy shop:0 --env A=VALUE --env B;" in said["remedy"]
+
+    run(body())

@@ -250,12 +250,13 @@ class SwarmBackend(Backend):
 
     async def read(self) -> str:
         """Return what should run."""
-        if text := await self._memory.read():
-            return text
+        ours = await self._memory.read()
+        if self._legacy_is_gone:
+            return ours
         async with swarm_call("read what should run"):
             records = await self._shelf.old(legacy.LABEL_RECORD)
             sleeps = await self._shelf.old(legacy.LABEL_SLEEP)
-        return legacy.document_of([*records.values()], [*sleeps.values()], asked=0)
+        return legacy.on_top_of(legacy.document_of([*records.values()], [*sleeps.values()], asked=0), ours)
 
     async def write(self, text: str, images: Collection[str]) -> None:
         """Keep what should run, and remove what an earlier release has written."""

@@ -1,0 +1,177 @@
+"""Each option of a service gets a value that is not its default, and is looked for where it acts."""
+
+import signal
+from operator import attrgetter
+from types import SimpleNamespace
+from typing import Any
+from unittest import mock
+
+import pytest
+
+from loadbalancer.control.plan import OWN
+from loadbalancer.fleet.announcer import MembersClient
+from loadbalancer.routing.keys import KeyRule
+from tests.unit.control.rig import World, scenario, table
+from tests.unit.fleet.fakes import pass_time
+
+OPTIONS: dict[str, tuple[Any, dict[str, Any]]] = {
+    "image": ("shop:7", {"container.image": "shop:7"}),
+    "pull": ("never", {"container.pull": "never"}),
+    "command": ("serve it", {"container.command": "serve it"}),
+    "replica_port": (81, {"container.port": 81}),
+    "env": (["A=1\n2"], {"container.env": (("A", "1\n2"),)}),
+    "volume": (["/a:/b"], {"container.volumes": ("/a:/b",)}),
+    "tmpfs": (["/t"], {"container.tmpfs": ("/t",)}),
+    "read_only": (True, {"container.read_only": True}),
+    "memory": ("64m", {"container.memory": 64 << 20}),
+    "cpus": (0.5, {"container.cpus": 0.5}),
+    "pids_limit": (77, {"container.pids_limit": 77}),
+    "user": ("me", {"container.user": "me"}),
+    "label": (["a=b"], {"container.labels": (("a", "b"),)}),
+    "log_opt": (["max-file=9"], {"container.log_options": (("max-file", "9"),)}),
+    "network": (["net"], {"container.networks": ("net",)}),
+    "placement": (["node.role==worker"], {"container.placement": ("node.role==worker",)}),
+    "swarm_secret": (["key"], {"container.secrets": ("key",)}),
+    "swarm_config": (["conf"], {"container.configs": ("conf",)}),
+    "upstream_protocol": ("h2c", {"upstream.http2": True}),
+    "heartbeat_path": ("/up", {"container.heartbeat_path": "/up"}),
+    "heartbeat_host": ("me", {"container.heartbeat_host": "me"}),
+    "heartbeat_status": ("200", {"container.heartbeat_status": "200"}),
+    "heartbeat_grpc": ("/", {"container.heartbeat_grpc": "/"}),
+    "heartbeat_timeout": (1.5, {"check.timeout": 1.5}),
+    "heartbeat_interval": (2.5, {"timing.interval": 2.5}),
+    "max_fail_count": (7, {"timing.max_fail_count": 7}),
+    "start_timeout": (31, {"timing.start": 31}),
+    "before": ("1", {"fleet.before": "1"}),
+    "before_timeout": (32, {"timing.before": 32}),
+    "eject_after": (8, {"timing.eject_after": 8}),
+    "eject_time": (33, {"timing.eject": 33}),
+    "slow_start": (34, {"timing.slow_start": 34}),
+    "drain_timeout": (35, {"timing.drain": 35}),
+    "stop_timeout": (36, {"timing.stop": 36, "backend.grace": 36}),
+    "replicas": (4, {"fleet.size": 4}),
+    "max_replicas": (9, {"scaling.max_replicas": 9, "fleet.capacity": 9}),
+    "min_replicas": (2, {"scaling.min_replicas": 2}),
+    "target_concurrency": (11, {"scaling.target": 11}),
+    "scale_window": (61, {"rules.window": 61}),
+    "panic_window": (12, {"rules.panic_window": 12}),
+    "sleep_after": (37, {"rules.sleep_after": 37}),
+    "wake_timeout": (38, {"service.router._wake_timeout": 38}),
+    "weights": ("shop-1=5", {"upstream.weight": 5}),
+    "ring": ("classic", {"ring.ring": "classic"}),
+    "load_factor": (2, {"ring.load_factor": 2, "snapshot.policy._factor": 2}),
+    "hash_on": ("path", {"ring.hash_on": "path", "service.rule": KeyRule.parse("path")}),
+    "sticky": ("stay", {"sticky": True}),
+    "private": (["/in"], {"private": True}),
+    "hsts": (39, {"service.router.hsts": (b"strict-transport-security", b"max-age=39")}),
+    "connect_timeout": (40, {"service.limits.connect_timeout": 40}),
+    "response_timeout": (41, {"service.limits.response_timeout": 41, "timing.response": 41}),
+    "tunnel_idle_timeout": (42, {"service.limits.tunnel_idle_timeout": 42}),
+    "max_concurrency": (43, {"snapshot.limit": 43}),
+    "queue_timeout": (44, {"service.router._timeout": 44}),
+    "queue_size": (45, {"service.router._size": 45}),
+}
+"""For each option: its value, and what then holds in the parts that `parts` names."""
+
+APART = {"policy", "members_path", "env_file"}
+"""These exclude some of the others, and have tests of their own."""
+
+every_way = pytest.mark.parametrize("by", ["start", "apply", "SIGHUP", "restart", "apply and reboot"])
+
+
+async def give(world: World, by: str, **options: Any) -> None:
+    text = table("shop", **options)
+    await world.start(text if by == "start" else table("shop"))
+    await world.call("GET", "/shop/ring")  # Whatever is made at its first use exists now.
+    await world.ask("shop")
+    if by.startswith("apply"):
+        assert (await world.apply(text))["failures"] == []
+    if by == "SIGHUP":
+        world.file.write_text(text)
+        world.lb.signal(signal.SIGHUP)
+    elif by == "restart":
+        await world.restart("kill", text)
+    elif by == "apply and reboot":
+        await world.restart("reboot")
+    await world.rest()
+
+
+async def parts(world: World) -> SimpleNamespace:
+    keeper, service = world.keepers["shop"], world.lb.directory.table(None).every[0]
+    options, snapshot = keeper.fleet.board.options, service.router.source.snapshot
+    return SimpleNamespace(
+        container=world.lb.backends["shop"].container("shop-1").version.spec,
+        backend=world.lb.backends["shop"],
+        check=keeper._prober._check,
+        fleet=options,
+        timing=options.timing,
+        rules=getattr(keeper.fleet.scaler._decider, "rules", None),
+        scaling=SimpleNamespace(**await world.call("GET", "/shop/scaling")),
+        ring=SimpleNamespace(**await world.call("GET", "/shop/ring")),
+        snapshot=snapshot,
+        upstream=snapshot.upstreams[0],
+        service=service,
+        sticky=service.router.sticky is not None,
+        private=service.private is not None,
+    )
+
+
+def test_the_table_has_every_option() -> None:
+    assert {*OPTIONS, *APART} == {*OWN}
+
+
+@every_way
+@scenario
+async def test_each_option_reaches_its_part_and_leaves_it_again(world: World, by: str) -> None:
+    await give(world, by, **{name: value for name, (value, _) in OPTIONS.items()})
+    expected = {place: value for _, places in OPTIONS.values() for place, value in places.items()}
+    seen = await parts(world)
+    assert {place: attrgetter(place)(seen) for place in expected} == expected
+    await world.apply(table("shop"))
+    await world.rest()
+    seen = await parts(world)
+    assert seen.rules is None
+    assert not [at for at, value in expected.items() if "rules" not in at and attrgetter(at)(seen) == value]
+
+
+@every_way
+@scenario
+async def test_replicas_that_serve_get_another_policy_pace_and_news_of_members(world: World, by: str) -> None:
+    with mock.patch.object(MembersClient, "send", autospec=True, return_value=None) as told:
+        options = {"policy": "weighted-round-robin", "weights": "shop-1=3", "members_path": "/members"}
+        await give(world, by, replicas=2, heartbeat_interval=0.25, **options)
+        seen = await parts(world)
+        assert (told.call_args.args[0]._path, told.call_args.args[0]._token) == (
+            "/members",
+            seen.backend.token,
+        )
+        assert (seen.fleet.copies_state, seen.ring.policy) == (True, "weighted-round-robin")
+        for _ in range(8):
+            await world.ask("shop")
+        assert len(seen.backend.container("shop-2").executed) in (2, 3)
+        world.heartbeats.clear()
+        await pass_time(10)
+        assert len(world.heartbeats) == pytest.approx(80, abs=2)
+        await world.apply(table("shop", replicas=2))
+        told.reset_mock()
+        await world.call("POST", "/shop/add", {"n": 1})
+        assert (told.called, seen.backend.token) == (False, None)
+
+
+@every_way
+@scenario
+async def test_a_file_of_variables_reaches_the_replicas(world: World, by: str) -> None:
+    (file := world.file.with_name("env")).write_text("A=1\n")
+    await give(world, by, env_file=str(file))
+    assert (await parts(world)).container.env == (("A", "1"),)
+
+
+@scenario
+async def test_options_that_are_refused_leave_all_parts_as_they_were(world: World) -> None:
+    await world.start(table("shop"))
+    before = await parts(world)
+    options = {name: value for name, (value, _) in OPTIONS.items()}
+    assert (await world.apply(table("shop", **{**options, "image": "nosuch"})))["failures"]
+    after = await parts(world)
+    for part in ("fleet", "check", "ring", "service"):
+        assert getattr(after, part) == getattr(before, part)
