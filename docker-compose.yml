@@ -37,6 +37,7 @@ services:
       LB_IMAGE:
       LB_PULL:
       LB_COMMAND:
+      LB_FOLDER:
       LB_REPLICA_PORT:
       LB_ENV: # one value a line
       LB_ENV_FILE: # one value a line
@@ -113,7 +114,7 @@ services:
       LB_LOG_FORMAT:
     volumes:
       - /var/run/docker.sock:/var/run/docker.sock
-      - certificates:/var/lib/loadbalancer # those of LB_ACME_EMAIL
+      - certificates:/var/lib/loadbalancer # those of LB_ACME_EMAIL, and layers on their way to the engine
     restart: unless-stopped
     # The load balancer stops its replicas first, so this is longer than --drain-timeout and --stop-timeout together.
     stop_grace_period: 60s

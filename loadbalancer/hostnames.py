@@ -58,3 +58,11 @@ def covers(names: Collection[str], host: str) -> bool:
         host: The name or the address of the host, in its canonical spelling.
     """
     return host in names or "*." + host.partition(".")[2] in names
+
+
+def is_loopback(host: str) -> bool:
+    """Whether a name or an address means this machine, and no other one reaches it."""
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host.lower() == "localhost"

@@ -13,6 +13,7 @@ The modules, in reading order:
 - `changes`: the model of what `/add` and `/rm` take, and its sentences.
 - `deployments`: the same for `/lb/deploy`, and its routes.
 - `pausing`: the same for `/lb/pause` and `/lb/resume`.
+- `shipments`: takes images and folders.
 - `repeats`: a change that is asked for again is done once.
 - `health`: `/lb/health`.
 - `output`: `/lb/logs`.

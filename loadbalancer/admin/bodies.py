@@ -1,5 +1,6 @@
 """How long the body of a request for an admin path may be."""
 
+import re
 from typing import Any
 
 from quart import Request
@@ -10,9 +11,16 @@ MAX_BODY = 64 * 1024
 MAX_FILE = 4 * 1024 * 1024
 """Maximum bytes of a file of options, as JSON."""
 
+UPLOADS, MAX_PIECE = "/lb/uploads/", 1024 * 1024
+"""The paths for pieces of images and folders, and the maximum bytes of one."""
+
+_PIECE = re.compile(r"/lb(/services/[^/]+)?/uploads/[^/]+")
+
 
 def longest_body(method: str, path: str) -> int:
     """Return the maximum bytes of the body of a request."""
+    if method == "PUT" and _PIECE.fullmatch(path):  # A standby sees the path with its service.
+        return MAX_PIECE
     return MAX_FILE if (method, path) == ("PUT", "/lb/services") else MAX_BODY
 
 

@@ -20,6 +20,8 @@ from loadbalancer.fleet.deployment import BAKE, BATCH, CANARY
 from loadbalancer.fleet.deployment_request import DeploymentRequest
 from loadbalancer.option_types import Seconds
 from loadbalancer.service.words import OURS, check_image, is_text, is_variable_name
+from loadbalancer.shipping.folders import NAME
+from loadbalancer.shipping.uploads import Digest
 
 LONGEST_BAKE = 86_400.0
 """Seconds: a day."""
@@ -127,10 +129,16 @@ class DeployRequest(BaseModel):
         allow_inf_nan=False,
         description="seconds for which they are watched before the others follow",
     )
+    image_id: Digest | None = Field(
+        None, strict=True, description="id that `image` has in the engine; its tag is then not looked up"
+    )
+    folder: str | None = Field(None, strict=True, pattern=NAME, description="name of a folder that was sent")
 
 
 _SECONDS = f"a number of seconds above 0, and at most {LONGEST_BAKE:.0f}"
-_NUMBERS = {
+_FORMS = {
+    "image_id": "the id of an image, sha256:…",
+    "folder": "the name of a folder that `loadbalancer deploy --folder` has sent",
     "version": "the number of a version",
     "start_timeout": _SECONDS,
     "before_timeout": _SECONDS,
@@ -167,8 +175,12 @@ def read_deploy_request(body: bytes) -> DeploymentRequest | int:
         if len(given) > 1:
             raise BadRequestError("version is an earlier version as it was: give nothing else with it")
         return asked.version
+    if asked.image_id is not None and asked.image is None:
+        raise BadRequestError("image_id is the id of an image: give its name with it, as image")
     return DeploymentRequest(
         image=asked.image,
+        image_id=asked.image_id,
+        folder=asked.folder,
         command=asked.command,
         env=asked.env,
         start_timeout=asked.start_timeout,
@@ -184,8 +196,8 @@ def _sentence(error: ValidationError) -> str:
     faults = error.errors()
     unknown = next((fault for fault in faults if fault["type"] == "extra_forbidden"), None)
     field = str(faults[0]["loc"][0]) if faults[0]["loc"] else ""
-    if unknown is None and field in _NUMBERS:
-        return f"{field} must be {_NUMBERS[field]}"
+    if unknown is None and field in _FORMS:
+        return f"{field} must be {_FORMS[field]}"
     return sentence_for(faults, _SENTENCES)
 
 

@@ -1,7 +1,6 @@
 """What the log says at the start about who can reach the admin paths. Pure."""
 
-from ipaddress import ip_address
-
+from loadbalancer.hostnames import is_loopback
 from loadbalancer.option_types import parse_listen
 from loadbalancer.settings import Settings
 
@@ -20,13 +19,6 @@ def exposure(settings: Settings) -> str:
     host, port = (
         parse_listen(settings.admin_listen) if settings.admin_listen else (settings.host, settings.port)
     )
-    if not port or _is_loopback(host):
+    if not port or is_loopback(host):
         return ""
     return f"there is no --admin-token, so whoever reaches port {port} can start programs here"
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return host.lower() == "localhost"

@@ -18,7 +18,7 @@ from quart import Quart, Response, after_this_request, request
 from quart.wrappers.response import IterableBody
 from quart_schema import document_request, document_response
 
-from loadbalancer.admin.bodies import MAX_BODY, BoundedRequest, longest_body
+from loadbalancer.admin.bodies import MAX_BODY, UPLOADS, BoundedRequest, longest_body
 from loadbalancer.admin.changes import read_json
 from loadbalancer.admin.cross_site import check_own_page, check_site, is_change
 from loadbalancer.admin.exposure import LONG_TOKEN
@@ -148,7 +148,8 @@ class Guard:
         if is_open(request.path):
             return
         by = self._authenticate()
-        if request.url_rule is not None and is_change(request.method, request.path):
+        is_piece = request.path.startswith(UPLOADS)  # Thousands would keep the deployment out of the log.
+        if request.url_rule is not None and is_change(request.method, request.path) and not is_piece:
             self._changes.tell(**self._described(), by=by)
 
     def _authenticate(self) -> str:
@@ -232,11 +233,16 @@ def add_guard(app: Quart, guard: Guard) -> None:
     async def check() -> None:
         # Whoever answers without having read the body has to close the connection, and the next request on it
         # would fail. So the body is read also for a refusal, but no stranger has a long one kept in memory.
-        if _may_be_long():
-            after_this_request(_close_connection)
-        else:
+        if not _may_be_long():
             await request.get_data()
-        guard.check()
+            guard.check()
+            return
+        try:
+            guard.check()
+            await request.get_data()
+        except Exception:
+            after_this_request(_close_connection)
+            raise
 
     @app.get("/lb/session")
     @document_response(SessionAnswer)

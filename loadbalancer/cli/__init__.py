@@ -15,6 +15,8 @@ The modules, in reading order:
 - `operator_commands`: all other commands.
 - `options`: what their options share.
 - `admin_client`: talks to a running load balancer.
+- `shipment`: sends an image or a folder.
+- `transfer`: does so over a connection that may break.
 - `deployment`: follows a deployment.
 - `status`: prints the state, once or live.
 - `status_picture`: what it shows on a terminal.

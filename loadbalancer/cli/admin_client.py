@@ -9,13 +9,14 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from http import HTTPStatus
-from typing import Any
+from typing import Any, Self
 from urllib.parse import quote, unquote
 
 import aiohttp
 import click
 from yarl import URL
 
+from loadbalancer.hostnames import is_loopback
 from loadbalancer.settings import state_folder
 
 CONNECT_TIMEOUT = 5.0
@@ -24,6 +25,9 @@ CONNECT_TIMEOUT = 5.0
 INSECURE = "loadbalancer.insecure"
 """The key by which the context of a command says that any certificate is accepted."""
 
+WARNED = "loadbalancer.warned"
+"""The key by which it says that its user has been warned of plain HTTP."""
+
 SERVICES = "/lb/services/"
 
 
@@ -31,7 +35,19 @@ class CommandError(click.ClickException):
     """The command failed. The text gives the reason."""
 
 
-class NotRunningError(CommandError):
+class AwayError(CommandError):
+    """The load balancer has not answered, and may do so later."""
+
+
+class TooLongError(CommandError):
+    """The load balancer, or a proxy in front of it, takes no body of that length."""
+
+
+class ArrivedDamagedError(CommandError):
+    """An upload has not arrived as it was sent."""
+
+
+class NotRunningError(AwayError):
     """Nothing listens at the address."""
 
 
@@ -44,6 +60,17 @@ class NotFoundError(CommandError):
 
 class RefusedForNowError(CommandError):
     """Something else is under way, which has to end first."""
+
+
+_ERRORS: dict[int, type[CommandError]] = {
+    HTTPStatus.REQUEST_TIMEOUT: AwayError,
+    HTTPStatus.REQUEST_ENTITY_TOO_LARGE: TooLongError,
+    HTTPStatus.UNPROCESSABLE_ENTITY: ArrivedDamagedError,
+    HTTPStatus.BAD_GATEWAY: AwayError,
+    HTTPStatus.SERVICE_UNAVAILABLE: AwayError,
+    HTTPStatus.GATEWAY_TIMEOUT: AwayError,
+}
+"""The statuses after which a transfer goes on, whoever has answered."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +145,7 @@ def stream(url: str, path: str, token: str | None, write: Callable[[bytes], obje
 
 
 async def _stream(url: str, path: str, token: str | None, write: Callable[[bytes], object]) -> None:
-    async with _request(url, "GET", path, token) as answer:
+    async with Connection(url, token) as connection, connection.request("GET", path) as answer:
         if answer.status != HTTPStatus.OK:
             _message_of(await _read(answer), url)
         async for part in answer.content.iter_any():
@@ -126,37 +153,71 @@ async def _stream(url: str, path: str, token: str | None, write: Callable[[bytes
 
 
 async def _fetch(url: str, method: str, path: str, token: str | None, payload: Any) -> Fetched:
-    async with _request(url, method, path, token, payload) as answer:
+    async with Connection(url, token) as connection, connection.request(method, path, json=payload) as answer:
         return await _read(answer)
 
 
-@asynccontextmanager
-async def _request(
-    url: str, method: str, path: str, token: str | None, payload: Any = None
-) -> AsyncIterator[aiohttp.ClientResponse]:
-    """Send a request, and turn failures of the connection into sentences, also those of the answer's body."""
-    headers = {"Authorization": f"Bearer {token}"} if token else {}
-    timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT)
-    if SERVICES in url:
-        path = path.removeprefix("/lb")
-    connector, base = _way_to(url)
+class Connection:
+    """Sends requests to a load balancer, and keeps the connection between them; used inside `async with`."""
+
+    def __init__(self, url: str, token: str | None) -> None:
+        if token:
+            _warn_of_plain_http(url)
+        self._url, self._trust = url, _trust(url)
+        connector, self._base = _way_to(url)
+        self._session = aiohttp.ClientSession(
+            connector=connector,
+            timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT),
+            headers={"Authorization": f"Bearer {token}"} if token else {},
+        )
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *args: object) -> None:
+        await self._session.close()
+
+    async def call(self, method: str, path: str, **options: Any) -> Any:
+        """Return the `message` of the answer, or raise `CommandError`. The options are those of aiohttp."""
+        async with self.request(method, path, **options) as answer:
+            return _message_of(await _read(answer), self._url)
+
+    @asynccontextmanager
+    async def request(self, method: str, path: str, **options: Any) -> AsyncIterator[aiohttp.ClientResponse]:
+        """Send a request, and turn failures of the connection into sentences, also those of the answer."""
+        url = self._url
+        if SERVICES in url:
+            path = path.removeprefix("/lb")
+        try:
+            async with self._session.request(
+                method, self._base + path, allow_redirects=False, ssl=self._trust, **options
+            ) as answer:
+                yield answer
+        except (aiohttp.InvalidURL, aiohttp.NonHttpUrlClientError, UnicodeError):  # UnicodeError: of the host
+            raise CommandError(f"{_shown(url)} is not an HTTP URL such as http://127.0.0.1:5000") from None
+        except BrokenPipeError:
+            raise  # of our own output
+        except (aiohttp.ClientError, OSError) as error:
+            kind = NotRunningError if isinstance(getattr(error, "os_error", None), _NOBODY) else AwayError
+            raise kind(_why_not_reached(error, _shown(url))) from None
+        except ValueError:  # of a header
+            raise CommandError("the admin token has characters that cannot be sent") from None
+
+
+def _warn_of_plain_http(url: str) -> None:
+    """Say once for a command that its token is about to leave this machine unencrypted."""
     try:
-        async with (
-            aiohttp.ClientSession(connector=connector, timeout=timeout, headers=headers) as session,
-            session.request(
-                method, base + path, json=payload, allow_redirects=False, ssl=_trust(url)
-            ) as answer,
-        ):
-            yield answer
-    except (aiohttp.InvalidURL, aiohttp.NonHttpUrlClientError, UnicodeError):  # UnicodeError: of the host
-        raise CommandError(f"{_shown(url)} is not an HTTP URL such as http://127.0.0.1:5000") from None
-    except BrokenPipeError:
-        raise  # of our own output
-    except (aiohttp.ClientError, OSError) as error:
-        kind = NotRunningError if isinstance(getattr(error, "os_error", None), _NOBODY) else CommandError
-        raise kind(_why_not_reached(error, _shown(url))) from None
-    except ValueError:  # of a header
-        raise CommandError("the admin token has characters that cannot be sent") from None
+        scheme, host = URL(url).scheme, URL(url).host
+    except ValueError:
+        return  # The request says what is wrong with it.
+    command = click.get_current_context(silent=True)
+    if scheme == "http" and host and not is_loopback(host) and command and not command.meta.get(WARNED):
+        command.meta[WARNED] = True
+        click.echo(
+            f"warning: the admin token travels to {host} without HTTPS, and whoever reads it on the way can "
+            "start programs there: see `loadbalancer help https`, or use a tunnel (ssh -L)",
+            err=True,
+        )
 
 
 def _trust(url: str) -> ssl.SSLContext | bool:
@@ -224,6 +285,7 @@ def _message_of(fetched: Fetched, url: str) -> Any:
     Raises:
         CommandError: The answer is a refusal, or that of another program.
     """
+    kind = _ERRORS.get(fetched.status, CommandError)
     try:
         answer = json.loads(fetched.body)
         message, status = answer["message"], answer["status"]
@@ -233,7 +295,7 @@ def _message_of(fetched: Fetched, url: str) -> Any:
                 f"{_shown(url)} sends its clients to {_shown(fetched.location)}: "
                 "name that address by --url or LB_URL"
             ) from None
-        raise CommandError(
+        raise kind(
             f"{_shown(url)} is not such a load balancer: it answered {fetched.status}; see --url or LB_URL"
         ) from None
     if status != "successful" and "this port speaks HTTPS" in str(message):
@@ -245,5 +307,5 @@ def _message_of(fetched: Fetched, url: str) -> Any:
     if fetched.status == HTTPStatus.CONFLICT:
         raise RefusedForNowError(str(message))
     if status != "successful":
-        raise CommandError(str(message))
+        raise kind(str(message))
     return message

@@ -14,7 +14,7 @@ import click
 from rich.console import Console
 
 from loadbalancer import bundled
-from loadbalancer.cli import admin_client, chart, deployment, distribution, status_picture, terminal
+from loadbalancer.cli import admin_client, chart, deployment, distribution, shipment, status_picture, terminal
 from loadbalancer.cli import status as live_status
 from loadbalancer.cli.options import DEFAULTS, from_environment
 from loadbalancer.cli.sources import SettingsError, load_all
@@ -25,6 +25,8 @@ from loadbalancer.routing.ring import PRESETS, Ring, preset_of
 from loadbalancer.service.text_file import read_toml
 
 Command = Callable[..., Any]
+
+FOLDER = click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path)
 
 OTHER_PICTURES = (".png", ".jpg", ".jpeg", ".gif", ".pdf")
 """Endings of files that no program opens if SVG is in them."""
@@ -144,6 +146,14 @@ def get(path: str, url: str, token: str | None) -> int:
 @operator_commands.command(short_help="Bring out a new version, without a lost request.")
 @click.argument("image", required=False)
 @click.option("--image", "named", metavar="IMAGE", help="Image of the replicas; default: as it is.")
+@click.option("--push", is_flag=True, help="First send IMAGE from this machine's Docker, without a registry.")
+@click.option("--build", type=FOLDER, metavar="FOLDER", help="First build the image of FOLDER, and send it.")
+@click.option(
+    "--folder",
+    type=FOLDER,
+    metavar="FOLDER",
+    help="First send the files of FOLDER, but for those that Git ignores; for replicas that are processes.",
+)
 @click.option("--command", metavar="COMMAND", help="Command of the replicas; default: as it is.")
 @click.option(
     "--env",
@@ -192,6 +202,9 @@ def get(path: str, url: str, token: str | None) -> int:
 def deploy(
     image: str | None,
     named: str | None,
+    push: bool,
+    build: Path | None,
+    folder: Path | None,
     env: tuple[str, ...],
     wait: bool,
     status: bool,
@@ -209,12 +222,15 @@ def deploy(
     changes = {"image": named or image, "env": _variables(env), **rest}
     given = {name: value for name, value in changes.items() if value not in (None, {})}
     if status:
-        if given or wait:
+        if given or wait or push or build or folder:
             raise click.UsageError("--status goes with nothing else")
         print(deployment.describe(admin_client.call(url, "GET", "/lb/deploy", token)))
         return 0
+    sent = shipment.send(url, token, named or image, push=push, build=build, folder=folder)
 
     def request() -> deployment.State:
+        if sent:
+            return shipment.begin_deployment(url, token, given | sent)
         state: deployment.State = admin_client.call(url, "POST", "/lb/deploy", token, given)
         return state
 

@@ -25,7 +25,8 @@ USUAL = {
 }
 
 TOPICS = {
-    "replicas": "command replicas env* backend before* drain-* stop-* on-exit fresh upstream-* members-*",
+    "replicas": "command folder replicas env* backend before* drain-* stop-* on-exit fresh upstream-* "
+    "members-*",
     "https": "tls-* acme-* http-port hsts",
     "health": "heartbeat-* max-fail-count start-* busy-* eject-* slow-start",
     "routing": "policy weights ring load-factor hash-on sticky",

@@ -222,6 +222,8 @@ def _check_service(settings: Settings, origin: Origin, notes: list[str]) -> None
             if name not in WITHOUT_EFFECT or (name == "image" and _image_is_meant(settings, origin)):
                 raise SettingsError(f"{origin(name)}: needs containers: --backend docker")
             notes.append(f"{origin(name)}: has no effect, because replicas are processes: --backend docker")
+    elif settings.folder:
+        raise SettingsError(f"{origin('folder')}: is for processes; containers get files by deploy --build")
     if settings.effective_backend() != "swarm":
         for name in FOR_SWARM:
             if getattr(settings, name):

@@ -84,7 +84,12 @@ def version(known: Json) -> Group:
         known["since"] and f"since {known['since'][:16].replace('T', ' ')} UTC",
     )
     changes = ", ".join(known.get("changes", ()))
-    lines = labelled(("image:", known["image"]), ("command:", known["command"]), ("changes:", changes))
+    lines = labelled(
+        ("image:", known["image"]),
+        ("folder:", known.get("folder", "")),
+        ("command:", known["command"]),
+        ("changes:", changes),
+    )
     return Group(text(", ".join(filter(None, facts)), "bold"), lines)
 
 

@@ -14,6 +14,7 @@ from loadbalancer.service.version import Pairs, ServiceSpec, Version
 OPTIONS = {
     "image": "--image",
     "command": "--command",
+    "folder": "--folder",
     "port": "--replica-port",
     "env": "--env",
     "volumes": "--volume",
@@ -35,7 +36,8 @@ OPTIONS = {
     "heartbeat_grpc": "--heartbeat-grpc",
     "upstream_protocol": "--upstream-protocol",
 }
-"""The option of each field of a service. `--pull` and `--start-timeout` are no properties of a replica."""
+"""The option of each field of a service. `--pull` and `--start-timeout` are no properties of a replica,
+and `files` is no option."""
 
 PAIRS = ("env", "labels", "log_options")
 """Fields with names and values, each of which is an option of its own."""
@@ -51,6 +53,8 @@ def between(older: Version, newer: Version) -> list[str]:
     changes = [f"another {option}" for option in differing(older.spec, newer.spec) if option != "--env"]
     if older.image == newer.image and older.image_id != newer.image_id:
         changes.append("another build of the image")
+    if older.spec.files != newer.spec.files:
+        changes.append("another folder")
     before, after = dict(older.spec.env), dict(newer.spec.env)
     for name in sorted(before.keys() | after.keys()):
         if before.get(name) != after.get(name):
@@ -114,6 +118,8 @@ def apply(told: ServiceSpec, now: ServiceSpec, running: ServiceSpec) -> ServiceS
         for name in OPTIONS
         if getattr(told, name) != getattr(now, name)
     }
+    if "folder" in changes:
+        changes["files"] = ""
     return running.model_copy(update={**changes, "pull": now.pull})
 
 

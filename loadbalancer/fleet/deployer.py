@@ -22,7 +22,7 @@ from loadbalancer.errors import (
     LoadBalancerError,
 )
 from loadbalancer.fleet import changed_options
-from loadbalancer.fleet.backends.base import Backend, Instance
+from loadbalancer.fleet.backends.base import Backend, Instance, resolved
 from loadbalancer.fleet.beforehand import Beforehand
 from loadbalancer.fleet.board import Board, Life
 from loadbalancer.fleet.deployment import BAKE, Decider, Replace, Rollout, Seen, Stage
@@ -187,8 +187,10 @@ class Deployer:
                 changed = ", ".join(changed_options.differing(self.version.spec, spec))
                 superseded = self.describe().id if self.running else None
                 log.info("changed options are deployed", options=changed, instead_of_deployment=superseded)
-                if self._needs_canary(plan):
-                    deployment = self._make(spec, DeploymentRequest(bake=BAKE))
+                if spec.lacks_files or self._needs_canary(plan):
+                    # A new copy of `--folder` has nothing installed yet.
+                    before = self._board.options.before if spec.lacks_files else None
+                    deployment = self._make(spec, DeploymentRequest(bake=BAKE, before=before or None))
         if deployment is not None:
             await self._begin(deployment)
         elif spec is not None:
@@ -238,6 +240,7 @@ class Deployer:
                 one.number in plan.good,
                 present[one.number],
                 changed_options.between(older, one) if older else [],
+                str(self._backend.folders().root / one.spec.files) if one.spec.files else None,
             )
             for one, older in zip_longest(known, known[1:])
         ]
@@ -304,7 +307,7 @@ class Deployer:
 
     def _make(self, spec: ServiceSpec, request: DeploymentRequest) -> Deployment:
         """Make the next deployment. No other one can begin from now on."""
-        old, new = self.version, Version(number=self._next_number(), spec=spec)
+        old, new = self.version, Version(number=self._next_number(), spec=spec, image_id=request.image_id)
         pace = {"batch": request.batch, "canary": request.canary, "bake": request.bake}
         begin = self._ledger.plan.next_deployment(
             old.number, new.number, Stage.REPLACING, self._now(), **pace
@@ -330,12 +333,11 @@ class Deployer:
 
         async def find_image() -> None:
             try:
-                image_id = await self._backend.resolve(deployment.new.spec)
+                deployment.new = await resolved(self._backend, deployment.new)
             except EngineAwayError:
                 raise
             except BackendError as error:
                 raise BadRequestError(str(error)) from None
-            deployment.new = deployment.new.model_copy(update={"image_id": image_id})
 
         def deploy(plan: FleetPlan) -> FleetPlan:
             progress, options = deployment.progress(self._now()), self._board.options.service

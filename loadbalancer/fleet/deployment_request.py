@@ -15,6 +15,8 @@ class DeploymentRequest:
 
     Args:
         image: Name of the image.
+        image_id: Id of an image that was sent. Its name is then not looked up, and nothing is pulled.
+        folder: Name of a folder that was sent.
         command: Command line.
         env: Environment variables to set, or with None to remove.
         start_timeout: Seconds from a start to the first good heartbeat.
@@ -34,6 +36,8 @@ class DeploymentRequest:
     batch: int = BATCH
     canary: int = CANARY
     bake: float = BAKE
+    image_id: str | None = None
+    folder: str | None = None
 
     def applied_to(self, spec: ServiceSpec) -> ServiceSpec:
         """Return the service with the changes.
@@ -42,16 +46,20 @@ class DeploymentRequest:
             spec: The service as it is.
 
         Raises:
-            BadRequestError: An image is given, and the replicas are processes.
+            BadRequestError: An image is given for processes, or a folder for containers.
         """
         if self.image is not None and not spec.image:
             raise BadRequestError("image: the replicas are processes, which have none: give a command")
+        if self.folder is not None and spec.image:
+            raise BadRequestError("folder: the replicas are containers, which have none: give an image")
         env = {**dict(spec.env), **self.env}
         changes: dict[str, Any] = {
             "env": tuple((name, value) for name, value in env.items() if value is not None)
         }
         if self.image is not None:
             changes["image"] = self.image
+        if self.folder is not None:
+            changes["files"] = self.folder
         if self.command is not None:
             changes["command"] = self.command
         if self.start_timeout is not None:

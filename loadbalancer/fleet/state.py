@@ -102,6 +102,7 @@ class KnownVersion:
         good: Whether it has served, so that `rollback` goes to it.
         replicas: The number of replicas that have it.
         changes: What differs from the next older one of the list, without the values of variables.
+        folder: Path of the folder in which its processes run; None: it has none of its own.
     """
 
     version: int
@@ -112,6 +113,7 @@ class KnownVersion:
     good: bool
     replicas: int
     changes: list[str]
+    folder: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

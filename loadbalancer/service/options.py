@@ -64,6 +64,9 @@ class ServiceOptions(BaseModel):
     command: Command | None = Field(
         None, description="command of a replica; default: the image's own; as a process, `python -m server`"
     )
+    folder: str = Field(
+        "", description="process: folder whose files are copied for the first version, which runs in the copy"
+    )
     replica_port: Port = Field(5000, description="docker: port on which a replica listens")
     env: Variables = Field(
         (), description="environment variable of a replica: NAME=VALUE, or NAME for the caller's value"
@@ -145,7 +148,8 @@ class ServiceOptions(BaseModel):
         """
         env = words.resolve_environment(self.env, {})
         if not containers:
-            return ServiceSpec(command=self.command or "", env=env)
+            folder = self.folder and os.path.abspath(os.path.expanduser(self.folder))
+            return ServiceSpec(command=self.command or "", folder=folder, env=env)
         return ServiceSpec(
             image=self.image,
             pull=self.pull,

@@ -31,6 +31,10 @@ class ServiceSpec(BaseModel):
     pull: Pull = "missing"
     command: str = ""
     """Command line; empty: the command of the image, or the sample replica as a process."""
+    folder: str = ""
+    """The path of `serve --folder`, from which processes get their first files."""
+    files: str = ""
+    """Name of the folder in which processes run (`shipping.folders`); empty: that of the load balancer."""
     port: int = 5000
     """Port on which a container listens. Each process gets a port of its own."""
     env: Pairs = Field(default=(), repr=False)
@@ -78,6 +82,11 @@ class ServiceSpec(BaseModel):
     def http2(self) -> bool:
         """Whether replicas speak HTTP/2."""
         return self.upstream_protocol == "h2c"
+
+    @property
+    def lacks_files(self) -> bool:
+        """Whether the files of `folder` are yet to be copied."""
+        return bool(self.folder) and not self.files
 
     def completed(self, own: "ServiceSpec") -> "ServiceSpec":
         """Return it with the heartbeat and the protocol of another one, as far as its own are not known."""

@@ -90,7 +90,7 @@ class Relay:
         try:
             if longest > MAX_BODY:
                 if len(self._long) >= MOST_LONG:
-                    raise ExhaustedError(f"{MOST_LONG} files of options are being passed on already")
+                    raise ExhaustedError(f"{MOST_LONG} long requests are being passed on already")
                 self._long.add(exchange)
             await exchange.read_body(longest)
             await self._pass_on(exchange, scope)

@@ -32,6 +32,7 @@ Containers:
 - `log_limits`: the bounds of its log.
 - `log_default`: what the engine does with logs by default.
 - `images`: ids, pulling, and the images of former versions.
+- `image_loader`: loads an image that was sent.
 - `credentials`: of registries, from `docker login`.
 - `network`: which one the replicas join.
 - `volumes`: which volume a name means in a Compose project.

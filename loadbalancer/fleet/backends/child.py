@@ -11,6 +11,7 @@ import shutil
 import subprocess
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
+from pathlib import Path
 
 POLL = 0.05
 """Seconds between two looks at a process, where the system cannot tell of its end."""
@@ -24,17 +25,24 @@ class Child:
         environ: Its variables.
         output: The file that it writes to.
         inherited: Further files that it gets.
+        folder: Its working directory; None: ours.
 
     Raises:
         OSError: It cannot be started.
     """
 
     def __init__(
-        self, argv: Sequence[str], environ: Mapping[str, str], output: int, inherited: Collection[int] = ()
+        self,
+        argv: Sequence[str],
+        environ: Mapping[str, str],
+        output: int,
+        inherited: Collection[int] = (),
+        folder: Path | None = None,
     ) -> None:
         run = partial(
             subprocess.Popen,
             env=environ,
+            cwd=folder,
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=output,
@@ -44,7 +52,8 @@ class Child:
         try:
             self._process = run(argv)
         except OSError as error:
-            script = shutil.which(argv[0], path=environ.get("PATH", os.defpath))
+            program = os.path.join(folder, argv[0]) if folder and "/" in argv[0] else argv[0]
+            script = shutil.which(program, path=environ.get("PATH", os.defpath))
             if error.errno != errno.ENOEXEC or script is None:
                 raise
             self._process = run(["/bin/sh", script, *argv[1:]])  # It has no `#!`: see execvp(3).

@@ -43,6 +43,7 @@ from loadbalancer.fleet.backends.engine import (
     unless_missing,
 )
 from loadbalancer.fleet.backends.health_checks import HEALTHY, UNHEALTHY, health_of
+from loadbalancer.fleet.backends.image_loader import ImageLoader
 from loadbalancer.fleet.backends.images import find_image, image_is_gone, keep_images
 from loadbalancer.fleet.backends.leftovers import LABEL_START, Leftovers
 from loadbalancer.fleet.backends.log_default import LogDefault
@@ -105,6 +106,7 @@ class DockerBackend(Backend):
         self._finding_network = asyncio.Lock()
         self._log_default: LogDefault
         self._memory: Memory
+        self._image_loader: ImageLoader
         self._kept_images: Collection[str] | None = None
         """The images of former versions that have a name; None: an earlier run has named them."""
         self._legacy_is_gone = False
@@ -131,6 +133,7 @@ class DockerBackend(Backend):
             self._ourselves = OwnContainer(self._docker, ours, self._end)
             self._contact = Contact(self._ourselves.engine_is_away)
         self._memory = Memory(VolumeShelf(self._docker, self._fleet))
+        self._image_loader = ImageLoader(self._docker, self._fleet)
         self._log_default = LogDefault(self._docker, self._fleet, self._contact)
         self._deaths = DeathWatch(
             self._docker, f"{LABEL}={self._fleet}", self._contact, heeds_health=lambda: self._token is None
@@ -173,6 +176,10 @@ class DockerBackend(Backend):
         self._doubt_unused_networks()
         await self._volumes.binds(spec)
         return await find_image(self._docker, spec)
+
+    def image_loader(self) -> ImageLoader:
+        """Return what loads images into the engine."""
+        return self._image_loader
 
     async def has_successor(self) -> bool:
         """Whether our container is about to be replaced or started again."""

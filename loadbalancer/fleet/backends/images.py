@@ -13,6 +13,7 @@ from loadbalancer.errors import BackendError
 from loadbalancer.fleet.backends.credentials import login_for
 from loadbalancer.fleet.backends.engine import CONFLICT, NOT_FOUND, engine_call, unless_missing
 from loadbalancer.service.version import ServiceSpec, Version
+from loadbalancer.shipping.image import BUILT
 
 SILENCE = 120.0
 """Seconds without progress after which a pull has failed."""
@@ -39,11 +40,12 @@ async def find_image(docker: Docker, spec: ServiceSpec) -> str:
         BackendError: There is no such image here, or it cannot be pulled.
     """
     name = spec.image
-    if spec.pull == "always":
+    pull = "never" if name.startswith(f"{BUILT}:") else spec.pull  # No registry has these.
+    if pull == "always":
         await _pull(docker, name)
     if (image_id := await image_of(docker, name)) is not None:
         return image_id
-    if spec.pull == "missing":
+    if pull == "missing":
         await _pull(docker, name)
         if (image_id := await image_of(docker, name)) is not None:
             return image_id
@@ -70,25 +72,36 @@ async def keep_images(docker: Docker, fleet: str, ids: Collection[str]) -> None:
         fleet: Name of the fleet.
         ids: Ids of its images; those that it named before, and that are not among them, lose that name.
     """
-    wanted = {f"{KEPT}:{fleet}-{id.removeprefix('sha256:')[:12]}": id for id in ids}
+    wanted = {name_in(KEPT, fleet, id): id for id in ids}
     async with engine_call("keep the images of former versions"):
-        listed = await docker.images.list(filters={"reference": [f"{KEPT}:{fleet}-*"]})
-        present = {name for one in listed for name in one["RepoTags"] or () if _is_of(name, fleet)}
+        present = await names_in(docker, KEPT, fleet)
         for name in wanted.keys() - present:
             with unless_missing():  # Somebody has removed it by force.
                 repository, _, tag = name.partition(":")
                 await docker.images.tag(wanted[name], repository, tag=tag)
         for name in present - wanted.keys():
-            try:
-                await docker.images.delete(name)
-            except DockerError as error:
-                if error.status not in (NOT_FOUND, CONFLICT):  # A container may use it by this name alone.
-                    raise
+            await remove_name(docker, name)
 
 
-def _is_of(name: str, fleet: str) -> bool:
-    """Whether `keep_images` gave a name for a fleet. The name of another fleet may begin with ours."""
-    return re.fullmatch(rf"{KEPT}:{re.escape(fleet)}-[0-9a-f]{{12}}", name) is not None
+def name_in(repository: str, fleet: str, image_id: str) -> str:
+    """Return the name of an image of a fleet in one of our own repositories."""
+    return f"{repository}:{fleet}-{image_id.removeprefix('sha256:')[:12]}"
+
+
+async def names_in(docker: Docker, repository: str, fleet: str) -> set[str]:
+    """Return the names of `name_in` that the engine has. The name of another fleet may begin with ours."""
+    listed = await docker.images.list(filters={"reference": [f"{repository}:{fleet}-*"]})
+    ours = re.compile(rf"{repository}:{re.escape(fleet)}-[0-9a-f]{{12}}")
+    return {name for one in listed for name in one["RepoTags"] or () if ours.fullmatch(name)}
+
+
+async def remove_name(docker: Docker, name: str) -> None:
+    """Remove a name, and with the last one its image, unless a container uses it."""
+    try:
+        await docker.images.delete(name)
+    except DockerError as error:
+        if error.status not in (NOT_FOUND, CONFLICT):
+            raise
 
 
 def no_image(name: str) -> str:

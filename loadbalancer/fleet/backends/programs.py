@@ -12,6 +12,7 @@ import shlex
 import subprocess
 import sys
 from collections.abc import Mapping
+from pathlib import Path
 
 from loadbalancer import bundled
 
@@ -29,27 +30,41 @@ print(next(filter(os.path.exists, files), ""))
 """
 
 
-async def argv_of(command: str, environ: Mapping[str, str]) -> list[str]:
+def environ_in(folder: Path | None, environ: dict[str, str]) -> dict[str, str]:
+    """Return the environment for the folder of a version, in which its `.venv` is active once it is there."""
+    if folder is None:
+        return environ
+    others = {name: value for name, value in environ.items() if name != "VIRTUAL_ENV"}
+    return others | {"PWD": str(folder), "PATH": f"{folder}/.venv/bin:{environ.get('PATH', os.defpath)}"}
+
+
+async def argv_of(command: str, environ: Mapping[str, str], folder: Path | None = None) -> list[str]:
     """Return the words of a command line, with our interpreter and our file for a sample service.
 
     Args:
         command: The command line, which is split as a shell does; empty: the sample replica.
         environ: The environment in which it will run.
+        folder: Its working directory; None: ours.
     """
     words = shlex.split(command)
     is_sample = not words or (
         words[1:3] == ["-m", "server"]
         and _PYTHON.fullmatch(words[0]) is not None
-        and not await asyncio.to_thread(_has_own_server, words[0], environ)
+        and not await asyncio.to_thread(_has_own_server, words[0], environ, folder)
     )
     return [sys.executable, "-P", bundled.__file__, "server", *words[3:]] if is_sample else words
 
 
-def _has_own_server(python: str, environ: Mapping[str, str]) -> bool:
+def _has_own_server(python: str, environ: Mapping[str, str], folder: Path | None) -> bool:
     """Whether an interpreter finds a module `server` that is not ours."""
     try:
         probe = subprocess.run(
-            [python, "-c", _PROBE], env=environ, capture_output=True, text=True, timeout=_PROBE_WITHIN
+            [python, "-c", _PROBE],
+            env=environ,
+            cwd=folder,
+            capture_output=True,
+            text=True,
+            timeout=_PROBE_WITHIN,
         )
     except (OSError, subprocess.TimeoutExpired):
         return False  # there is no such interpreter, or none that works

@@ -37,7 +37,8 @@ def test_everything_is_optional(body: str, asked: DeploymentRequest) -> None:
         (
             '{"imag": "x", "batch": 0}',
             "'imag' is unknown: there are version, image, command, env, start_timeout, before, "
-            "before_timeout, batch, canary, bake",
+            "before_timeout, batch, canary, bake, "
+            "image_id, folder",
         ),
         (
             '{"image": ""}',

@@ -479,7 +479,7 @@ def test_an_order_to_remove_that_was_under_way_is_completed() -> None:
 
 
 def test_every_field_of_a_service_has_its_option() -> None:
-    assert set(OPTIONS) == set(ServiceSpec.model_fields) - {"pull", "start_timeout"}
+    assert set(OPTIONS) == set(ServiceSpec.model_fields) - {"pull", "start_timeout", "files"}
 
 
 def test_only_the_options_that_differ_are_changes() -> None:

@@ -1,0 +1,130 @@
+"""Which files of a folder travel: those that Git does not ignore, or all but environments and caches."""
+
+import os
+import stat
+import subprocess
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+from loadbalancer.errors import BadRequestError
+from loadbalancer.settings import state_folder
+from loadbalancer.shipping.disk import blocks
+from loadbalancer.shipping.listing import Entry, checked
+from loadbalancer.shipping.uploads import blob_of
+
+LEFT_OUT = frozenset(
+    (".env", ".venv", "node_modules", "__pycache__", ".cache", ".tox", ".git", ".hg", ".svn", ".DS_Store")
+)
+"""Names that stay at home where Git has no say. So does `.env.…`."""
+
+MARKS = ("pyvenv.cfg", "conda-meta", "CACHEDIR.TAG")
+"""A folder with one of these is an environment or a cache, whatever its name."""
+
+GIT_WITHIN = 120.0
+"""Seconds for Git to list a folder."""
+
+_OF_HOOKS = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE")
+"""Variables by which a hook of Git would have us look at another repository."""
+
+
+def listing_of(folder: Path) -> list[Entry]:
+    """Describe what travels of a folder.
+
+    Raises:
+        BadRequestError: It cannot be read, has no files, or has a name or a link that cannot travel.
+    """
+    with _reading():
+        top = folder.resolve(strict=True)
+        entries = checked(_entries(top, "", by_git=_git_has_a_say(top)))
+    if not any(entry.is_file for entry in entries):
+        raise BadRequestError(f"{folder} has no files, or all of them are ignored")
+    return entries
+
+
+def contents_of(folder: Path, entry: Entry) -> Iterator[bytes]:
+    """Yield the contents of a file, or raise `BadRequestError`."""
+    with _reading(), open(folder / entry.path, "rb") as file:
+        yield from blocks(file, entry.size)
+
+
+def pack_of(folder: Path, entries: Sequence[Entry], places: Iterable[int]) -> Iterator[bytes]:
+    """Yield the pack of the files at some places of a listing, or raise `BadRequestError`."""
+    for place in places:
+        yield b"%d\n" % place
+        yield from contents_of(folder, entries[place])
+
+
+@contextmanager
+def _reading() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise BadRequestError(f"cannot read {error.filename or 'a file'}: {error.strerror}") from None
+
+
+def _entries(folder: Path, prefix: str, *, by_git: bool) -> Iterator[Entry]:
+    """Describe what a folder has, without sockets, pipes and devices."""
+    names = _known_to_git(folder) if by_git else _plain_names(folder)
+    if prefix and not names:
+        yield Entry(prefix.removesuffix("/"), "folder")
+    ours = f"{state_folder().resolve()}/"  # It has keys, and the folders of all versions.
+    for name in sorted(names):
+        path = os.path.join(folder, name)
+        if f"{path}/".startswith(ours) and not f"{folder}/".startswith(ours):
+            continue
+        try:
+            found = os.lstat(path)
+        except (FileNotFoundError, NotADirectoryError):
+            continue  # It is deleted, and Git has not been told.
+        if stat.S_ISLNK(found.st_mode):
+            yield Entry(prefix + name, "link", target=os.readlink(path))
+        elif stat.S_ISREG(found.st_mode):
+            with open(path, "rb") as file:
+                blob = blob_of(blocks(file, found.st_size))
+            runs = found.st_mode & stat.S_IXUSR
+            yield Entry(prefix + name, "program" if runs else "file", blob.digest, blob.size)
+        elif stat.S_ISDIR(found.st_mode):
+            is_repository = os.path.exists(f"{path}/.git")
+            if is_repository or not by_git:
+                yield from _entries(Path(path), f"{prefix}{name}/", by_git=is_repository)
+
+
+def _plain_names(folder: Path) -> set[str]:
+    return {
+        one.name
+        for one in os.scandir(folder)
+        if one.name not in LEFT_OUT
+        and not one.name.startswith(".env.")
+        and not (one.is_dir() and any(os.path.exists(f"{one.path}/{mark}") for mark in MARKS))
+    }
+
+
+def _git_has_a_say(folder: Path) -> bool:
+    """Whether a folder is in a repository. One that is ignored as a whole, such as `dist`, is not."""
+    if (folder / ".git").exists():
+        return True
+    within = any((above / ".git").exists() for above in folder.parents)
+    return within and not _git(folder.parent, "check-ignore", f"./{folder.name}")
+
+
+def _known_to_git(folder: Path) -> set[str]:
+    listed = _git(folder, "ls-files", "-z", "--cached", "--others", "--exclude-standard")
+    return {os.fsdecode(name).removesuffix("/") for name in listed.split(b"\0") if name}
+
+
+def _git(folder: Path, *words: str) -> bytes:
+    """Ask Git. Without its answer nothing travels, because what it ignores may be secret."""
+    argv = ["git", *words]
+    environ = {name: value for name, value in os.environ.items() if name not in _OF_HOOKS}
+    try:
+        done = subprocess.run(argv, cwd=folder, env=environ, capture_output=True, timeout=GIT_WITHIN)
+    except FileNotFoundError:
+        why = "it is not installed"
+    except subprocess.TimeoutExpired:
+        why = f"no answer within {GIT_WITHIN:g} s"
+    else:
+        if done.returncode == 0 or (done.returncode == 1 and not done.stderr):  # 1: nothing matches
+            return done.stdout
+        why = " ".join(done.stderr.decode(errors="replace").split())
+    raise BadRequestError(f"Git cannot tell which files of {folder} it ignores: {why}")

@@ -1,0 +1,71 @@
+"""A connection between a command and its load balancer that counts, breaks, and changes what passes."""
+
+import select
+import socket
+import socketserver
+import threading
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+
+from tests.harness import PATIENCE
+
+
+class BadLine(socketserver.ThreadingTCPServer):
+    """Passes connections on to a port.
+
+    Args:
+        port: The port.
+        cuts: The numbers of bytes from clients at which the connection is cut.
+        flips: Those at which a byte is changed.
+        unanswered: Beginnings of requests that arrive once without their answer coming back.
+    """
+
+    daemon_threads = True
+
+    def __init__(
+        self, port: int, cuts: Iterable[int] = (), flips: Iterable[int] = (), unanswered: Iterable[bytes] = ()
+    ) -> None:
+        super().__init__(("127.0.0.1", 0), _Passing)
+        self.url = f"http://127.0.0.1:{self.server_address[1]}"
+        self.port, self.cuts, self.flips, self.unanswered = port, sorted(cuts), sorted(flips), [*unanswered]
+        self.sent = self.connections = 0
+
+    @contextmanager
+    def up(self) -> Iterator["BadLine"]:
+        with self:
+            threading.Thread(target=self.serve_forever, args=(0.02,), daemon=True).start()
+            try:
+                yield self
+            finally:
+                self.shutdown()
+
+    def carry(self, client: socket.socket, server: socket.socket) -> None:
+        self.connections += 1
+        answers = True
+        while ready := select.select([client, server], [], [], 10 * PATIENCE)[0]:
+            data = bytearray(ready[0].recv(65536))
+            if not data or (ready[0] is server and not answers):
+                return
+            if ready[0] is server:
+                client.sendall(data)
+                continue
+            if self.unanswered and data.startswith(self.unanswered[0]):
+                answers = not self.unanswered.pop(0)
+            if is_cut := bool(self.cuts) and self.cuts[0] < self.sent + len(data):
+                del data[self.cuts.pop(0) - self.sent :]
+            while self.flips and self.flips[0] < self.sent + len(data):
+                data[self.flips.pop(0) - self.sent] ^= 1
+            self.sent += len(data)
+            server.sendall(data)
+            if is_cut:
+                return
+
+
+class _Passing(socketserver.BaseRequestHandler):
+    server: BadLine
+
+    def handle(self) -> None:
+        with suppress(ConnectionError), socket.create_connection(("127.0.0.1", self.server.port)) as server:
+            for one in (server, self.request):
+                one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            self.server.carry(self.request, server)

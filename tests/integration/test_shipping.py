@@ -1,0 +1,268 @@
+"""`deploy --folder` and `serve --folder`, also over a bad line."""
+
+import os
+import random
+import shutil
+import socket
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+
+from loadbalancer.cli import transfer
+from loadbalancer.shipping.disk import RESERVE
+from tests.bad_line import BadLine
+from tests.harness import LoadBalancer, eventually, loadbalancer
+from tests.unit.shipping.test_folders import git, write
+
+FILES = f"{sys.executable} -S -m http.server --bind 127.0.0.1 $PORT"
+"""Serves the files of its working directory."""
+
+FLASK = """
+import os, flask
+app = flask.Flask(__name__)
+
+@app.get("/")
+def home():
+    return dict(code={number}, page=flask.render_template("page"), env=os.environ["COLOUR"],
+                command=os.environ["WORD"], installed=os.environ["INSTALLED"],
+                files=sorted(os.listdir("parts")))
+"""
+
+MIGRATE = """
+import os, sqlite3, sys
+sqlite3.connect(os.environ["DATABASE"]).execute("create table t{number} (a)")
+os.makedirs(".venv/bin")
+with open(".venv/bin/shop", "w") as file:
+    file.write(f"WORD=$1 INSTALLED={number} exec {{sys.executable}} -m flask run --port $PORT")
+os.chmod(".venv/bin/shop", 0o755)
+"""
+
+
+def url_of(lb: LoadBalancer) -> str:
+    return f"http://127.0.0.1:{lb.port}"
+
+
+def deploy(url: str, folder: Path, *words: str) -> "subprocess.CompletedProcess[str]":
+    return loadbalancer("deploy", "--url", url, "--bake", "0", "--folder", str(folder), *words)
+
+
+def succeeds(done: "subprocess.CompletedProcess[str]") -> str:
+    assert done.returncode == 0, done.stderr
+    return done.stderr
+
+
+def versions(lb: LoadBalancer) -> list[dict[str, Any]]:
+    return list(lb.call("GET", "/lb/versions").json["message"]["versions"])
+
+
+def noise(folder: Path, size: int) -> bytes:
+    data = random.Random(size).randbytes(size)
+    (folder / "noise").write_bytes(data)
+    return data
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Path:
+    return write(tmp_path / "site", {"page": "1"})
+
+
+def serving(site: Path, *options: str, **env: str) -> LoadBalancer:
+    return LoadBalancer("--command", FILES, "--folder", str(site), *options, replicas=1, env=env)
+
+
+def test_a_flask_project_goes_back_whole_to_the_second_of_five_versions(tmp_path: Path, site: Path) -> None:
+    def edit(number: int) -> tuple[str, ...]:
+        shutil.rmtree(site / "parts", ignore_errors=True)
+        code = {"app.py": FLASK.format(number=number), "migrate.py": MIGRATE.format(number=number)}
+        write(site, {**code, "templates/page": str(number), f"parts/{number}": "", "parts/secret": ""})
+        before = f"{sys.executable} migrate.py"
+        return "--command", f"shop {number}", "--env", f"COLOUR={number}", "--before", before
+
+    def shown(number: int) -> dict[str, Any]:
+        texts = dict.fromkeys(("page", "env", "command", "installed"), str(number))
+        return {"code": number, "files": [str(number)], **texts}
+
+    git(write(site, {".gitignore": "secret"}), "init")
+    with LoadBalancer("--folder", str(site), "--env", f"DATABASE={tmp_path}/db", *edit(1), replicas=1) as lb:
+        for number in range(2, 7):
+            options = edit(number)
+            assert lb.call("GET", "/").json == shown(number - 1)
+            assert "sending 3 of 6 files" in succeeds(deploy(url_of(lb), site, *options))
+        assert "table t6 already exists" in deploy(url_of(lb), site, *options).stderr
+        assert "what its --before installs" in deploy(url_of(lb), site).stderr
+        assert lb.call("GET", "/").json == shown(6)
+        shutil.rmtree(site)
+        succeeds(loadbalancer("rollback", "2", "--url", url_of(lb)))
+        assert lb.call("GET", "/").json == shown(2)
+        lb.kill()
+        lb.start()
+        assert lb.call("GET", "/").json == shown(2)
+        succeeds(loadbalancer("deploy", "-e", "COLOUR=red", "--bake", "0", "--url", url_of(lb)))
+        assert lb.call("GET", "/").json == {**shown(2), "env": "red"}
+
+
+def test_the_folders_of_ten_versions_stay_and_only_changes_travel(site: Path) -> None:
+    noise(site, 1_000_000)
+    with serving(site) as lb, BadLine(lb.port).up() as line:
+        for number in range(2, 13):
+            succeeds(deploy(line.url, write(site, {"page": str(number)})))
+        assert line.sent < 200_000
+        folders = [Path(one["folder"]) for one in versions(lb)]
+        assert [int((one / "page").read_text()) for one in folders] == [*range(12, 2, -1)]
+        assert versions(lb)[0]["changes"] == ["another folder"]
+        eventually(lambda: len([*folders[0].parent.glob("*/page")]) == 10, "the others are removed")
+        assert folders[-1].joinpath("noise").samefile(folders[-2] / "noise")
+
+
+def test_a_folder_arrives_once_over_a_line_that_breaks(site: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(transfer, "LONGEST_PAUSE", 0.05)
+    cuts = random.Random(1).sample(range(1000, 3_000_000), 20)
+    unanswered = (b"PUT /lb/uploads", b"POST /lb/folders", b"POST /lb/deploy")
+    with serving(site) as lb, BadLine(lb.port, cuts, [3_500_000], unanswered).up() as line:
+        data = noise(site, 4_000_000)
+        said = succeeds(deploy(line.url, site))
+        assert (line.cuts, line.flips, line.unanswered) == ([], [], [])
+        assert "trying again" in said
+        assert "changed on its way" in said
+        assert lb.call("GET", "/noise").body == data
+        assert len(versions(lb)) == 2
+        assert not [record for record in lb.records if record.get("level") == "error"]
+
+
+def test_the_next_command_goes_on_after_a_restart(site: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(transfer, "AWAY", 0)
+    cuts = [5_500_000, 5_500_100]  # aiohttp tries a second time by itself.
+    with serving(site) as lb, BadLine(lb.port, cuts).up() as line:
+        data = noise(site, 6_000_000)
+        broken = deploy(line.url, site)
+        assert (broken.returncode, line.connections) == (1, 3), "the pieces share a connection"
+        assert "the same command goes on" in broken.stderr
+        lb.kill()
+        lb.start()
+        assert lb.call("GET", "/noise").status == 404
+        succeeds(deploy(line.url, site))
+        assert line.sent < 7_200_000
+        assert lb.call("GET", "/noise").body == data
+
+
+def test_work_that_takes_long_is_asked_for_again_and_done_once(
+    site: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(transfer, "ASK_AGAIN", 0.05)
+    with serving(site) as lb:
+        write(site, {f"{number}/file": str(number) for number in range(600)})
+        assert "still at work" in succeeds(deploy(url_of(lb), site))
+        assert sum(record["event"] == "folder made" for record in lb.records) == 2
+
+
+@pytest.mark.parametrize("options", ["--lane asgi", "--workers 2", "--max-body 20000"])
+def test_a_folder_takes_every_way_in(site: Path, options: str) -> None:
+    with serving(site, "--admin-token", "sesame", *options.split()) as lb:
+        data = noise(site, 2_200_000)
+        assert "token is missing or wrong" in deploy(url_of(lb), site).stderr
+        assert "warning" not in succeeds(deploy(url_of(lb), site, "--token", "sesame"))
+        assert lb.call("GET", "/noise").body == data
+
+
+@pytest.mark.parametrize("reserve", [RESERVE, -(10**9)], ids=["foreseen", "unforeseen"])
+def test_a_full_disk_changes_nothing(tmp_path: Path, site: Path, reserve: int) -> None:
+    def mount(options: str, room: int) -> int:
+        argv = ["mount", "-t", "tmpfs", "-o", f"{options},size={max(reserve, 0) + room}", "small", disk]
+        return subprocess.run(argv, capture_output=True).returncode
+
+    os.mkdir(disk := str(tmp_path / "disk"))
+    if mount("rw", 1_000_000):
+        pytest.skip("only root can mount a small disk")
+    lb = serving(site, XDG_STATE_HOME=disk)
+    lb.change("loadbalancer.shipping.disk", RESERVE=reserve)
+    try:
+        with lb:
+            data = noise(site, 2_000_000)
+            shutil.copy(site / "noise", site / "again")
+            for room in (1_000_000, 3_000_000, 5_000_000):  # none for the upload, its contents, the folder
+                mount("remount", room)
+                assert "full: make room" in deploy(url_of(lb), site).stderr
+                assert (lb.call("GET", "/page").body, len(versions(lb))) == (b"1", 1)
+                assert shutil.disk_usage(disk).free > 500_000, "the site has room again"
+            mount("remount", 7_000_000)
+            succeeds(deploy(url_of(lb), site))
+            assert lb.call("GET", "/again").body == data
+    finally:
+        subprocess.run(["umount", "--lazy", disk], check=True)
+
+
+def test_each_service_has_its_folders_until_it_is_forgotten(tmp_path: Path, site: Path) -> None:
+    def file(**folders: Path) -> str:
+        common = f'command = "{FILES}"\nbefore = "cp page made"\nreplicas = 1\nstrip-path = true\n'
+        tables = (f'[service.{n}]\npath = "/{n}"\nfolder = "{f}"\n{common}' for n, f in folders.items())
+        return str(write(tmp_path, {"lb.toml": "".join(tables)}) / "lb.toml")
+
+    lb = LoadBalancer("--config", file(a=site, b=site), replicas=None)
+    lb.change("loadbalancer.fleet.deployer", BAKE=0)
+    with lb:
+        lb.wait_for("replica up", 2)
+        succeeds(deploy(url_of(lb), write(site, {"page": "2"}), "--service", "b"))
+        assert [lb.call("GET", f"/{name}/page").body for name in "ab"] == [b"1", b"2"]
+        assert "there is no service 'c'" in deploy(url_of(lb), site, "--service", "c").stderr
+        root = Path(lb.call("GET", "/lb/services/b/folders").json["message"]["root"])
+        succeeds(loadbalancer("apply", file(a=write(tmp_path / "other", {"page": "3"})), "--url", url_of(lb)))
+        assert lb.call("GET", "/a/made").body == b"3"
+        assert len([*root.glob("*/page")]) == 2
+        succeeds(loadbalancer("forget", "b", "--url", url_of(lb)))
+        assert not root.exists()
+
+
+def test_a_first_copy_that_never_served_is_made_anew(site: Path) -> None:
+    write(site, {"run": "exit 3"}).joinpath("run").chmod(0o755)
+    with LoadBalancer("--command", "./run", "--folder", str(site), replicas=None) as lb:
+        lb.stop()
+        write(site, {"run": f"exec {FILES}"})
+        lb.start()
+        lb.wait_for("replica up")
+        assert lb.call("GET", "/page").body == b"1"
+
+
+def test_mistakes_get_a_sentence(site: Path) -> None:
+    with serving(site) as lb:
+        (site / "out").symlink_to("../elsewhere")
+        for words, sentence in {
+            "--push": "needs the name of an image",
+            "shop --push": "use deploy --folder",
+            f"--build {site}": "use deploy --folder",
+            f"shop --folder {site}": "goes with no image",
+            f"--folder {site}/none": "does not exist",
+            f"--folder {site}": "'out' is a link",
+        }.items():
+            assert sentence in loadbalancer("deploy", "--url", url_of(lb), *words.split()).stderr
+        for request in ({"folder": ".."}, {"folder": "20200101-000000-00000000"}, {"image_id": "x"}):
+            assert lb.call("POST", "/lb/deploy", request).status == 400
+        assert lb.call("PUT", "/lb/uploads/..?size=1&offset=0", b"").status == 400
+        assert len(versions(lb)) == 1
+    assert "is for processes" in loadbalancer("serve", "--backend", "docker", "--folder", ".").stderr
+
+
+def test_a_token_for_another_machine_without_https_is_warned_of(
+    site: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    find = socket.getaddrinfo
+    monkeypatch.setattr(socket, "getaddrinfo", lambda _, *args, **named: find("127.0.0.1", *args, **named))
+    monkeypatch.setattr("aiohttp.connector.DefaultResolver", aiohttp.ThreadedResolver)
+    with serving(site) as lb:
+        said = succeeds(deploy(f"http://shop.test:{lb.port}", site, "--token", "sesame"))
+        assert said.startswith("warning: the admin token travels to shop.test without HTTPS")
+        assert said.count("warning") == 1
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_a_hundred_thousand_files_arrive(site: Path) -> None:
+    files = {f"папка{number % 300}/{number}": str(number) for number in range(100_000)}
+    with serving(site) as lb:
+        print(succeeds(deploy(url_of(lb), write(site, files))))
+        folder = Path(versions(lb)[0]["folder"])
+        assert all((folder / name).read_text() == text for name, text in files.items())
+    shutil.rmtree(site)
