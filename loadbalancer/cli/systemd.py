@@ -84,6 +84,8 @@ class Unit:
             yield f"every user can read a unit, so write {lines} into {VARIABLES}, with mode 600"
         if any("=" in variable for variable in self.options.get("env", ())):
             yield "every user can read the values of --env in a unit: --env-file is for secrets"
+        if self.configuration.settings.fresh:
+            yield "with --fresh, each restart and reboot forgets what was deployed"
 
     def text(self) -> str:
         """Write the unit."""

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 import pytest
-from playwright.async_api import Page, expect
+from playwright.async_api import Browser, Page, expect
 
 from tests.browser.conftest import barriers, check_sizes_and_schemes
 from tests.browser.test_dashboard import agree, open_page, press, row
@@ -62,3 +62,10 @@ async def test_visitors_get_a_page(page: Page, lb: LoadBalancer, complaints: lis
     await expect(page.get_by_role("heading")).to_have_text("There is nothing at this address")
     assert await barriers(page) == []
     assert "404" in complaints.pop()
+
+
+async def test_the_end_of_the_certificate_is_on_the_page(browser: Browser) -> None:
+    with LoadBalancer("--tls-local", replicas=0) as lb:
+        async with await browser.new_page(ignore_https_errors=True) as page:
+            await page.goto(f"https://localhost:{lb.port}/lb/")
+            await expect(page.locator("#place")).to_contain_text("Certificate: valid, until 2")

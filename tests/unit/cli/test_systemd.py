@@ -32,6 +32,10 @@ def test_secrets_are_left_to_a_file_without_which_it_does_not_start() -> None:
     assert "KEY=…, LB_ADMIN_TOKEN=…, LB_SERVICE_API_ENV=…, LB_WEBHOOK=…" in made.stderr
 
 
+def test_a_unit_that_would_forget_all_at_each_start_says_so() -> None:
+    assert "each restart" in loadbalancer("unit", "--fresh").stderr
+
+
 def test_there_is_no_unit_for_impossible_options() -> None:
     refused = loadbalancer("unit", "--policy", "fastest")
     assert (refused.returncode, refused.stdout) == (2, "")
