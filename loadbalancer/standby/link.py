@@ -15,7 +15,7 @@ from loadbalancer.directory import Directory
 from loadbalancer.fleet.backends.claim import Holder
 from loadbalancer.settings import Settings
 from loadbalancer.standby.election import Election
-from loadbalancer.standby.messages import BEAT, KEY, PATH, Candidacy, News, shifted
+from loadbalancer.standby.messages import BEAT, KEY, PATH, Bulletin, Candidacy, shifted
 from loadbalancer.tasks import with_helpers
 from loadbalancer.telemetry.metrics import Metrics
 from loadbalancer.telemetry.tallies import Tallies
@@ -158,7 +158,7 @@ class Link:
             if message.type is not aiohttp.WSMsgType.TEXT:
                 return "it has closed the connection"
             self._election.heard()
-            news = News.model_validate_json(message.data)
+            news = Bulletin.model_validate_json(message.data)
             if news.leaving:
                 self._election.offered(holder)
             if news.services is not None:

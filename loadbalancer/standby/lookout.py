@@ -41,7 +41,7 @@ def _is_silence(outcome: Heartbeat) -> bool:
     return isinstance(outcome, Unsent) or (isinstance(outcome, Miss) and outcome.timed_out)
 
 
-class Lookout:
+class EngineLookout:
     """Makes the rotations that the active load balancer would send.
 
     Args:

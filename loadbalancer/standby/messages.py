@@ -23,7 +23,7 @@ BEAT = 0.25
 """Maximum seconds between two messages of either side, even without changes."""
 
 
-class News(Message):
+class Bulletin(Message):
     """What the active load balancer says.
 
     Args:

@@ -14,7 +14,7 @@ from hypercorn.typing import ASGIReceiveCallable, ASGISendCallable, Scope, Webso
 
 from loadbalancer.directory import Directory
 from loadbalancer.fleet.scaler import Demand
-from loadbalancer.standby.messages import BEAT, KEY, NOT_ACTIVE, PATH, Candidacy, News, shifted, words
+from loadbalancer.standby.messages import BEAT, KEY, NOT_ACTIVE, PATH, Bulletin, Candidacy, shifted, words
 from loadbalancer.standby.relay import Leader
 from loadbalancer.tasks import with_helpers
 from loadbalancer.telemetry.metrics import Metrics
@@ -130,11 +130,11 @@ class Peers:
                 changes = self._changes
                 present = [served.service for served in self._directory.services.values()]
                 services = [Described.of(service, whole=True) for service in present]
-                news = [News(services=services, leaving=self.leaving)]
+                news = [Bulletin(services=services, leaving=self.leaving)]
             rotations = lessor.rotations()
-            news += [News(rotation=shifted(one, -clock()), leaving=self.leaving) for one in rotations]
+            news += [Bulletin(rotation=shifted(one, -clock()), leaving=self.leaving) for one in rotations]
             if not news and (leaving != self.leaving or clock() - told >= BEAT):
-                news = [News(leaving=self.leaving)]
+                news = [Bulletin(leaving=self.leaving)]
             for one in news:
                 told, leaving = clock(), self.leaving
                 await send({"type": "websocket.send", "bytes": None, "text": one.model_dump_json()})

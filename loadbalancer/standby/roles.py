@@ -20,7 +20,7 @@ from loadbalancer.fleet.waiting import Interruption, first_of
 from loadbalancer.publication import Publication
 from loadbalancer.standby.election import Election, Role
 from loadbalancer.standby.link import Link
-from loadbalancer.standby.lookout import Lookout
+from loadbalancer.standby.lookout import EngineLookout
 from loadbalancer.standby.peers import Peers
 from loadbalancer.standby.relay import Relay
 from loadbalancer.tasks import Jobs, Service, result_of
@@ -380,7 +380,7 @@ class Roles:
         return self.other is not None and not self._link.connected
 
     async def _look_out(self) -> None:
-        lookout, seen_at = Lookout(self._claim), self._clock()
+        lookout, seen_at = EngineLookout(self._claim), self._clock()
 
         async def survey(served: Served) -> None:
             try:

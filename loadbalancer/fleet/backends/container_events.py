@@ -39,7 +39,7 @@ class Kind(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class News:
+class ContainerEvent:
     """Something that has happened to a container.
 
     Args:
@@ -62,7 +62,7 @@ _KINDS = {
 }
 
 
-def read(event: dict[str, Any], label: str) -> News | None:
+def read(event: dict[str, Any], label: str) -> ContainerEvent | None:
     """Read an event.
 
     Args:
@@ -77,16 +77,16 @@ def read(event: dict[str, Any], label: str) -> News | None:
     attributes = actor.get("Attributes") or {}
     if event["Type"] == "network":
         container = attributes.get("container", "")
-        return News(container, Kind.DISCONNECTED) if action == "disconnect" and container else None
+        return ContainerEvent(container, Kind.DISCONNECTED) if action == "disconnect" and container else None
     name, _, value = label.partition("=")
     if attributes.get(name) != value:
         return None
     if action == "die":
-        return News(actor["ID"], Kind.ENDED, int(attributes.get("exitCode", 0)))
+        return ContainerEvent(actor["ID"], Kind.ENDED, int(attributes.get("exitCode", 0)))
     if action == "kill":
-        return News(actor["ID"], Kind.SIGNALLED, int(attributes.get("signal", 0)))
+        return ContainerEvent(actor["ID"], Kind.SIGNALLED, int(attributes.get("signal", 0)))
     kind = _KINDS.get(action)
-    return News(actor["ID"], kind) if kind is not None else None
+    return ContainerEvent(actor["ID"], kind) if kind is not None else None
 
 
 def ending_signals(stop_signal: str | None) -> frozenset[int]:

@@ -3,10 +3,9 @@
 from collections.abc import AsyncIterator, Callable
 
 from aiodocker.containers import DockerContainer
-from aiodocker.exceptions import DockerError
 
 from loadbalancer.fleet.backends.base import Lines, Output
-from loadbalancer.fleet.backends.engine import NOT_FOUND, engine_call, unless_missing
+from loadbalancer.fleet.backends.engine import engine_call, unless_missing
 
 LONGEST = 64 * 1024
 """Characters after which a line that goes on is cut, such as that of a progress bar."""
@@ -46,16 +45,13 @@ def in_lines(parts: Callable[[int, bool], AsyncIterator[str]]) -> Output:
         rest = ""
         # The time of the reader counts here as well, who may take his time and whose leaving ends the wait.
         async with engine_call("read the output of a replica", within=None):
-            try:
+            with unless_missing():
                 async for text in parts(tail, follow):
                     *lines, rest = (rest + text).split("\n")
                     if len(rest) > LONGEST:
                         lines, rest = [*lines, rest], ""
                     if lines:
                         yield [line.rstrip("\r") for line in lines]
-            except DockerError as error:
-                if error.status != NOT_FOUND:
-                    raise
         if rest:
             yield [rest]
 

@@ -6,7 +6,7 @@ event has reported, and a container that has lost its address.
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
@@ -18,8 +18,8 @@ from aiodocker.exceptions import DockerError
 
 from loadbalancer.errors import BackendError, EngineAwayError
 from loadbalancer.fleet.backends import reasons
-from loadbalancer.fleet.backends.base import BEFORE, Instance
-from loadbalancer.fleet.backends.container_events import FILTERS, Kind, News, ending_signals, read
+from loadbalancer.fleet.backends.base import BEFORE, Instance, Output
+from loadbalancer.fleet.backends.container_events import FILTERS, ContainerEvent, Kind, ending_signals, read
 from loadbalancer.fleet.backends.engine import Contact, engine_call, unless_missing
 from loadbalancer.fleet.backends.health_checks import UNHEALTHY, HealthChecks, health_of
 from loadbalancer.surroundings import wall_time
@@ -209,7 +209,7 @@ class DeathWatch:
         except (DockerError, aiohttp.ClientError, OSError) as error:
             log.debug("docker events ended", reason=str(error))
 
-    def _take(self, news: News) -> None:
+    def _take(self, news: ContainerEvent) -> None:
         watched = self._watched.get(news.container)
         if news.kind is Kind.OUT_OF_MEMORY:
             self._out_of_memory.add(news.container)
@@ -224,7 +224,7 @@ class DeathWatch:
         elif watched is not None:
             self._take_of(watched, news)
 
-    def _take_of(self, watched: _Watched, news: News) -> None:
+    def _take_of(self, watched: _Watched, news: ContainerEvent) -> None:
         """Take news of a container that goes on."""
         instance = watched.instance
         if news.kind is Kind.SIGNALLED:
@@ -282,7 +282,7 @@ class DeathWatch:
         del self._watched[instance.id]
         if not instance.lost.done():
             instance.lost.set_result(how)
-            report = report_last_words(instance, self.last_words(instance.id))
+            report = report_last_words(instance, instance.output)
             self._reports.start(report, f"last words of {instance.id[:12]}")
 
     async def _report(self, instance: Instance) -> None:
@@ -305,31 +305,19 @@ class DeathWatch:
                 return _how_it_ended(await self._docker.containers.container(container_id).show())
         return "its container was removed by somebody else"
 
-    async def last_words(self, container_id: str) -> str:
-        """Ask the engine for the last output of a container, which some log drivers do not keep.
 
-        Raises:
-            BackendError: The engine does not answer, or refuses.
-        """
-        async with engine_call("ask for its last words", LAST_WORDS_WITHIN):
-            with unless_missing():
-                container = self._docker.containers.container(container_id)
-                return reasons.last_words(
-                    await container.log(stdout=True, stderr=True, tail=reasons.OUTPUT_LINES)
-                )
-        return ""
-
-
-async def report_last_words(instance: Instance, reading: Coroutine[Any, Any, str]) -> None:
+async def report_last_words(instance: Instance, output: Output) -> None:
     """Resolve `Instance.last_words`, with an empty text if the last output cannot be read.
 
     Args:
         instance: Has ended.
-        reading: Returns the last output.
+        output: Reads its output, which some log drivers do not keep.
     """
     words = ""
     try:
-        words = await reading
+        async with engine_call("ask for its last words", LAST_WORDS_WITHIN):
+            lines = [line async for some in output(reasons.OUTPUT_LINES, False) for line in some]
+        words = reasons.last_words(lines)
     except BackendError as error:
         log.debug("last output unknown", reason=str(error))
     finally:

@@ -8,7 +8,6 @@ which fleet it is, so that a later load balancer finds it. Reading order: `start
 import asyncio
 import math
 import re
-import signal
 from collections.abc import Callable, Collection, Container, Sequence
 from typing import Any
 
@@ -228,7 +227,7 @@ class DockerBackend(Backend):
                 await container.start()
                 details = await container.show()
             if not details["State"]["Running"]:
-                await report_last_words(instance, self._deaths.last_words(container.id))
+                await report_last_words(instance, output_of(container))
             used = await self._network(version.spec)
             address = used.address(details) or ""
             if not address and details["State"]["Running"]:
@@ -270,11 +269,7 @@ class DockerBackend(Backend):
                     grace_ends = asyncio.get_running_loop().time() + grace
                     await container.stop(t=patience)
                     late = asyncio.get_running_loop().time() >= grace_ends
-                    if (
-                        late
-                        and (await container.show())["State"]["ExitCode"]
-                        == reasons.SIGNALLED + signal.SIGKILL
-                    ):
+                    if late and (await container.show())["State"]["ExitCode"] == reasons.KILLED:
                         instance.outstayed(grace)
         await remove_container(self._docker, instance.id)
         self._deaths.forget(instance, "stopped")

@@ -73,7 +73,7 @@ class Contact:
         self._lost_at = None
 
 
-class Client(Docker):
+class EngineClient(Docker):
     """A client of an engine. It has no limit of connections, so that no call waits for the end of others.
 
     Args:
@@ -138,7 +138,7 @@ def connect(fence: Fence | None = None) -> Docker:
             "DOCKER_HOST", None
         )  # Set to nothing, it counts as not set; for aiodocker it does not.
     try:
-        docker = Client(host or None, timeout)
+        docker = EngineClient(host or None, timeout)
     except (AssertionError, ValueError, ImportError, DockerError) as error:
         why = f" ({error})" if str(error) else ""
         raise BackendError(

@@ -29,7 +29,7 @@ log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class Health:
+class ContainerHealth:
     """What the engine says of the health of a container.
 
     Args:
@@ -51,12 +51,12 @@ class Health:
     output: str = ""
 
 
-def health_of(details: dict[str, Any]) -> Health:
+def health_of(details: dict[str, Any]) -> ContainerHealth:
     """Read the health of a container from its inspection."""
     found = details["State"].get("Health") or {}
     status = found.get("Status", "")
     checks = found.get("Log") or ()
-    return Health(
+    return ContainerHealth(
         details["Id"],
         labels_of(details).get(LABEL_HOSTNAME, ""),
         details["Image"],
@@ -85,7 +85,9 @@ class HealthChecks:
         self.undecided = False
         """Whether some of them may have to be replaced without further news."""
 
-    def judge(self, fleet: Sequence[Health], now: float, busy: Collection[str] = ()) -> list[Health]:
+    def judge(
+        self, fleet: Sequence[ContainerHealth], now: float, busy: Collection[str] = ()
+    ) -> list[ContainerHealth]:
         """Return the containers that have to be replaced now.
 
         Args:
@@ -122,7 +124,9 @@ class HealthChecks:
         self.undecided = len(chosen) < len(ill) or bool(self._excused)
         return chosen
 
-    def _choose_suspect(self, fleet: Sequence[Health], ill: Sequence[Health], now: float) -> None:
+    def _choose_suspect(
+        self, fleet: Sequence[ContainerHealth], ill: Sequence[ContainerHealth], now: float
+    ) -> None:
         if any(one.hostname == self._suspect for one in fleet):
             self._suspect_seen = now
         elif ill and now - self._suspect_seen > SUSPECT_FOR:

@@ -54,14 +54,10 @@ async def find_image(docker: Docker, spec: ServiceSpec) -> str:
 
 async def image_of(docker: Docker, name: str) -> str | None:
     """The id of an image by its name or id; None if the engine has no such image."""
-    try:
-        async with engine_call(f"look for the image '{name}'", explain=lambda message: f"--image: {message}"):
+    async with engine_call(f"look for the image '{name}'", explain=lambda message: f"--image: {message}"):
+        with unless_missing():
             return str((await docker.images.inspect(name))["Id"])
-    except BackendError as error:
-        cause = error.__cause__
-        if isinstance(cause, DockerError) and cause.status == NOT_FOUND:
-            return None
-        raise
+    return None
 
 
 async def keep_images(docker: Docker, fleet: str, ids: Collection[str]) -> None:

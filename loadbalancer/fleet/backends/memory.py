@@ -27,7 +27,7 @@ LABEL_TEXT = "loadbalancer.document.text"
 
 
 @dataclass(frozen=True, slots=True)
-class Kept:
+class KeptText:
     """An object that keeps a text.
 
     Args:
@@ -48,13 +48,13 @@ class Kept:
 class Shelf(Protocol):
     """Makes, finds and removes the objects of one fleet. All methods may raise `DockerError`."""
 
-    async def kept(self) -> list[Kept]:
+    async def kept(self) -> list[KeptText]:
         """Return all objects."""
 
     async def put(self, order: int, packed: str) -> None:
         """Make an object."""
 
-    async def remove(self, kept: Kept) -> None:
+    async def remove(self, kept: KeptText) -> None:
         """Remove an object. One that is gone is no error."""
 
 
@@ -76,18 +76,15 @@ class Memory:
         """
         async with engine_call("read what should run"):
             kept = await self._shelf.kept()
-        if not kept:
-            return ""
-        try:
-            return decompress(urlsafe_b64decode(max(kept, key=lambda one: one.order).packed)).decode()
-        except (ValueError, error):
-            raise BackendError("what should run cannot be read: somebody has changed it") from None
+        if (text := _newest_text(kept)) is None:
+            raise BackendError("what should run cannot be read: somebody has changed it")
+        return text
 
     async def read_earlier(self) -> str:
-        """Return the text if a release up to 1.0.0 wrote it; else an empty one. See `read`."""
+        """Return the text if a release up to 1.0.0 wrote it; else, or if it is damaged, an empty one."""
         async with engine_call("read what should run"):
             kept = await self._shelf.kept()
-        return "" if any(one.release for one in kept) else await self.read()
+        return "" if any(one.release for one in kept) else _newest_text(kept) or ""
 
     async def is_older(self, time: str) -> bool:
         """Whether the text was surely written before a time of the engine. See `read`."""
@@ -110,6 +107,16 @@ class Memory:
                 await self._shelf.remove(one)
 
 
+def _newest_text(kept: list[KeptText]) -> str | None:
+    """Unpack the current text; None: it is damaged."""
+    if not kept:
+        return ""
+    try:
+        return decompress(urlsafe_b64decode(max(kept, key=lambda one: one.order).packed)).decode()
+    except (ValueError, error):
+        return None
+
+
 def order_of(labels: dict[str, str]) -> int:
     """Read the number of an object from its labels."""
     order = labels.get(LABEL_ORDER, "")
@@ -128,13 +135,13 @@ class VolumeShelf:
         self._docker = docker
         self._fleet = fleet
 
-    async def kept(self) -> list[Kept]:
+    async def kept(self) -> list[KeptText]:
         """Return the volumes of the fleet."""
         listed: dict[str, Any] = await self._docker.volumes.list(  # type: ignore[no-untyped-call]
             filters={"label": [f"{LABEL_DOCUMENT}={self._fleet}"]}
         )
         return [
-            Kept(
+            KeptText(
                 one["Name"],
                 order_of(one["Labels"]),
                 one["Labels"].get(LABEL_TEXT, ""),
@@ -155,7 +162,7 @@ class VolumeShelf:
         name = f"loadbalancer-document-{order}-{self._fleet}"
         await self._docker.volumes.create({"Name": name, "Labels": labels})  # type: ignore[no-untyped-call]
 
-    async def remove(self, kept: Kept) -> None:
+    async def remove(self, kept: KeptText) -> None:
         """Remove a volume."""
         with unless_missing():
             await (await self._docker.volumes.get(kept.id)).delete()  # type: ignore[no-untyped-call]

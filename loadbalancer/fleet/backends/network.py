@@ -12,10 +12,9 @@ from typing import Any
 
 import structlog
 from aiodocker import Docker
-from aiodocker.exceptions import DockerError
 
 from loadbalancer.errors import BackendError, DeposedError
-from loadbalancer.fleet.backends.engine import NOT_FOUND, engine_call, unless_missing
+from loadbalancer.fleet.backends.engine import engine_call, unless_missing
 
 DEFAULT_BRIDGE = "bridge"
 """The default network of Docker. Containers on it have addresses, but no names."""
@@ -111,15 +110,10 @@ async def find_chosen(docker: Docker, name: str) -> ReplicaNetwork:
     Raises:
         BackendError: There is no such network.
     """
-    try:
+    with unless_missing():
         details = await (await docker.networks.get(name)).show()
-    except DockerError as error:
-        if error.status != NOT_FOUND:
-            raise
-        raise BackendError(
-            f"--network: there is no network '{name}': make it (docker network create {name})"
-        ) from None
-    return ReplicaNetwork(details["Id"], details["Name"])
+        return ReplicaNetwork(details["Id"], details["Name"])
+    raise BackendError(f"--network: there is no network '{name}': make it (docker network create {name})")
 
 
 def address_for_others(ourselves: dict[str, Any]) -> str:

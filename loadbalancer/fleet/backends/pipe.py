@@ -23,7 +23,7 @@ FEWEST = 5
 """Lines of each part that are always kept: they may be the last words of the process."""
 
 
-class Budget:
+class LineBudget:
     """Limits how many lines may pass (a token bucket).
 
     Args:
@@ -71,7 +71,7 @@ class LineSplitter:
         """The beginning of a line that has not ended."""
         self._too_long = False
         """Whether it has been longer than `MAX_LINE` already."""
-        self._budget = Budget(burst=1000, rate=5000)
+        self._budget = LineBudget(burst=1000, rate=5000)
 
     def take(self, data: bytes, now: float) -> Part:
         """Take the next bytes.

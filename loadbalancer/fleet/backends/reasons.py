@@ -16,6 +16,9 @@ QUOTED, LONGEST = 5, 300
 SIGNALLED = 128
 """Exit codes of a container above this: the sum of 128 and the number of the signal that ended it."""
 
+KILLED = SIGNALLED + signal.SIGKILL
+"""The exit code of a container that was killed, also for want of memory."""
+
 UNHEALTHY = "its health check says that it is unhealthy"
 """Why a container that runs is replaced."""
 
@@ -94,7 +97,7 @@ def ended(code: int, out_of_memory: bool, memory: int) -> str:
         out_of_memory: Whether a process in it was killed because no memory was left.
         memory: Limit of its memory in bytes; 0: none.
     """
-    if out_of_memory and code == SIGNALLED + signal.SIGKILL:
+    if out_of_memory and code == KILLED:
         limit = f" (its limit is {format_memory(memory)})" if memory else ""
         return f"ran out of memory{limit} and was killed"
     if SIGNALLED < code <= SIGNALLED + 64:

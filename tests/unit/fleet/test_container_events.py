@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from loadbalancer.fleet.backends.container_events import Kind, News, ending_signals, read
+from loadbalancer.fleet.backends.container_events import ContainerEvent, Kind, ending_signals, read
 
 LABEL = "loadbalancer.fleet=shop"
 
@@ -18,21 +18,21 @@ def event(action: str, kind: str = "container", fleet: str = "shop", **attribute
 @pytest.mark.parametrize(
     ("seen", "news"),
     [
-        (event("die", exitCode="137"), News("c1", Kind.ENDED, 137)),
-        (event("kill", signal="15"), News("c1", Kind.SIGNALLED, 15)),
-        (event("oom"), News("c1", Kind.OUT_OF_MEMORY)),
-        (event("health_status: unhealthy"), News("c1", Kind.CHECKED)),
-        (event("health_status: healthy"), News("c1", Kind.CHECKED)),
-        (event("pause"), News("c1", Kind.PAUSED)),
-        (event("unpause"), News("c1", Kind.RESUMED)),
+        (event("die", exitCode="137"), ContainerEvent("c1", Kind.ENDED, 137)),
+        (event("kill", signal="15"), ContainerEvent("c1", Kind.SIGNALLED, 15)),
+        (event("oom"), ContainerEvent("c1", Kind.OUT_OF_MEMORY)),
+        (event("health_status: unhealthy"), ContainerEvent("c1", Kind.CHECKED)),
+        (event("health_status: healthy"), ContainerEvent("c1", Kind.CHECKED)),
+        (event("pause"), ContainerEvent("c1", Kind.PAUSED)),
+        (event("unpause"), ContainerEvent("c1", Kind.RESUMED)),
         (event("die", fleet="another", exitCode="1"), None),
-        (event("disconnect", "network", container="c2"), News("c2", Kind.DISCONNECTED)),
+        (event("disconnect", "network", container="c2"), ContainerEvent("c2", Kind.DISCONNECTED)),
         (event("disconnect", "network"), None),
         (event("connect", "network", container="c2"), None),
     ],
 )
 def test_events_tell_what_has_happened_to_a_container_of_the_fleet(
-    seen: dict[str, Any], news: News | None
+    seen: dict[str, Any], news: ContainerEvent | None
 ) -> None:
     assert read(seen, LABEL) == news
 

@@ -1,14 +1,16 @@
 """Whom the health checks of containers prove ill."""
 
-from loadbalancer.fleet.backends.health_checks import SUSPECT_FOR, Health, HealthChecks
+from loadbalancer.fleet.backends.health_checks import SUSPECT_FOR, ContainerHealth, HealthChecks
 
 
-def container(number: int, status: str, failing: int = 0, start: int = 1) -> Health:
+def container(number: int, status: str, failing: int = 0, start: int = 1) -> ContainerHealth:
     """Describe a container of the replica with a number, which has been started so many times."""
-    return Health(f"{number}/{start}", f"S{number}", "image", status, failing, was_good=status == "healthy")
+    return ContainerHealth(
+        f"{number}/{start}", f"S{number}", "image", status, failing, was_good=status == "healthy"
+    )
 
 
-def replaced(checks: HealthChecks, *fleet: Health, now: float = 0) -> list[str]:
+def replaced(checks: HealthChecks, *fleet: ContainerHealth, now: float = 0) -> list[str]:
     return [one.container for one in checks.judge(fleet, now)]
 
 

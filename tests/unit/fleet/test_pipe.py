@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loadbalancer.fleet.backends.pipe import FEWEST, MAX_LINE, Budget, LineSplitter, Part
+from loadbalancer.fleet.backends.pipe import FEWEST, MAX_LINE, LineBudget, LineSplitter, Part
 
 
 @given(st.lists(st.text("ab \r\né", max_size=20), max_size=20), st.integers(1, 9))
@@ -38,7 +38,7 @@ def test_a_line_without_an_end_takes_no_more_memory_than_allowed() -> None:
 
 
 def test_a_budget_lets_a_burst_pass_and_then_a_rate() -> None:
-    budget = Budget(burst=10, rate=2)
+    budget = LineBudget(burst=10, rate=2)
     assert budget.take(15, 100.0) == 10
     assert budget.take(15, 100.0) == 0
     assert budget.take(15, 101.0) == 2

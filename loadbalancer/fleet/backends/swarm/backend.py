@@ -40,7 +40,6 @@ from loadbalancer.fleet.backends.swarm.service import (
 from loadbalancer.fleet.backends.swarm.shelf import ConfigShelf
 from loadbalancer.fleet.backends.swarm.tasks import (
     ENDED,
-    KILLED,
     NoNodeError,
     TaskWatch,
     container_of,
@@ -216,7 +215,7 @@ class SwarmBackend(Backend):
                     await self._homes.move(home, description)
                     task = await self._until_begun(home, version.spec)
                 if task["Status"]["State"] in ENDED:
-                    await report_last_words(instance, self._tasks.last_words(task["ID"]))
+                    await report_last_words(instance, self._tasks.output_of(task["ID"]))
                 self._watch(instance, home, task, await self._network(version.spec))
         except BaseException:
             if making is not None:
@@ -243,7 +242,7 @@ class SwarmBackend(Backend):
             await self._homes.remove(home.service)
         if grace > 0 and not instance.lost.done():
             async with swarm_call("stop a replica", within=self._grace + ENDS_WITHIN):
-                if await self._tasks.until_ended(home.task, grace) == KILLED:
+                if await self._tasks.until_ended(home.task, grace) == reasons.KILLED:
                     instance.outstayed(grace)
         self._instances.pop(instance, None)
         instance.ended("stopped")

@@ -3,10 +3,9 @@
 from typing import Any
 
 from aiodocker import Docker
-from aiodocker.exceptions import DockerError
 
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.backends.engine import NOT_FOUND
+from loadbalancer.fleet.backends.engine import unless_missing
 from loadbalancer.fleet.backends.images import find_image
 from loadbalancer.fleet.backends.swarm.service import Objects
 from loadbalancer.service.version import ServiceSpec, Version
@@ -43,12 +42,8 @@ async def image_reference(docker: Docker, version: Version) -> str:
         return version.spec.image
     by_digest = f"{_repository(version.spec.image)}@{version.image_id}"
     for reference in (by_digest, version.image_id):
-        try:
+        with unless_missing():
             await docker.images.inspect(reference)
-        except DockerError as error:
-            if error.status != NOT_FOUND:
-                raise
-        else:
             return reference
     return by_digest
 

@@ -9,7 +9,7 @@ from aiodocker import Docker
 
 from loadbalancer.fleet.backends.engine import unless_missing
 from loadbalancer.fleet.backends.legacy import Old
-from loadbalancer.fleet.backends.memory import LABEL_DOCUMENT, LABEL_ORDER, Kept, order_of
+from loadbalancer.fleet.backends.memory import LABEL_DOCUMENT, LABEL_ORDER, KeptText, order_of
 
 LONGEST = 34
 """Characters of the name of a fleet in the name of a config or service, which may have 63."""
@@ -36,11 +36,13 @@ class ConfigShelf:
         self._fleet = fleet
         self._labels = labels
 
-    async def kept(self) -> list[Kept]:
+    async def kept(self) -> list[KeptText]:
         """Return the configs of the fleet."""
         listed = await self._docker.configs.list(filters={"label": f"{LABEL_DOCUMENT}={self._fleet}"})
         return [
-            Kept(one["ID"], order_of(one["Spec"]["Labels"]), urlsafe_b64decode(one["Spec"]["Data"]).decode())
+            KeptText(
+                one["ID"], order_of(one["Spec"]["Labels"]), urlsafe_b64decode(one["Spec"]["Data"]).decode()
+            )
             for one in listed
         ]
 
@@ -51,7 +53,7 @@ class ConfigShelf:
             f"loadbalancer-{brief(self._fleet)}-document-{order}", packed, labels=labels
         )
 
-    async def remove(self, kept: Kept) -> None:
+    async def remove(self, kept: KeptText) -> None:
         """Remove a config."""
         with unless_missing():
             await self._docker.configs.delete(kept.id)

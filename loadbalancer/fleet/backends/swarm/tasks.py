@@ -16,10 +16,10 @@ from aiodocker.multiplexed import multiplexed_result_list, multiplexed_result_st
 
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.backends import reasons
-from loadbalancer.fleet.backends.base import Instance, Output, Phase
+from loadbalancer.fleet.backends.base import Instance, Output, Phase, no_output
 from loadbalancer.fleet.backends.container_output import in_lines
-from loadbalancer.fleet.backends.deaths import LAST_WORDS_WITHIN, report_last_words
-from loadbalancer.fleet.backends.engine import Contact, unless_missing
+from loadbalancer.fleet.backends.deaths import report_last_words
+from loadbalancer.fleet.backends.engine import Contact
 from loadbalancer.fleet.backends.swarm.calls import swarm_call
 from loadbalancer.fleet.backends.swarm.placement import Node
 from loadbalancer.service.words import format_memory
@@ -43,9 +43,6 @@ ENDED = frozenset({COMPLETE, "failed", "shutdown", "rejected", "orphaned", "remo
 
 NO_IMAGE = "; push the image to a registry that all nodes reach, or load it on each node (docker load)"
 """What to do when a node lacks an image."""
-
-KILLED = 137
-"""The exit code of a container that was killed, also for want of memory."""
 
 T = TypeVar("T")
 
@@ -100,7 +97,7 @@ def how_it_ended(task: dict[str, Any], nodes: Mapping[str, Node], memory: int = 
         if "unhealthy" in error:
             return reasons.UNHEALTHY
         how = reasons.ended(code, False, 0) if code else error or "the Swarm has ended it"
-        if code == KILLED and memory:
+        if code == reasons.KILLED and memory:
             how += f"; perhaps it needs more memory than its limit of {format_memory(memory)}"
         return how
     if state == "rejected":
@@ -312,38 +309,21 @@ class TaskWatch:
             del self._watched[id]
             if not instance.lost.done():
                 instance.lost.set_result(how)
-                words = self.last_words(id) if task and task["Status"]["State"] in ENDED else _nothing()
-                self._reports.start(report_last_words(instance, words), f"last words of {instance.id[:12]}")
+                output = instance.output if task and task["Status"]["State"] in ENDED else no_output
+                self._reports.start(report_last_words(instance, output), f"last words of {instance.id[:12]}")
         self._doomed = doomed
-
-    async def last_words(self, task_id: str) -> str:
-        """Return the last output of a task.
-
-        Raises:
-            BackendError: The manager does not answer in time, or refuses.
-        """
-        lines: list[str] = []
-        async with swarm_call("ask for its last words", LAST_WORDS_WITHIN):
-            async for some in self.output_of(task_id)(reasons.OUTPUT_LINES, False):
-                lines.extend(some)
-        return reasons.last_words(lines)
 
     def output_of(self, task_id: str) -> Output:
         """Make the function that reads the output of a task, on whichever node it runs; see `base.Output`."""
 
         async def parts(tail: int, follow: bool) -> AsyncIterator[str]:
             params = {"stdout": "1", "stderr": "1", "tail": str(tail), "follow": "1" if follow else "0"}
-            with unless_missing():
-                async with self._docker._query(f"tasks/{task_id}/logs", params=params) as response:
-                    if follow:
-                        async for part in multiplexed_result_stream(response):  # type: ignore[no-untyped-call]
-                            yield part
-                    else:
-                        for part in await multiplexed_result_list(response):  # type: ignore[no-untyped-call]
-                            yield part
+            async with self._docker._query(f"tasks/{task_id}/logs", params=params) as response:
+                if follow:
+                    async for part in multiplexed_result_stream(response):  # type: ignore[no-untyped-call]
+                        yield part
+                else:
+                    for part in await multiplexed_result_list(response):  # type: ignore[no-untyped-call]
+                        yield part
 
         return in_lines(parts)
-
-
-async def _nothing() -> str:
-    return ""
