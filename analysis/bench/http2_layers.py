@@ -5,6 +5,7 @@ layers one by one. The library hpack is measured beside our reader of heads.
 """
 
 import argparse
+import random
 import sys
 import time
 from collections.abc import Callable, Sequence
@@ -14,24 +15,23 @@ from hpack.hpack import Decoder, Encoder
 from loadbalancer.proxy.fast.http2.client_side import Http2ClientSide
 from loadbalancer.proxy.fast.http2.fields import FieldReader
 from loadbalancer.proxy.fast.http2.frames import PREFACE, field_block, settings, window_update
-from loadbalancer.proxy.fast.http2.request import read_request
+from loadbalancer.proxy.fast.http2.request import Http2Reader
 from loadbalancer.proxy.fast.peer import Peer
+from loadbalancer.proxy.fast.request_head import RequestReader
 from loadbalancer.proxy.forwarding import TrustedProxies
-from loadbalancer.proxy.headers import Header
-from loadbalancer.proxy.ids import KnownIds
+from loadbalancer.proxy.head import Header
+from loadbalancer.proxy.ids import Ids
 from loadbalancer.proxy.limits import Limits
 from loadbalancer.settings import Settings
 
 LIMITS = Limits.of(Settings.model_validate({}))
-IDS = KnownIds("6f1b2c3d4e5f60718293a4b5c6d7e8f9", b"")
+IDS = Ids(random.Random(1))
 PEER = Peer("127.0.0.1", "https", lambda: b"127.0.0.1:8301", TrustedProxies(()))
 
-ANSWER: list[Header] = [
-    (b":status", b"200"),
-    (b"date", b"Wed, 31 Jan 2026 12:00:00 GMT"),
-    (b"content-type", b"application/json"),
-    (b"content-length", b"66"),
-]
+ANSWER = (
+    b"HTTP/1.1 200 OK\r\ndate: Wed, 31 Jan 2026 12:00:00 GMT\r\n"
+    b"content-type: application/json\r\ncontent-length: 66\r\n"
+)
 
 
 def _control(method: bytes, path: bytes) -> list[Header]:
@@ -87,7 +87,7 @@ def layers(requests: Sequence[list[Header]]) -> dict[str, float]:
     encoder, count = Encoder(), len(requests)
     blocks = [encoder.encode(fields) for fields in requests]
     frames = [field_block(2 * number + 1, block, ends=True) for number, block in enumerate(blocks)]
-    side = Http2ClientSide(PEER, LIMITS, IDS)
+    side = Http2ClientSide(RequestReader(PEER, LIMITS, IDS))
     # As real clients do, this one lets all answers come without asking for more.
     side.receive(PREFACE + settings({}) + window_update(0, 1 << 30), 0.0)
 
@@ -102,15 +102,14 @@ def layers(requests: Sequence[list[Header]]) -> dict[str, float]:
             reader.read(block)
 
     def make() -> None:
+        reader = Http2Reader(RequestReader(PEER, LIMITS, IDS))
         for fields in requests:
-            read_request(fields, PEER, LIMITS, IDS, whole=True)
+            reader.read(fields, whole=True)
 
     def everything() -> None:
         for data in frames:
             (stream,) = side.receive(data, 0.0)
-            stream.send_head(ANSWER)
-            stream.send_body(b"x" * 66)
-            stream.send_end([])
+            stream.send(side.writer.write(ANSWER), b"x" * 66, [])
             side.take_output(1 << 20)
 
     return {

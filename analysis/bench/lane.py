@@ -26,7 +26,7 @@ from analysis.bench import http2_layers, traffic
 from loadbalancer.proxy.accounting import Accounting
 from loadbalancer.proxy.fast.http2.frames import PREFACE, field_block, settings, window_update
 from loadbalancer.proxy.fast.lane import FastLane
-from loadbalancer.proxy.headers import Header
+from loadbalancer.proxy.head import Header
 from loadbalancer.proxy.router import Router
 from loadbalancer.proxy.service import Services
 from loadbalancer.publication import Publication

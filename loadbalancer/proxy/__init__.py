@@ -8,7 +8,7 @@ The modules, in reading order:
 - `without_tls`: `http://` on a port for HTTPS.
 - `plain_port`: sends clients to `https://`, and shows authorities their proofs.
 - `limits`: the bounds on clients and their requests.
-- `request`: the head of a request, as all lanes share it.
+- `head`: the one form of the head of every message.
 - `hosts`: which host a request with HTTP/2 may be for.
 - `admin_paths`: the paths that the load balancer answers itself.
 - `service`: what belongs to one service, and the table that finds it.

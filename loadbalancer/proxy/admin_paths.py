@@ -10,6 +10,10 @@ _OTHERS = frozenset({b"/rep", b"/add", b"/rm"})
 """The admin paths outside of `/lb`."""
 
 
+INITIALS = frozenset({b"%", b"l", *(path[1:2] for path in _OTHERS)})
+"""What can follow the first slash of an admin path. Most other paths need no second look."""
+
+
 def is_admin_target(target: bytes, *, lb_alone: bool = False) -> bool:
     """Whether the admin application answers a request target, and not a replica.
 
@@ -18,6 +22,6 @@ def is_admin_target(target: bytes, *, lb_alone: bool = False) -> bool:
         lb_alone: Whether only `/lb` and the paths below it are admin paths.
     """
     path = target.partition(b"?")[0]
-    if b"%" in path:
+    if 0x25 in path:  # a percent sign
         path = unquote_to_bytes(path)
     return path == b"/lb" or path.startswith(b"/lb/") or (not lb_alone and path in _OTHERS)

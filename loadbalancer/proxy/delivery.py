@@ -6,23 +6,15 @@ import select
 import socket
 import struct
 import termios
-from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Protocol
+from typing import Any
 
 LINGER, LINGER_IN_ALL = 2.0, 30.0
 """Seconds for which the rest of a request is read and dropped after the answer: between two packets, and in
 total. Meanwhile the client can read the answer. A closed connection is looked at after the first, too."""
 
 
-class _Transport(Protocol):
-    def get_extra_info(self, name: str) -> Any: ...
-
-    @property
-    def is_closing(self) -> Callable[[], bool]: ...
-
-
-def has_received_all(transport: _Transport) -> bool:
+def has_received_all(transport: Any) -> bool:
     """Whether the client has received, and confirmed, all written bytes.
 
     The event loop may hold bytes that the kernel has no room for. But then the queue of the kernel is not
@@ -60,7 +52,7 @@ class Ending:
             self._latest = now + at_most
         return min(now + LINGER, self._latest)
 
-    def over(self, now: float, transport: _Transport) -> bool:
+    def over(self, now: float, transport: Any) -> bool:
         """Whether a closed connection has to be broken, because its client takes no more bytes."""
         return now >= self._latest or has_received_all(transport)
 
@@ -83,7 +75,7 @@ _ENDED = getattr(select, "POLLRDHUP", 0)
 """The event of a peer that sends no more (poll(2)). Only Linux has it."""
 
 
-def has_ended(transport: _Transport) -> bool:
+def has_ended(transport: Any) -> bool:
     """Whether a client has ended its side of the connection.
 
     The event loop notices that too, but only in its next turn, and when it has read all bytes before the end.
@@ -93,7 +85,7 @@ def has_ended(transport: _Transport) -> bool:
     """
     sock = transport.get_extra_info("socket")
     if sock is None or (number := sock.fileno()) < 0:
-        return transport.is_closing()
+        return bool(transport.is_closing())
     poll = select.poll()
     poll.register(number, _ENDED)
     return bool(poll.poll(0))

@@ -8,7 +8,7 @@ from html import escape
 from http import HTTPStatus
 
 from loadbalancer.answers import Answer
-from loadbalancer.proxy.headers import Header
+from loadbalancer.proxy.head import Header
 
 _PAGE = """<!DOCTYPE html>
 <html lang="en">

@@ -2,7 +2,7 @@
 
 A proxy in front of the load balancer sends the address, the scheme and the host of its client in forwarding
 headers. Any client can send such headers too. The load balancer therefore uses and passes on only the headers
-of the proxies in `--trusted-proxies`. It drops the headers of all other peers, and `headers.to_replica` adds
+of the proxies in `--trusted-proxies`. It drops the headers of all other peers, and adds
 its own. With `--proxy-protocol`, the *peer* is the source address of the PROXY header.
 """
 

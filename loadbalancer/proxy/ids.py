@@ -8,11 +8,12 @@ client's if that is valid, else that of a new trace. See W3C Trace Context, sect
 
 import random
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import chain
-from typing import Final, Protocol
+from typing import Final
 
-from loadbalancer.proxy.headers import Header, first, trace_id
+from loadbalancer.proxy.head import values, without
+from loadbalancer.proxy.headers import IDS
 
 _IDS: Final = rb"-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}"
 
@@ -30,135 +31,52 @@ MADE_AT_ONCE: Final = 256
 """Number of ids that are made together."""
 
 
-class Ids(Protocol):
-    """Gives a request its ids."""
-
-    def make(self) -> str:
-        """Return a new id."""
-
-    def identify(self, request_id: str, trace: bytes) -> tuple[str, bytes]:
-        """Return the id of a request, and the `traceparent` for the replica.
-
-        Args:
-            request_id: The client's `X-Request-Id`; empty: there is none.
-            trace: The client's `traceparent`, which is valid; empty: there is none.
-        """
+_END: Final = b"x-request-id: %b\r\ntraceparent: %b\r\n\r\n"
+"""The end of each head for a replica."""
 
 
-NewId = tuple[str, bytes]
-"""The id of a request, and the lines that its head gets at its end: `X-Request-Id` and `traceparent`."""
-
-
-class NewIds:
-    """Makes random ids. A client's `traceparent` passes unchanged.
-
-    A request that comes without any ids has one for itself and for its trace.
+class Ids:
+    """Gives requests their ids. One that comes without any has the same for itself and for its trace.
 
     Args:
         rng: Source of the ids.
         sample: Share of the new traces that are recorded, from 0 to 1.
+        spans: Whether each request of a recorded trace gets a span of its own. If not, a client's
+            `traceparent` passes unchanged.
     """
 
-    def __init__(self, rng: random.Random, sample: float = 1.0) -> None:
-        self.new: Callable[[], NewId] = chain.from_iterable(_new(rng, sample)).__next__
-        """Returns the ids of a request that comes without any: `identify` and `lines` for the fast lane."""
+    def __init__(self, rng: random.Random, sample: float = 1.0, *, spans: bool = False) -> None:
+        self.new: Iterator[tuple[str, bytes]] = chain.from_iterable(_new(rng, sample))
+        """For requests that come without ids: an id, and the end of the head for the replica."""
+        self._spans = spans
 
-    def make(self) -> str:
-        """See `Ids.make`."""
-        return self.new()[0]
-
-    def identify(self, request_id: str, trace: bytes) -> tuple[str, bytes]:
-        """See `Ids.identify`."""
-        if request_id and trace:
-            return request_id, self._passed_on(trace)
-        made, lines = self.new()
-        return request_id or made, self._passed_on(trace) if trace else trace_in(lines)
-
-    def lines(self, request_id: bytes | None, trace: bytes) -> NewId:
-        """Return the id of a request, and the lines that its head lacks.
-
-        Args:
-            request_id: The client's `X-Request-Id`, which is in the head; None: there is none.
-            trace: The client's `traceparent`, which is valid and not in the head; empty: there is none.
-        """
-        name, passed_on = self.identify(request_id.decode("latin-1") if request_id else "", trace)
-        line = b"" if request_id else b"\r\nx-request-id: %b" % name.encode()
-        return name, b"%b\r\ntraceparent: %b\r\n\r\n" % (line, passed_on)
-
-    def _passed_on(self, trace: bytes) -> bytes:
-        """Return the `traceparent` for the replica, made of the client's."""
-        return trace
+    def given(self, head: bytes) -> tuple[bytes, str, bytes]:
+        """Return a head without the ids that it came with, the id of its request, and its new end."""
+        made, end = next(self.new)
+        request_id = next(filter(None, values(head, b"x-request-id")), made.encode())
+        trace = given_trace(head)
+        head = without(head, (b"x-request-id", b"traceparent") if trace else IDS)
+        if trace and self._spans and trace[54] in RECORDED:
+            trace = b"00-%b-%b-%02x" % (
+                trace[3:35],
+                trace_in(end)[36:52],
+                int(trace[53:55], 16) & KNOWN_FLAGS,
+            )
+        return head, request_id.decode("latin-1"), _END % (request_id, trace or trace_in(end))
 
 
-class RecordingIds(NewIds):
-    """Makes random ids, and gives each request of a recorded trace a span of its own."""
-
-    def _passed_on(self, trace: bytes) -> bytes:
-        if trace[54] not in RECORDED:
-            return trace
-        flags = int(trace[53:55], 16) & KNOWN_FLAGS
-        return b"00-%b-%b-%02x" % (trace_id(trace), self.make()[:16].encode(), flags)
-
-
-class KnownIds:
-    """The ids of a request that was sent already.
-
-    Args:
-        request_id: Its id.
-        traceparent: The `traceparent` that the replica got.
-    """
-
-    def __init__(self, request_id: str, traceparent: bytes) -> None:
-        self._request_id = request_id
-        self._traceparent = traceparent
-
-    def make(self) -> str:
-        """See `Ids.make`."""
-        return self._request_id
-
-    def identify(self, request_id: str, trace: bytes) -> tuple[str, bytes]:
-        """See `Ids.identify`."""
-        del trace
-        return request_id or self._request_id, self._traceparent
-
-
-def make_ids(rng: random.Random, sample: float, *, spans: bool) -> NewIds:
-    """Make the ids of a lane.
-
-    Args:
-        rng: Source of the ids.
-        sample: Share of the new traces that are recorded.
-        spans: Whether the load balancer sends spans of its own.
-    """
-    return (RecordingIds if spans else NewIds)(rng, sample)
-
-
-def given_id(headers: list[Header]) -> str:
-    """Return the first request id in the headers that is not empty; empty if there is none.
-
-    Args:
-        headers: The headers of the request, names in lower case.
-    """
-    given = first(((name, value) for name, value in headers if value.strip()), b"x-request-id")
-    return given.decode("latin-1") if given else ""
-
-
-def given_trace(headers: list[Header]) -> bytes:
-    """Return the client's `traceparent`; empty if there is none, or if it is malformed or repeated.
-
-    Args:
-        headers: The headers of the request, names in lower case.
-    """
-    given = [value for name, value in headers if name == b"traceparent"]
+def given_trace(head: bytes) -> bytes:
+    """Return the client's `traceparent`; empty if there is none, or if it is malformed or repeated."""
+    given = values(head, b"traceparent")
     return given[0] if len(given) == 1 and TRACEPARENT.fullmatch(given[0]) else b""
 
 
-def trace_in(lines: bytes) -> bytes:
-    """Return the `traceparent` in the header lines of a `NewId`."""
-    return lines[lines.rfind(b" ") + 1 : -4]
+def trace_in(head: bytes) -> bytes:
+    """Return the `traceparent` at the end of a head for a replica."""
+    return head.rpartition(b" ")[2][:-4]
 
 
-def _new(rng: random.Random, sample: float) -> Iterator[list[NewId]]:
+def _new(rng: random.Random, sample: float) -> Iterator[list[tuple[str, bytes]]]:
     """Make random ids, many at a time, so that one costs little.
 
     The trace id decides about the recording, by the rule of OpenTelemetry's `TraceIdRatioBased`.
@@ -169,7 +87,7 @@ def _new(rng: random.Random, sample: float) -> Iterator[list[NewId]]:
         yield [
             (
                 made := digits[start : start + 32],
-                f"\r\nx-request-id: {made}\r\ntraceparent: 00-{made}-{digits[start + 32 : start + 48]}-"
+                f"x-request-id: {made}\r\ntraceparent: 00-{made}-{digits[start + 32 : start + 48]}-"
                 f"{'01' if made[16:] < limit else '00'}\r\n\r\n".encode(),
             )
             for start in range(0, len(digits), 48)

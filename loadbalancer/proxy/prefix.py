@@ -5,10 +5,9 @@ They are told of it in `X-Forwarded-Prefix`, as by Traefik, so that they can wri
 
 import re
 
-from loadbalancer.proxy.headers import Header
+from loadbalancer.proxy.head import without
 
 NAME = b"x-forwarded-prefix"
-_LINE = re.compile(rb"\r\n%b:[^\r]*" % NAME, re.IGNORECASE)
 
 
 class Prefix:
@@ -20,7 +19,7 @@ class Prefix:
 
     def __init__(self, path: str) -> None:
         self.path = path.rstrip("/").encode()
-        self._header = (NAME, self.path)
+        self._line = b" HTTP/1.1\r\n%b: %b\r\n" % (NAME, self.path)
         # The service was found by the decoded path, so any byte may be encoded, also a slash.
         self._matched = re.compile(rb"(?>%%[0-9A-Fa-f]{2}|.){%d}(?:/|%%2[Ff]|(?=\?)|\Z)" % len(self.path))
 
@@ -29,17 +28,10 @@ class Prefix:
         matched = self._matched.match(target)
         return target if matched is None else b"/" + target[matched.end() :]
 
-    def told(self, headers: list[Header]) -> list[Header]:
-        """Return the headers of a request as replicas get them."""
-        return [*((name, value) for name, value in headers if name.lower() != NAME), self._header]
-
-    def in_head(self, head: bytes, target: bytes) -> bytes:
-        """Return the head of a request in HTTP/1.1 as replicas get it.
-
-        Args:
-            head: The head.
-            target: The target in it.
-        """
+    def in_head(self, head: bytes, forwarded: bool) -> bytes:
+        """Return the head of a request as replicas get it. `forwarded`: whether a proxy may tell a prefix."""
         line, _, rest = head.partition(b"\r\n")
-        line = line.replace(target, self.without(target), 1)
-        return b"\r\n".join((line, b"%b: %b" % self._header, _LINE.sub(b"", b"\r\n" + rest)[2:]))
+        method, target, _ = line.split(b" ")
+        return b"".join(
+            (method, b" ", self.without(target), self._line, without(rest, (NAME,)) if forwarded else rest)
+        )

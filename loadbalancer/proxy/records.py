@@ -1,12 +1,11 @@
 """Makes the record of each request, for the access log and for traces. All lanes share this module."""
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final
 
-from loadbalancer.proxy.headers import Header, first
+from loadbalancer.proxy.fast.request_head import Request
+from loadbalancer.proxy.head import value
 from loadbalancer.proxy.ids import given_trace
-from loadbalancer.proxy.request import RequestHead
-from loadbalancer.surroundings import WallClock, wall_time
 from loadbalancer.telemetry.access_log import AccessLog
 from loadbalancer.telemetry.record import RequestRecord, Timeline
 
@@ -14,40 +13,30 @@ if TYPE_CHECKING:
     from loadbalancer.telemetry.span_exporter import SpanExporter
 
 
-class Outcome(Protocol):
-    """What has become of a request."""
+CLIENT_GONE: Final = 499
+"""nginx's status for a client that has gone before the answer began."""
 
-    @property
-    def began(self) -> float:
-        """When it came, in seconds of the lane's clock."""
 
-    @property
-    def version(self) -> str:
-        """The version of HTTP that the client speaks: 1.0, 1.1 or 2."""
+class Entry:
+    """What has become of a request, which the lane fills in: see `RequestRecord`."""
 
-    @property
-    def replica(self) -> str:
-        """Hostname of the last replica that had the request; empty: none."""
+    __slots__ = ("began", "complete", "over", "replica", "sent", "status", "timeline")
 
-    @property
-    def status(self) -> int:
-        """Status of the answer."""
+    def __init__(self, began: float) -> None:
+        self.began = began
+        self.replica = ""
+        self.status = CLIENT_GONE
+        self.complete = False
+        self.sent = 0
+        self.timeline: Timeline | None = None
+        self.over = False
+        """Whether a replica's answer has ended, so that no further attempt follows."""
 
-    @property
-    def complete(self) -> bool:
-        """Whether the client has been sent the whole answer."""
-
-    @property
-    def received(self) -> int:
-        """Bytes of the request's body."""
-
-    @property
-    def sent(self) -> int:
-        """Bytes of the answer's body."""
-
-    @property
-    def timeline(self) -> Timeline | None:
-        """The attempts; None: one, which found an idle connection, or recording is off."""
+    def answered(self, status: int) -> None:
+        """The head of a replica's answer has come."""
+        self.status = status
+        if self.timeline is not None:
+            self.timeline.answered(status)
 
 
 @dataclass(frozen=True)
@@ -57,13 +46,11 @@ class Records:
     Args:
         log: The access log; None: off.
         spans: Sends traces; None: off.
-        wall: Returns the wall time, in seconds since 1970.
         service: Name of the service that the requests are for; empty: `default`, or none.
     """
 
     log: AccessLog | None
     spans: "SpanExporter | None"
-    wall: WallClock = wall_time
     service: str = ""
 
     def reopen(self) -> None:
@@ -71,46 +58,34 @@ class Records:
         if self.log is not None:
             self.log.file.reopen()
 
-    def take(self, record: RequestRecord) -> None:
-        """Log a request, and send its trace if that is recorded."""
+    def ended(self, request: Request, entry: Entry, seconds: float) -> None:
+        """Log a request that has ended after so many seconds, and send its trace if that is recorded."""
+        head, terms, who = request.head, request.terms, request.identity
+        record = RequestRecord(
+            request.method.decode(),
+            request.target.decode("latin-1"),
+            terms.version,
+            terms.host,
+            value(head, b"user-agent"),
+            value(head, b"referer"),
+            who.client,
+            who.scheme,
+            request.request_id,
+            request.trace,
+            given_trace(head) if terms.has_ids else b"",
+            entry.status,
+            entry.complete,
+            entry.replica,
+            entry.began,
+            seconds,
+            0 if request.body is None else request.body.received,
+            entry.sent,
+            entry.timeline,
+            self.service,
+        )
         if self.log is not None:
             self.log.write(record)
         if self.spans is not None:
+            if entry.timeline is not None:
+                entry.timeline.asked = request.asked
             self.spans.add(record)
-
-    def ended(self, head: RequestHead, outcome: Outcome, seconds: float) -> None:
-        """Record a request that has ended.
-
-        Args:
-            head: Its head.
-            outcome: Its outcome.
-            seconds: Its duration.
-        """
-        self.take(
-            RequestRecord(
-                head.method,
-                head.target,
-                outcome.version,
-                _value(head.headers, b"host"),
-                _value(head.headers, b"user-agent"),
-                _value(head.headers, b"referer"),
-                head.client,
-                head.scheme,
-                head.request_id,
-                head.trace,
-                given_trace(head.headers),
-                outcome.status,
-                outcome.complete,
-                outcome.replica,
-                outcome.began,
-                seconds,
-                outcome.received,
-                outcome.sent,
-                outcome.timeline,
-                self.service,
-            )
-        )
-
-
-def _value(headers: list[Header], name: bytes) -> bytes:
-    return first(headers, name) or b""

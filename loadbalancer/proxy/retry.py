@@ -8,27 +8,15 @@ retries of requests that a replica has accepted, so that they do not make an ove
 
 import asyncio
 from collections import deque
-from collections.abc import Sequence
 from typing import Final, Protocol
 
 from loadbalancer.errors import UpstreamClosedError, UpstreamError, UpstreamRefusedError
-from loadbalancer.proxy.headers import Header
 
-IDEMPOTENT: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"})
+IDEMPOTENT: Final = frozenset({b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"})
 """The idempotent methods (RFC 9110, section 9.2.2). Unknown methods do not count as idempotent."""
 
 
 IDEMPOTENCY_KEY: Final = b"idempotency-key"
-
-
-def is_idempotent(method: str, headers: Sequence[Header]) -> bool:
-    """Whether a request has the same effect when a replica gets it twice.
-
-    Args:
-        method: The method of the request.
-        headers: The headers of the request, names in lower case.
-    """
-    return method in IDEMPOTENT or any(name == IDEMPOTENCY_KEY and value.strip() for name, value in headers)
 
 
 def may_repeat(error: UpstreamError, *, idempotent: bool, body_at_hand: bool) -> bool:
@@ -36,7 +24,7 @@ def may_repeat(error: UpstreamError, *, idempotent: bool, body_at_hand: bool) ->
 
     Args:
         error: The error of the attempt.
-        idempotent: Whether the request is idempotent (see `is_idempotent`).
+        idempotent: Whether the request is idempotent.
         body_at_hand: Whether the sent part of the body can be sent again.
     """
     if not body_at_hand:

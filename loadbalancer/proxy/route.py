@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Collection, Sequence
 
+from loadbalancer.errors import UpstreamError
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.telemetry.record import Timeline
 
@@ -22,6 +23,8 @@ class Route:
         self.client = client
         self.tried: Collection[Upstream] = ()
         """The upstreams on which the request has failed."""
+        self.failure: UpstreamError | None = None
+        """The error of the last of them."""
         self.closed = False
         """Whether a replica has broken a connection after accepting it."""
         self.late = False

@@ -14,10 +14,13 @@ from loadbalancer.answers import Answer, answer
 from loadbalancer.configuration import DEFAULT
 from loadbalancer.hostnames import named_in
 from loadbalancer.proxy.accounting import Accounting
+from loadbalancer.proxy.fast.request_head import Request
 from loadbalancer.proxy.limits import Limits
 from loadbalancer.proxy.prefix import Prefix
 from loadbalancer.proxy.private_paths import PrivatePaths
+from loadbalancer.proxy.route import Route
 from loadbalancer.proxy.router import Router
+from loadbalancer.proxy.sticky import StickyHeader
 from loadbalancer.routing.keys import KeyFinder, KeyRule, key_finder
 from loadbalancer.settings import Settings
 
@@ -45,13 +48,28 @@ class Service:
     prefix: Prefix | None = None
     key: KeyFinder | None = field(init=False)
     """Finds the key in the bytes of a head, as `rule` does in its headers; None: it is the request's id."""
-    careful: bool = field(init=False)
-    """Whether a usual request needs a closer look before it goes to a replica."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "key", key_finder(self.rule))
-        careful = self.prefix is not None or self.private is not None or self.router.sticky is not None
-        object.__setattr__(self, "careful", careful)
+
+    def route(self, request: Request) -> Route:
+        """Write the head of a request as the replicas of this service get it, and make its route.
+
+        Raises:
+            PrivatePathError: Its path is private.
+        """
+        if self.private is not None and (refusal := self.private.refusal(request.target)) is not None:
+            raise refusal
+        if self.prefix is not None:
+            request.outgoing = self.prefix.in_head(request.outgoing, request.terms.forwarded)
+        key, client, sticky = request.request_id, request.identity.client, self.router.sticky
+        if self.key is not None:
+            key = self.key(request.head, request.target, client, key)
+        if sticky is None:
+            return Route(key, (), client)
+        if isinstance(sticky, StickyHeader):
+            request.outgoing = sticky.restored(request.outgoing)
+        return Route(key, sticky.values(request.head), client)
 
     @classmethod
     def of(
@@ -189,7 +207,7 @@ class _Paths:
     def find(self, target: bytes) -> Service | None:
         """Return the service that a request is for; None: there is none."""
         path = b"/" if target == b"*" else target.partition(b"?")[0]
-        if b"%" in path:
+        if 0x25 in path:  # a percent sign
             path = unquote_to_bytes(path)
         for prefix, service in self._services:
             if path.startswith(prefix) and path[len(prefix) : len(prefix) + 1] in (b"", b"/"):

@@ -13,19 +13,19 @@ it remembers no id, and the replica sees its own ids alone.
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from hashlib import sha256
 from typing import Final
 
-from loadbalancer.proxy.headers import Header
+from loadbalancer.proxy.head import values
 from loadbalancer.routing.snapshot import Snapshot
 from loadbalancer.routing.upstream import Upstream
 
 MAX_VALUES: Final = 8
 """Number of cookies of the same name that are read. A browser sends several if their paths differ."""
 
-_COOKIE_LINES: Final = re.compile(rb"\n(?i:cookie):([^\r]*+)")
 
-
+@lru_cache(maxsize=4096)
 def cookie_value(hostname: str) -> bytes:
     """Return the value of the cookie for a replica: 64 bits of a hash, in hexadecimal digits.
 
@@ -62,9 +62,6 @@ class Sticky:
         name: The name of the cookie, a token (RFC 6265, section 4.1.1).
     """
 
-    in_header = False
-    """Whether a header of replicas takes the place of the cookie: see `StickyHeader`."""
-
     def __init__(self, name: str) -> None:
         self._name = name.encode()
         self._values = re.compile(
@@ -72,24 +69,11 @@ class Sticky:
         )
         self._table: _Table | None = None
 
-    def values(self, headers: Sequence[Header]) -> tuple[bytes, ...]:
-        """Return the well-formed values of the cookie in a request.
-
-        Args:
-            headers: The headers of the request, names in lower case.
-        """
-        return self._read([value for name, value in headers if name == b"cookie"])
-
-    def values_in(self, head: bytes) -> tuple[bytes, ...]:
-        """Return the well-formed values of the cookie in the bytes of a head.
-
-        Args:
-            head: A valid head.
-        """
-        return self._read(_COOKIE_LINES.findall(head))
-
-    def _read(self, lines: Sequence[bytes]) -> tuple[bytes, ...]:
-        return tuple(value for line in lines for value in self._values.findall(line))[:MAX_VALUES]
+    def values(self, head: bytes) -> list[bytes]:
+        """Return the well-formed values of the cookie in the head of a request."""
+        if head.find(self._name) < 0:
+            return []
+        return self._values.findall(b";".join(values(head, b"cookie")))[:MAX_VALUES]
 
     def home(self, values: Sequence[bytes], snapshot: Snapshot) -> Upstream | None:
         """Return the upstream in rotation that the cookie names; None if there is none.
@@ -112,42 +96,16 @@ class Sticky:
                 return upstream
         return None
 
-    def cookie(self, upstream: Upstream, *, secure: bool) -> Header:
-        """Return the header that makes a client stay on a replica until its browser closes.
+    def cookie(self, upstream: Upstream, *, secure: bool) -> bytes:
+        """Return the line that makes a client stay on a replica until its browser closes.
 
         Args:
             upstream: The replica.
             secure: Whether the client uses TLS.
         """
         end = b"; Secure" if secure else b""
-        value = b"%b=%b; Path=/; HttpOnly; SameSite=Lax%b" % (
-            self._name,
-            cookie_value(upstream.hostname),
-            end,
-        )
-        return b"set-cookie", value
-
-    def marked(self, headers: list[Header], upstream: Upstream) -> list[Header]:
-        """Return the headers of an answer as the client gets them, without the cookie.
-
-        Args:
-            headers: The headers from the replica.
-            upstream: The replica.
-        """
-        del upstream
-        return headers
-
-    def restored(self, headers: list[Header]) -> list[Header]:
-        """Return the headers of a request as the replica gets them.
-
-        Args:
-            headers: The headers from the client.
-        """
-        return headers
-
-    def restored_head(self, head: bytes) -> bytes:
-        """Return a head of HTTP/1.1 as the replica gets it: see `restored`."""
-        return head
+        value = cookie_value(upstream.hostname)
+        return b"set-cookie: %b=%b; Path=/; HttpOnly; SameSite=Lax%b\r\n" % (self._name, value, end)
 
 
 class StickyHeader(Sticky):
@@ -157,39 +115,20 @@ class StickyHeader(Sticky):
         name: The name of the header in which replicas give the id, and clients send it.
     """
 
-    in_header = True
-
     def __init__(self, name: str) -> None:
         super().__init__(name)
-        self._header = name.lower().encode()
-        self._mark = re.compile(rb"~([0-9a-f]{16})\Z")
-        self._line = re.compile(rb"(\n(?i:%b):[^\r]*?)~[0-9a-f]{16}(?=\r)" % re.escape(self._header))
+        begin = rb"\n(?i:%b):" % re.escape(self._name)
+        self._id = re.compile(rb"%b[^\r]*[^ \t\r]" % begin)
+        self._marked = re.compile(rb"(%b[^\r]*)~([0-9a-f]{16})[ \t]*+(?=\r)" % begin)
 
-    def values(self, headers: Sequence[Header]) -> tuple[bytes, ...]:
-        """Return the hash in the mark of a request's id, if there is one. See `Sticky.values`."""
-        found = (self._mark.search(value) for name, value in headers if name == self._header)
-        return tuple(mark[1] for mark in found if mark is not None)[:MAX_VALUES]
+    def values(self, head: bytes) -> list[bytes]:
+        """Return the hash in the mark of a request's id, if there is one."""
+        return [mark for _, mark in self._marked.findall(head)][:MAX_VALUES]
 
-    def values_in(self, head: bytes) -> tuple[bytes, ...]:
-        """Return nothing, so that every request is read in general: usual ones keep their headers."""
-        del head
-        return ()
+    def marked(self, head: bytes, upstream: Upstream) -> bytes:
+        """Return the head of a replica's answer as the client gets it: the id gets its mark."""
+        return self._id.sub(rb"\g<0>~" + cookie_value(upstream.hostname), head)
 
-    def marked(self, headers: list[Header], upstream: Upstream) -> list[Header]:
-        """See `Sticky.marked`: the id gets its mark."""
-        mark = b"~" + cookie_value(upstream.hostname)
-        return [
-            (name, value + mark if value and name.lower() == self._header else value)
-            for name, value in headers
-        ]
-
-    def restored(self, headers: list[Header]) -> list[Header]:
-        """See `Sticky.restored`: the id loses its mark."""
-        return [
-            (name, self._mark.sub(b"", value) if name.lower() == self._header else value)
-            for name, value in headers
-        ]
-
-    def restored_head(self, head: bytes) -> bytes:
-        """See `Sticky.restored_head`."""
-        return self._line.sub(rb"\1", head)
+    def restored(self, head: bytes) -> bytes:
+        """Return the head of a request as the replica gets it: the id loses its mark."""
+        return self._marked.sub(rb"\1", head)

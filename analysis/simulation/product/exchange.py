@@ -1,7 +1,7 @@
 """The simulated clients and connections around the `serve` of the load balancer."""
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
@@ -9,16 +9,14 @@ from analysis.simulation.product.engine import Engine, Request
 from loadbalancer.answers import Answer
 from loadbalancer.errors import UpstreamClosedError, UpstreamError
 from loadbalancer.proxy.accounting import Accounting
-from loadbalancer.proxy.fast import request_head
-from loadbalancer.proxy.fast.answer_head import AnswerHead
-from loadbalancer.proxy.fast.bodies import Framing
+from loadbalancer.proxy.fast.answer_head import Answered, AnswerHead, status_line
 from loadbalancer.proxy.fast.client import Client, ClientGoneError
 from loadbalancer.proxy.fast.lane import FastLane
 from loadbalancer.proxy.fast.peer import Peer
-from loadbalancer.proxy.fast.replica_side import Answered
+from loadbalancer.proxy.fast.replica import Replica
 from loadbalancer.proxy.fast.serve import serve
 from loadbalancer.proxy.forwarding import TrustedProxies
-from loadbalancer.proxy.headers import Header
+from loadbalancer.proxy.head import Header
 from loadbalancer.proxy.route import Route
 from loadbalancer.proxy.router import Router
 from loadbalancer.proxy.service import Service, Services
@@ -35,14 +33,14 @@ Attempted = Callable[[Request, Upstream, Route], None]
 
 
 class WatchedRouter(Router):
-    """A router that tells which route it has made last."""
+    """A router that tells which route has begun last."""
 
     made: Route
 
-    def route(self, key: str, headers: Sequence[Header], client: str) -> Route:
-        """See `Router.route`."""
-        self.made = super().route(key, headers, client)
-        return self.made
+    def begin(self, route: Route) -> Upstream | None:
+        """See `Router.begin`."""
+        self.made = route
+        return super().begin(route)
 
 
 class Lane(FastLane):
@@ -97,7 +95,7 @@ class SimulatedClient(Client):
         method = b"GET" if request.idempotent else b"POST"
         head = b"%b / HTTP/1.1\r\nHost: x\r\nX-Request-Id: %b\r\n\r\n" % (method, request.key.encode())
         peer = Peer(f"192.0.2.{request.id % 3}", "http", lambda: b"x", TrustedProxies(()))
-        self.request = request_head.read_head(head, peer, self.lane.limits, self.lane.ids)
+        self.request = lane.reader(peer).read(head)
         self.start(self._serve())
         self.route = self.route or lane.router.made
         try:
@@ -131,7 +129,7 @@ class SimulatedClient(Client):
     def send(self, answered: Answered) -> None:
         """See `Client.send`."""
         if answered.head is not None:
-            self.status, self.replied = answered.head.status, True
+            self.status, self.replied = answered.head.terms.status, True
 
     def answer(self, ours: Answer) -> None:
         """See `Client.answer`."""
@@ -144,7 +142,7 @@ class SimulatedClient(Client):
         """See `Client.give_up`."""
 
 
-class Connection:
+class Connection(Replica):
     """A connection to a container: see `Replica`. It serves one request.
 
     Args:
@@ -152,10 +150,8 @@ class Connection:
         upstream: The container as the router knows it.
     """
 
-    write_held = closing = False
-
     def __init__(self, lane: Lane, upstream: Upstream) -> None:
-        self.name = upstream.hostname
+        super().__init__(upstream.hostname)
         self._lane = lane
         self._upstream = upstream
         self._work: asyncio.Task[None] | None = None
@@ -175,17 +171,29 @@ class Connection:
         except UpstreamError as error:
             answered = Answered(error=error)
         else:
-            head = AnswerHead(
-                status, b"", [], Framing.NONE, None, keep_alive=True, upgrade=b"", endless=False
-            )
-            answered = Answered(head=head, whole=True, outcome=status)
+            answered = Answered(AnswerHead(status_line(status) + b"date: now\r\n"), trailers=[])
+            answered.outcome = status
         self._work = None
         client.resume(answered)
+
+    @property
+    def closing(self) -> bool:
+        """See `Replica.closing`."""
+        return False
+
+    def send(self, body: bytes, trailers: list[Header] | None) -> None:
+        """See `Replica.send`: requests have no body."""
+
+    def give_back(self) -> None:
+        """See `Replica.give_back`."""
+
+    def close_half(self) -> None:
+        """See `Replica.close_half`: there are no tunnels."""
 
     def hold(self, held: bool) -> None:
         """See `Replica.hold`: answers are short."""
 
-    def finish(self, *, request_whole: bool) -> None:
+    def finish(self, request_whole: bool) -> None:
         """See `Replica.finish`."""
         del request_whole
         self.drop()
@@ -202,13 +210,13 @@ class Connection:
 
 
 class Container:
-    """The connections to one container: see `Replicas`."""
+    """The connections to one container: see `Pool`."""
 
     def __init__(self, lane: Lane, upstream: Upstream) -> None:
         self.name = upstream.hostname
         self._connection = Connection(lane, upstream)
 
     def take(self, sure: bool = False) -> Connection:
-        """See `Replicas.take`."""
+        """See `Pool.take`."""
         del sure
         return self._connection

@@ -15,7 +15,7 @@ from loadbalancer.proxy.asgi.http2 import Http2
 from loadbalancer.proxy.delivery import LINGER, LINGER_IN_ALL, Ending, abort, has_ended
 from loadbalancer.proxy.fast.client import Stage
 from loadbalancer.proxy.fast.common import Common
-from loadbalancer.proxy.fast.http1_answer import own_answer
+from loadbalancer.proxy.fast.http1_answer import last_answer
 from loadbalancer.proxy.fast.http2.frames import ErrorCode, goaway
 from loadbalancer.proxy.fast.login import Login
 from loadbalancer.proxy.fast.peer import Peer
@@ -64,7 +64,7 @@ class HypercornConnection(asyncio.StreamReaderProtocol):
             self.lane.admit(self)
         except LoadBalancerError as error:
             self.lane.accounting.refused(error.status)
-            refusal = own_answer(self.lane.services.refusal(error, self.peer.scheme), close=True)
+            refusal = last_answer(self.lane.services.refusal(error, self.peer.scheme))
             self.write(goaway(0, ErrorCode.ENHANCE_YOUR_CALM, str(error)) if http2 else refusal)
             self.end()
         if http2:
@@ -95,7 +95,7 @@ class HypercornConnection(asyncio.StreamReaderProtocol):
 
     def _client_ended(self) -> None:
         """The client sends no more. It may wait for the end of a tunnel, or for its answer."""
-        clients = [stream.client for stream in self._speaker.in_flight]
+        clients = self._speaker.in_flight
         tunnels = [client for client in clients if client.stage is Stage.TUNNEL]
         self._last = self._writer.can_write_eof() and (bool(tunnels) or self._waits())
         if not clients:
@@ -110,7 +110,7 @@ class HypercornConnection(asyncio.StreamReaderProtocol):
         may = self._writer.can_write_eof() and (
             self.lane.limits.half_close or isinstance(self._speaker, Http1)
         )
-        return may and not all(stream.client.has_left() for stream in self._speaker.in_flight)
+        return may and not all(stream.has_left() for stream in self._speaker.in_flight)
 
     # -- for Hypercorn and the requests --------------------------------------------------------------------
 
@@ -198,9 +198,9 @@ class HypercornConnection(asyncio.StreamReaderProtocol):
     def expired(self) -> None:
         """Look who is late."""
         streams, due = self._speaker.in_flight, self.lane.due
-        if self.gone and any(stream.client.stage is not Stage.TUNNEL for stream in streams):
+        if self.gone and any(stream.stage is not Stage.TUNNEL for stream in streams):
             self.abort()
-        for client in [stream.client for stream in streams if stream.client.deadline < due]:
+        for client in [stream for stream in streams if stream.deadline < due]:
             client.expired()
         if due < self._until:
             return

@@ -13,16 +13,12 @@ from hypercorn.events import Event as ConnectionEvent
 from hypercorn.protocol.events import Body, Event, StreamClosed, Trailers
 from hypercorn.protocol.h11 import STREAM_ID, H2ProtocolAssumedError, H11Protocol, H11WSConnection
 
-from loadbalancer.errors import BadRequestError, HeadTooLargeError, LoadBalancerError, UpstreamGarbledError
+from loadbalancer.errors import BadRequestError, HeadTooLargeError, LoadBalancerError
 from loadbalancer.proxy.asgi.stream import Head, HypercornStream, Owner, hypercorn_parts
-from loadbalancer.proxy.fast.answer_head import REASONS, AnswerHead, complete
-from loadbalancer.proxy.fast.bodies import Framing
-from loadbalancer.proxy.fast.http1_answer import own_answer
-from loadbalancer.proxy.fast.http2.client_stream import ClientStream
+from loadbalancer.proxy.fast.answer_head import AnswerHead
+from loadbalancer.proxy.fast.http1_answer import last_answer, upgrade_lines
 from loadbalancer.proxy.fast.http2.frames import PREFACE, ErrorCode
 from loadbalancer.proxy.fast.replica import Replica
-from loadbalancer.proxy.fast.request_head import read_head
-from loadbalancer.proxy.headers import UPGRADE_REQUIRED, Header
 from loadbalancer.routing.upstream import Upstream
 
 CHUNKED = b"Transfer-Encoding: chunked\r\n"
@@ -54,44 +50,34 @@ class _Parser(h11.Connection):
         return super().next_event()
 
 
-class _Client(ClientStream):
+class _Client(HypercornStream):
     """A client that can log in its connection, and switch to any protocol."""
 
-    _connection: "Http1"
-
-    @property
-    def login(self) -> Upstream | None:
-        """See `Client.login`."""
-        return self._connection.owner.login.upstream
+    def __init__(self, speaker: "Http1") -> None:
+        super().__init__(speaker.owner, STREAM_ID, speaker.stream_send)
+        self.login = self.owner.login.upstream
+        self._speaker = speaker
 
     def keep(self, connection: Replica) -> bool:
-        """See `Asker.keep`."""
-        return self._connection.owner.login.keep(self.upstream, connection)
+        return self.owner.login.keep(self.upstream, connection)
 
     def own_connection(self, upstream: Upstream) -> Replica | None:
-        """See `Client.own_connection`."""
-        return self._connection.owner.login.take(upstream)
+        return self.owner.login.take(upstream)
 
-    def _head(self, head: AnswerHead) -> list[Header]:
-        headers = complete(head)
-        if head.status == UPGRADE_REQUIRED and head.upgrade:
-            headers = [*headers, (b"connection", b"upgrade"), (b"upgrade", head.upgrade)]
-        return [(b":status", b"%d %b" % (head.status, head.reason)), *headers]
+    def _head(self, head: AnswerHead) -> bytes:
+        switches = head.terms.status == 101
+        told = upgrade_lines(self.request.upgrade if switches else b"", head)
+        self.is_tunnel = switches
+        return head.outgoing + told
 
-    def _switch(self, head: AnswerHead) -> list[Header]:
-        asked, agreed = (
-            {word.strip().lower() for word in words.split(b",")}
-            for words in (self.request.upgrade, head.upgrade)
-        )
-        if not head.upgrade or not agreed <= asked:
-            raise UpstreamGarbledError("the replica switched to a protocol that nobody asked for")
-        self._stream.tunnel = True
-        return [
-            (b":status", b"101 %b" % head.reason),
-            *head.headers,
-            (b"connection", b"upgrade"),
-            (b"upgrade", head.upgrade),
-        ]
+    def reset(self, code: ErrorCode) -> None:
+        # The connection has no other request. In HTTP/1.0, an orderly end might look like that of the answer.
+        self.owner.abort(reset=self._speaker.parser.their_http_version == b"1.0")
+
+    def regulate(self) -> None:
+        if self.unread and self.takes_more:
+            self.unread = 0
+            self._speaker.passed_on.set()
 
 
 class Http1(H11Protocol):
@@ -106,8 +92,9 @@ class Http1(H11Protocol):
     def __init__(self, owner: Owner) -> None:
         super().__init__(*hypercorn_parts(owner))
         self.owner, self.lane = owner, owner.lane
-        self.connection = self._parser = _Parser(h11.SERVER, max_incomplete_event_size=self.lane.limits.head)
-        self._passed_on = asyncio.Event()
+        self.connection = self.parser = _Parser(h11.SERVER, max_incomplete_event_size=self.lane.limits.head)
+        self._reader = self.lane.reader(owner.peer)
+        self.passed_on = asyncio.Event()
         self._chunked = False
         """Whether the present answer comes in chunks."""
 
@@ -122,8 +109,8 @@ class Http1(H11Protocol):
         """Take what has come, and return when the replica takes more."""
         await super().handle(event)
         while self.stream is not None and self.stream.unread:
-            self._passed_on.clear()
-            await self._passed_on.wait()
+            self.passed_on.clear()
+            await self.passed_on.wait()
 
     def drain(self) -> None:
         """The lane closes. The next answer says so."""
@@ -140,15 +127,15 @@ class Http1(H11Protocol):
         lines = [b"%b %b HTTP/%b" % (event.method, event.target, event.http_version)]
         lines += [b"%b: %b" % header for header in event.headers.raw_items()]
         head = b"\r\n".join([*lines, b"\r\n"])
-        self.stream = HypercornStream(self, STREAM_ID, _Client, head_only=event.method == b"HEAD")
+        self.stream = _Client(self)
         try:
             if len(head) > self.lane.limits.head:
                 raise self._too_large()
-            request = read_head(head, self.owner.peer, self.lane.limits, self.lane.ids)
+            request = self._reader.read(head)
         except LoadBalancerError as error:
-            self.stream.refuse(error)
+            self.stream.refuse(error, self.parser.head_only)
             return
-        self.stream.client.begin(request, trailers=[] if request.framing is Framing.NONE else None)
+        self.stream.begin(request)
 
     async def stream_send(self, event: Event) -> None:
         """Send an event of a stream."""
@@ -157,19 +144,19 @@ class Http1(H11Protocol):
             kind = h11.Response if status >= 200 else h11.InformationalResponse
             if status >= 200 and event.last:
                 headers = [*headers, (b"connection", b"close")]
-            head = kind(status_code=status, headers=headers, reason=event.reason or REASONS.get(status, b""))
-            data = self._parser.send(head)
+            head = kind(status_code=status, headers=headers, reason=event.reason)
+            data = self.parser.send(head)
             self._chunked = CHUNKED in data
-            if self.stream is not None and self.stream.head_only:
+            if self.parser.head_only:
                 data = data.replace(CHUNKED, b"")  # None come.
             await self.send(RawData(data))
             if status == 101:
-                self.connection = H11WSConnection(self._parser)  # It passes bytes on.
+                self.connection = H11WSConnection(self.parser)  # It passes bytes on.
                 await self.can_read.set()
         elif isinstance(event, Trailers):
             # Only chunks can have trailers.
             await self._send_h11_event(h11.EndOfMessage(headers=event.headers if self._chunked else []))
-        elif self._parser.our_state is not h11.SWITCHED_PROTOCOL:
+        elif self.parser.our_state is not h11.SWITCHED_PROTOCOL:
             await super().stream_send(event)
         elif isinstance(event, Body):
             await self.send(RawData(event.data))
@@ -183,28 +170,7 @@ class Http1(H11Protocol):
             error = self._too_large()
         self.lane.accounting.refused(error.status)
         refusal = self.lane.services.refusal(error, self.lane.scheme)
-        await self.send(RawData(own_answer(refusal, close=True, head_only=self._parser.head_only)))
+        await self.send(RawData(last_answer(refusal, head_only=self.parser.head_only)))
 
     def _too_large(self) -> HeadTooLargeError:
         return HeadTooLargeError(f"the head is longer than {self.lane.limits.head} bytes")
-
-    # -- for `ClientStream`: see `StreamOwner` ---------------------------------------------------------------
-
-    @property
-    def gone(self) -> bool:
-        """Whether the client has gone, although nobody has told so yet."""
-        return self.owner.gone
-
-    def flush_soon(self) -> None:
-        """The streams write by themselves."""
-
-    def reset(self, stream: HypercornStream, code: ErrorCode) -> None:
-        """End the connection, which has no other request."""
-        del stream, code
-        # In HTTP/1.0, an orderly end might look like the end of the answer.
-        self.owner.abort(reset=self._parser.their_http_version == b"1.0")
-
-    def consumed(self, stream: HypercornStream) -> None:
-        """All that has come was passed on, or is dropped."""
-        stream.unread = 0
-        self._passed_on.set()

@@ -12,10 +12,9 @@ from hypercorn.protocol.h2 import H2Protocol, StreamBuffer
 from loadbalancer.errors import LoadBalancerError
 from loadbalancer.proxy.asgi.stream import Head, HypercornStream, Owner, hypercorn_parts
 from loadbalancer.proxy.fast.http2.abuse import Tokens
-from loadbalancer.proxy.fast.http2.client_stream import ClientStream
 from loadbalancer.proxy.fast.http2.fields import MalformedError
 from loadbalancer.proxy.fast.http2.frames import ConnectionFailedError, ErrorCode, goaway
-from loadbalancer.proxy.fast.http2.request import read_request
+from loadbalancer.proxy.fast.http2.request import Http2Reader
 
 WINDOW = 8 * 1024 * 1024
 """Bytes of bodies that may come before replicas take them. All streams together may send less, so that a slow
@@ -23,6 +22,21 @@ replica holds up no other."""
 
 _CHEAP = (h2.events.StreamReset, h2.events.RemoteSettingsChanged, h2.events.PingReceived)
 """Events that cost a client nothing: see `abuse`."""
+
+
+class _Client(HypercornStream):
+    """One request of a connection."""
+
+    def __init__(self, speaker: "Http2", number: int) -> None:
+        super().__init__(speaker.owner, number, speaker.stream_send)
+        self._speaker = speaker
+
+    def reset(self, code: ErrorCode) -> None:
+        self._speaker.reset(self, code)
+
+    def regulate(self) -> None:
+        if self.unread and self.takes_more:
+            self._speaker.consumed(self)
 
 
 class Http2(H2Protocol):
@@ -37,7 +51,7 @@ class Http2(H2Protocol):
     def __init__(self, owner: Owner) -> None:
         super().__init__(*hypercorn_parts(owner))
         self.owner, self.lane = owner, owner.lane
-        self._peer = owner.peer.with_http2()
+        self._reader = Http2Reader(self.lane.reader(owner.peer))
         self._tokens = Tokens()
 
     # -- for the connection ------------------------------------------------------------------------------
@@ -93,21 +107,19 @@ class Http2(H2Protocol):
         if self.lane.closing:
             self.connection.reset_stream(number, ErrorCodes.REFUSED_STREAM)  # Its client may send it again.
             return
-        head_only = (b":method", b"HEAD") in event.headers
-        self.streams[number] = stream = HypercornStream(self, number, ClientStream, head_only=head_only)
+        self.streams[number] = stream = _Client(self, number)
         self.stream_buffers[number] = StreamBuffer(self.context.event_class)
         self.priority.insert_stream(number)
         self.priority.block(number)
         whole = event.stream_ended is not None
         try:
-            request = read_request(event.headers, self._peer, self.lane.limits, self.lane.ids, whole=whole)
+            request = self._reader.read([(name, value) for name, value in event.headers], whole)
         except MalformedError:
             self.reset(stream, ErrorCode.PROTOCOL_ERROR)
         except LoadBalancerError as error:
-            stream.refuse(error)
+            stream.refuse(error, (b":method", b"HEAD") in event.headers)
         else:
-            stream.tunnel = bool(request.upgrade)
-            stream.client.begin(request, trailers=[] if whole else None)
+            stream.begin(request, trailers=[] if whole else None)
 
     async def stream_send(self, event: Event) -> None:
         """Send an event of a stream, and return when the client has taken a part of a body."""
@@ -117,7 +129,7 @@ class Http2(H2Protocol):
             # Errors of gRPC are heads that end the stream.
             whole = event.status_code >= 200 and self.streams[number].whole
             self.connection.send_headers(number, fields, end_stream=whole)
-            self.streams[number].lingers = whole
+            self.streams[number].sent = whole
             self.flush_soon()
         elif isinstance(event, EndBody):
             if not self._lingers(number):  # Else the head has ended it, and h2 resets one that ends twice.
@@ -136,12 +148,12 @@ class Http2(H2Protocol):
     def _answered(self, stream: HypercornStream) -> None:
         """End a stream, or first drop the rest of its request for a while, as the fast lane does."""
         known = self.connection.streams.get(stream.number)
-        if known is None or known.closed or stream.tunnel:
+        if known is None or known.closed or stream.is_tunnel:
             self.reset(stream, ErrorCode.NO_ERROR)
         else:
             known._expected_content_length = None  # Clients end their requests early now.
-            stream.lingers = True
-            stream.client.moved()
+            stream.sent = True
+            stream.moved(False)
 
     async def _close_stream(self, stream_id: int) -> None:
         self._forget(stream_id)
@@ -156,12 +168,7 @@ class Http2(H2Protocol):
             if not self.streams:
                 self.owner.rest()
 
-    # -- for `ClientStream`: see `StreamOwner` ---------------------------------------------------------------
-
-    @property
-    def gone(self) -> bool:
-        """Whether the client has gone, although nobody has told so yet."""
-        return self.owner.gone
+    # -- for its requests ---------------------------------------------------------------------------------
 
     def flush_soon(self) -> None:
         """Write the frames that wait."""

@@ -18,15 +18,14 @@ The modules, in reading order:
 
 Pure:
 
-- `quick`: usual messages, which stay bytes.
+- `side`: where heads and bodies end, at both ends of a connection.
 - `client_side`: bytes in, requests out.
-- `request_head`: their heads, read in general.
+- `request_head`: what their heads mean, and what replicas get.
 - `request_body`: what is kept for another attempt.
 - `replica_side`: bytes in, answers out.
-- `answer_head`: their heads, read in general.
+- `answer_head`: what their heads mean, and what clients get.
 - `http1_answer`: writes answers.
-- `bodies`: where a body ends.
-- `line_feeds`: the chunks of scripts.
+- `bodies`: chunks.
 - `websocket_frames`: where another frame may be sent.
 - `grpc`: deadlines and statuses of its calls.
 - `first_target`: what a new connection asks for, at a glance.

@@ -1,212 +1,216 @@
-"""Reads the head of an answer: llhttp validates the bytes, and this module finds the framing.
+"""The head of an answer: what it means, and what a client gets of it.
+
+As with requests, llhttp validates the bytes, one expression finds the lines that mean something to a proxy,
+and the *terms* that follow from them are worked out once.
 
 If an answer has chunks and a Content-Length, the chunks count, and the client does not get the length (RFC
-9112, section 6.3). Every other doubt about the end of an answer is an `UpstreamGarbledError`, so no ambiguous
-answer reaches a client.
+9112, section 6.3). Every other doubt about the end of an answer is an error, so no ambiguous answer reaches a
+client.
 """
 
 import re
 from email.utils import formatdate
+from functools import lru_cache
 from http import HTTPStatus
 from typing import Final
 
 import httptools
 
-from loadbalancer.errors import UpstreamGarbledError
-from loadbalancer.proxy.fast.bodies import Framing
-from loadbalancer.proxy.headers import BODILESS, Header, first, to_client
-from loadbalancer.proxy.logins import logs_in
+from loadbalancer.answers import Answer, encode
+from loadbalancer.errors import UpstreamError
+from loadbalancer.proxy.head import (
+    Header,
+    by_name,
+    content_length,
+    cut,
+    lines,
+    meant_lines,
+    name_of,
+    values,
+    without,
+    words,
+)
+from loadbalancer.proxy.headers import BODILESS, HOP_BY_HOP, named_by
+from loadbalancer.proxy.logins import CHALLENGES, STEP
 
 REASONS: Final = {status.value: status.phrase.encode() for status in HTTPStatus}
 """The standard reason phrase of each status."""
 
-END_OF_HEAD: Final = re.compile(rb"\n\r?\n")
-"""The empty line. Replicas may end lines with LF alone (RFC 9112, section 2.2), as scripts do."""
+UNKNOWN: Final = -1
+"""The length of a body that ends with its last chunk, its stream or its connection."""
 
+_MEANT: Final = meant_lines(
+    [
+        *(b"content-length:", b"date:", rb"content-type:[ \t]*+(?:text/event-stream|application/grpc-web)"),
+        *[name + rb":[^\r]*+\r" for name in (b"connection", b"transfer-encoding", b"upgrade")],
+        *[name + b":" for name in sorted(HOP_BY_HOP)],
+        *[name + b":" + STEP for name in CHALLENGES],
+    ]
+).findall
+
+_PARSER: Final = httptools.HttpResponseParser
 _BARE: Final = re.compile(rb"(?<!\r)\n")
-_LENGTH_LINE: Final = re.compile(rb"\n(?i:content-length)[ \t]*:[^\r\n]*\r?(?=\n)")
-_CHUNKED_LINE: Final = re.compile(rb"\n(?i:transfer-encoding):[ \t]*(?i:chunked)[ \t]*\r?\n")
+_STATUS_LINE: Final = re.compile(rb"HTTP/(\d\.\d) (\d{3}) ?(.*)")
+
+
+class GarbledError(Exception):
+    """An answer is malformed or ambiguous. The text goes on after "… answered"."""
+
+
+class AnswerTerms:
+    """What follows from the lines of an answer that mean something to a proxy. It never changes.
+
+    Args:
+        to_head: Whether the method of the request is HEAD.
+        line: The status line.
+        meant: The beginnings of those lines.
+
+    Raises:
+        GarbledError: They are ambiguous.
+    """
+
+    def __init__(self, to_head: bool, line: bytes, *meant: bytes) -> None:
+        parts, told = _STATUS_LINE.fullmatch(line), by_name(meant)
+        if parts is None:
+            raise GarbledError("something that is not HTTP")
+        version, options = parts[1], words(told.get(b"connection", ()))
+        self.status = status = int(parts[2])
+        if status < 100:  # those above 599 pass, as with other proxies
+            raise GarbledError(f"with the status {status}, which does not exist")
+        self.final = status >= 200 or status == 101
+        self.has_body = status >= 200 and status not in BODILESS and not to_head
+        self.has_length = b"content-length" in told
+        self.chunked = b"transfer-encoding" in told
+        if self.chunked and words(told[b"transfer-encoding"]) != [b"chunked"]:
+            raise GarbledError("with an unknown Transfer-Encoding")
+        # Some servers go on making the body that an answer to HEAD does not have, and the next request on the
+        # connection waits for its end. A body without a length may have none, so that connection is not kept.
+        ends = self.has_length or status in BODILESS or (self.chunked and not to_head)
+        self.keep_alive = ends and b"close" not in options and (version == b"1.1" or b"keep-alive" in options)
+        """Whether the replica's connection stays open."""
+        self.upgrade = told.get(b"upgrade", [b""])[0]
+        """The protocols of a 101 or a 426."""
+        self.endless = self.has_body and b"content-type" in told
+        """Whether the answer is a stream of events, which may be silent."""
+        self.logs_in = not CHALLENGES.isdisjoint(told)
+        """Whether it is a step of a login of its connection (see `logins`)."""
+        ending = HOP_BY_HOP | {b"content-length"} if status < 200 or status == 204 else HOP_BY_HOP
+        self.dropped = [one for one in meant if name_of(one) in ending]
+        """The lines that the client does not get."""
+        self.named = named_by(options)
+        """The names of further ones."""
+        self.lacks_date = status >= 200 and (b"date" not in told or b"date" in self.named)
+        ours = status_line(status, parts[3])
+        self.line = b"" if ours == line + b"\r\n" else ours
+        """The status line for the client; empty: the same."""
+
+
+def status_line(status: int, reason: bytes = b"") -> bytes:
+    """Write the first line of an answer. `reason`: its phrase; empty: the standard one."""
+    return b"HTTP/1.1 %d %b\r\n" % (status, reason or REASONS.get(status, b""))
+
+
+_terms: Final = lru_cache(maxsize=256)(AnswerTerms)
+"""All replicas together have few kinds of answers."""
 
 
 class AnswerHead:
-    """The head of an answer.
+    """The head of an answer, in any version of HTTP.
 
     Args:
-        status: The status, from 100 to 999.
-        reason: The reason phrase.
-        headers: The headers for the client, without the ones that mark the end of the body.
-        framing: How the replica marks the end of the body.
-        length: Content-Length, also of an answer to HEAD; None if there is none.
-        keep_alive: Whether the replica's connection stays open.
-        upgrade: The new protocol of a 101.
-        endless: Whether the answer is a stream of events, which may be silent.
-        line_feeds: Whether a line of the head ends with LF alone.
-        logs_in: Whether the answer is a step of a login of its connection (see `logins`).
-    """
-
-    __slots__ = (
-        "endless",
-        "framing",
-        "headers",
-        "keep_alive",
-        "length",
-        "line_feeds",
-        "logs_in",
-        "reason",
-        "status",
-        "upgrade",
-    )
-
-    def __init__(
-        self,
-        status: int,
-        reason: bytes,
-        headers: list[Header],
-        framing: Framing,
-        length: int | None,
-        *,
-        keep_alive: bool,
-        upgrade: bytes,
-        endless: bool,
-        line_feeds: bool = False,
-        logs_in: bool = False,
-    ) -> None:
-        self.status = status
-        self.reason = reason
-        self.headers = headers
-        self.framing = framing
-        self.length = length
-        self.keep_alive = keep_alive
-        self.upgrade = upgrade
-        self.endless = endless
-        self.line_feeds = line_feeds
-        self.logs_in = logs_in
-
-
-class _Collector:
-    """The callbacks of llhttp for a head."""
-
-    __slots__ = ("headers", "keep_alive", "parser", "reason")
-    __deletable__ = ("parser",)  # for mypyc
-
-    def __init__(self) -> None:
-        self.headers: list[Header] = []
-        self.reason = b""
-        self.keep_alive = False
-        self.parser = httptools.HttpResponseParser(self)
-
-    def on_status(self, part: bytes) -> None:
-        self.reason += part
-
-    def on_header(self, name: bytes, value: bytes) -> None:
-        self.headers.append((name, value.strip(b" \t")))
-
-    def on_headers_complete(self) -> None:
-        self.keep_alive = self.parser.should_keep_alive()
-
-
-def names_both_lengths(part: bytes) -> bool:
-    """Whether a part of a head has both Content-Length and Transfer-Encoding, perhaps without their values.
-
-    Args:
-        part: The first bytes of the head.
-    """
-    part = part.lower()
-    return b"\ncontent-length" in part and b"\ntransfer-encoding" in part
-
-
-def read_answer_head(head: bytes, method: str, name: str) -> AnswerHead:
-    """Read a whole head.
-
-    Args:
-        head: All bytes from the status line to the empty line.
-        method: The method of the request. An answer to HEAD has no body.
-        name: Name of the replica, for errors.
+        head: Its bytes from the replica, which are valid: see `proxy.head`.
+        to_head: Whether the method of the request is HEAD.
 
     Raises:
-        UpstreamGarbledError: The head is malformed or ambiguous.
+        GarbledError: It is ambiguous.
     """
-    line_feeds = head.count(b"\n") != head.count(b"\r\n")
-    if line_feeds:
-        head = _BARE.sub(b"\r\n", head)
-    both = _CHUNKED_LINE.search(head) is not None and _LENGTH_LINE.search(head) is not None
-    if both:
-        head = _LENGTH_LINE.sub(b"", head)
-    read = _Collector()
-    parser = read.parser
+
+    __slots__ = ("length", "line_feeds", "outgoing", "terms")
+
+    def __init__(self, head: bytes, to_head: bool = False) -> None:
+        line, _, rest = head.partition(b"\r\n")
+        terms: AnswerTerms = _terms(to_head, line, *_MEANT(head))
+        self.terms = terms
+        self.length = 0 if not terms.has_body else content_length(head) if terms.has_length else UNKNOWN
+        """Bytes of the body that follows."""
+        self.line_feeds = False
+        """Whether the replica ends lines with LF alone."""
+        if terms.line:
+            head = terms.line + rest
+        if terms.dropped:
+            head = cut(head, terms.dropped)
+        if terms.named:
+            head = without(head, terms.named)
+        if terms.lacks_date:  # A proxy adds it (RFC 9110, section 6.6.1).
+            head += b"date: %b\r\n" % formatdate(usegmt=True).encode()
+        self.outgoing = head
+        """The head for the client, without the lines of its connection."""
+
+
+def read_answer_head(data: bytes, to_head: bool) -> AnswerHead:
+    """Read a head of HTTP/1.1 or 1.0: all bytes from the status line to the empty line.
+
+    Raises:
+        GarbledError: The head is malformed or ambiguous.
+    """
     try:
-        parser.feed_data(head)
+        _PARSER(None).feed_data(data)
     except httptools.HttpParserUpgrade:
         pass
     except httptools.HttpParserError as error:
-        raise UpstreamGarbledError(f"{name} answered something that is not HTTP: {error}") from None
-    finally:
-        del read.parser  # the two refer to each other
-    status = parser.get_status_code()
-    if status < 100:  # those above 599 pass, as with other proxies
-        raise UpstreamGarbledError(f"{name} answered with the status {status}, which does not exist")
-    framing, length = _framing(read.headers, status, method, name)
-    kept = to_client(read.headers)
-    media_type = (first(kept, b"content-type") or b"").lower()
-    return AnswerHead(
-        status,
-        read.reason or REASONS.get(status, b""),
-        [header for header in kept if header[0].lower() != b"content-length"],
-        framing,
-        length,
-        # Some servers go on making the body that an answer to HEAD does not have, and the next request on the
-        # connection waits for its end. A body without a length may have none, so that connection is not kept.
-        keep_alive=not both
-        and framing is not Framing.CLOSE
-        and not (method == "HEAD" and length is None and status not in BODILESS)
-        and _keeps(read, parser.get_http_version()),
-        upgrade=first(read.headers, b"upgrade") or b"",
-        endless=media_type.startswith(b"text/event-stream") and framing is not Framing.NONE,
-        line_feeds=line_feeds,
-        logs_in=logs_in(read.headers),
-    )
+        return _mended(data, to_head, str(error))
+    return AnswerHead(data[:-2], to_head)
 
 
-def _framing(headers: list[Header], status: int, method: str, name: str) -> tuple[Framing, int | None]:
-    """Return how the answer marks the end of its body, and Content-Length (RFC 9112, section 6.3)."""
-    length: int | None = None
-    chunked = False
-    for header, value in headers:
-        match header.lower():
-            case b"content-length":
-                length = int(value)
-            case b"transfer-encoding":
-                if chunked or value.lower() != b"chunked":
-                    raise UpstreamGarbledError(f"{name} answered with an unknown Transfer-Encoding")
-                chunked = True
-    if status < 200 or status in BODILESS or method == "HEAD":
-        return Framing.NONE, length
-    if chunked:
-        return Framing.CHUNKED, None
-    if length is not None:
-        return (Framing.LENGTH if length else Framing.NONE), length
-    return Framing.CLOSE, None
+def _mended(data: bytes, to_head: bool, fault: str) -> AnswerHead:
+    """Read a head that llhttp rejects, if it has both lengths, or LF alone (RFC 9112, section 2.2)."""
+    mended, line_feeds = _BARE.subn(b"\r\n", data)
+    if words(values(mended, b"transfer-encoding")) == [b"chunked"] and values(mended, b"content-length"):
+        mended = without(mended, (b"content-length",))[:-2] + b"connection: close\r\n\r\n"
+    if mended == data:
+        raise GarbledError(f"something that is not HTTP: {fault}")
+    head = read_answer_head(mended, to_head)
+    head.line_feeds = line_feeds > 0
+    return head
 
 
-def _keeps(read: _Collector, version: str) -> bool:
-    """Whether the connection stays open (RFC 9112, section 9.3)."""
-    options = b",".join(value for name, value in read.headers if name.lower() == b"connection").lower()
-    words = {word.strip() for word in options.split(b",")}
-    if b"close" in words:
-        return False
-    return version == "1.1" or b"keep-alive" in words
+class Answered:
+    """The parts of an answer that have come at once, in this order.
+
+    Args:
+        head: The head of the final answer.
+        body: A part of the body.
+        trailers: The headers after the body, if the answer is whole now; else None.
+        error: The reason why the answer is invalid. No later bytes are read.
+    """
+
+    __slots__ = ("body", "declined", "error", "head", "informational", "outcome", "trailers")
+
+    def __init__(
+        self,
+        head: AnswerHead | None = None,
+        body: bytes = b"",
+        trailers: list[Header] | None = None,
+        error: UpstreamError | None = None,
+    ) -> None:
+        self.informational: tuple[AnswerHead, ...] = ()
+        """Heads before the final one (RFC 9110, section 15.2)."""
+        self.head = head
+        self.body = body
+        self.trailers = trailers
+        self.error = error
+        self.outcome = 0
+        """The status by which the replica is judged; 0: these parts do not tell."""
+        self.declined = False
+        """Whether the replica has done nothing, and another one may do it."""
+
+    @property
+    def whole(self) -> bool:
+        """Whether the answer is whole now."""
+        return self.trailers is not None
 
 
-def complete(head: AnswerHead) -> list[Header]:
-    """Return the headers of a final answer for the client, with its date, and its length if that is known."""
-    headers = with_date(head.headers)
-    if head.length is not None and (head.status == 304 or (head.status >= 200 and head.status != 204)):
-        return [*headers, (b"content-length", b"%d" % head.length)]
-    return headers
-
-
-def with_date(headers: list[Header]) -> list[Header]:
-    """Return the headers with a Date. A proxy adds a missing Date (RFC 9110, section 6.6.1)."""
-    if first(headers, b"date") is not None:
-        return headers
-    return [*headers, (b"date", formatdate(usegmt=True).encode())]
+def as_answered(ours: Answer, to_head: bool) -> Answered:
+    """Return an answer of the load balancer itself in the form of all answers."""
+    head = AnswerHead(status_line(ours.status) + lines(encode(ours)), to_head)
+    return Answered(head, b"" if to_head else ours.body, [])

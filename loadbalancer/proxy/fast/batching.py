@@ -2,7 +2,7 @@
 
 A write to a socket wakes the process at its other end if that process sleeps, and a wake-up costs about a
 tenth of the CPU time of a request. Between two writes, the process has handled the first and sleeps again. So
-a busy lane holds usual messages back, and writes up to `BATCH` of them one after the other: a process wakes
+a busy lane holds whole messages back, and writes up to `BATCH` of them one after the other: a process wakes
 up once for all messages to it.
 """
 

@@ -1,49 +1,56 @@
-"""Readers that find the end of the body of a request or an answer, without I/O (RFC 9112, section 6).
+"""Bodies in chunks, without I/O (RFC 9112, section 7.1).
 
-A reader reads one body. For the bytes of a connection it returns the bytes of the body and the bytes after
-the message, so it never takes a byte of a later message for a part of this one.
+The framing that comes is never passed on: the other side gets chunks of our own. So no recipient can find
+another end of a body than this reader does.
 """
 
-from enum import Enum, auto
-from typing import Final, Protocol
+import re
+from typing import Final
 
-import httptools
-
-from loadbalancer.proxy.headers import Header, may_be_trailer
+from loadbalancer.proxy.head import Header, lines
+from loadbalancer.proxy.headers import TOKEN, may_be_trailer
 
 MAX_NUMBER_OF_TRAILERS: Final = 100
 """Maximum number of trailers of one message. Common servers send one or two."""
 
-
-class Framing(Enum):
-    """How a message marks the end of its body."""
-
-    NONE = auto()
-    """There is no body."""
-    LENGTH = auto()
-    """By Content-Length."""
-    CHUNKED = auto()
-    """By the last chunk."""
-    CLOSE = auto()
-    """By the end of the connection; for answers only."""
+_TEXT: Final = rb"[\t\x20-\x7e\x80-\xff]"
+_QUOTED: Final = rb'"(?:(?!["\\])%b|\\%b)*+"' % (_TEXT, _TEXT)
+_EXTENSIONS: Final = rb"(?:;%b(?:=(?:%b|%b)?)?)*+" % (TOKEN.pattern, TOKEN.pattern, _QUOTED)
 
 
-def chunk(data: bytes) -> bytes:
-    """Write a chunk (RFC 9112, section 7.1).
+class Grammar:
+    """How strictly chunks are read.
 
     Args:
-        data: Its bytes, at least one.
+        after_size: Regular expression of the rest of the line with a size.
+        end: Regular expression of the end of a line.
     """
-    return b"%x\r\n%b\r\n" % (len(data), data)
+
+    def __init__(self, after_size: bytes, end: bytes) -> None:
+        size = rb"0*([0-9A-Fa-f]{1,15})%b%b" % (after_size, end)
+        self.first_size = re.compile(size)
+        self.further_size = re.compile(end + size)
+        self.trailer = re.compile(rb"(?:(%b):(%b*+))?%b" % (TOKEN.pattern, _TEXT, end))
+        self.begun = {
+            self.first_size: re.compile(rb"[0-9A-Fa-f]"),
+            self.further_size: re.compile(rb"\r\Z|%b(?:[0-9A-Fa-f]|\Z)" % end),
+            self.trailer: re.compile(rb"\r\Z|%b(?::|\Z)" % TOKEN.pattern),
+        }
+        """How each of them begins."""
 
 
-def last_chunk(trailers: list[Header]) -> bytes:
-    """Write the end of a body in chunks.
+STRICT: Final = Grammar(_EXTENSIONS, rb"\r\n")
+"""For requests."""
+PADDED: Final = Grammar(rb"[ \t]*+(?:;%b*+)?" % _TEXT, rb"\r\n")
+"""For answers: some old servers write spaces behind a size."""
+LINE_FEEDS: Final = Grammar(rb"[ \t]*+(?:;%b*+)?" % _TEXT, rb"\r?\n")
+"""For answers of scripts, whose lines end with LF alone."""
 
-    Args:
-        trailers: Headers after the body.
-    """
-    return b"".join([b"0\r\n", *[b"%b: %b\r\n" % trailer for trailer in trailers], b"\r\n"])
+
+def chunk(data: bytes, trailers: list[Header] | None = None) -> bytes:
+    """Write a part of a body, which may be empty. `trailers`: the headers after it, if it is the last."""
+    written = b"%x\r\n%b\r\n" % (len(data), data) if data else b""
+    return written if trailers is None else written + b"0\r\n%b\r\n" % (lines(trailers) if trailers else b"")
 
 
 class BodyFramingError(Exception):
@@ -54,184 +61,75 @@ class TrailersTooLargeError(BodyFramingError):
     """The trailers, or the bytes of framing between two parts of the body, exceed the bound."""
 
 
-class BodyReader(Protocol):
-    """Reads one body."""
+class ChunkedReader:
+    """Reads one body. It never takes a byte of a later message for a part of this one.
 
-    whole: bool
-    """Whether the body has ended."""
+    Args:
+        limit: Maximum bytes of framing between two parts of the body, and of all trailers.
+        grammar: How strict it is.
+    """
+
+    __slots__ = ("_begun", "_fields", "_grammar", "_left", "_limit", "_next", "trailers")
+
+    def __init__(self, limit: int, grammar: Grammar = STRICT) -> None:
+        self.trailers: list[Header] | None = None
+        """The trailers that may be passed on (RFC 9110, section 6.5.1); None: the body is not whole."""
+        self._limit = limit
+        self._grammar = grammar
+        self._left = 0
+        """Bytes of the current chunk that have not come."""
+        self._next = grammar.first_size
+        """The framing that follows them."""
+        self._begun = b""
+        """What has come of it."""
+        self._fields: list[Header] = []
 
     def read(self, data: bytes) -> tuple[bytes, bytes]:
-        """Read bytes of the connection.
-
-        Args:
-            data: The next bytes.
-
-        Returns:
-            The bytes of the body without framing, and the bytes after the message.
+        """Return the bytes of the body without framing, and the bytes after the message.
 
         Raises:
             BodyFramingError: The framing is malformed.
         """
+        if self._begun and b"\n" not in data:
+            self._keep(self._begun + data)
+            return b"", b""
+        data, self._begun = self._begun + data, b""
+        grammar, at, end = self._grammar, self._left, len(data)
+        parts = [data[:at]]
+        while at < end and self.trailers is None:
+            line = self._next.match(data, at, at + self._limit)
+            if line is None:
+                self._keep(data[at:])
+                at = end
+            elif self._next is grammar.trailer:
+                at = line.end()
+                self._take_trailer(line[1], line[2])
+            else:
+                start = line.end()
+                at = start + int(line[1], 16)
+                parts.append(data[start:at])
+                self._next = grammar.further_size if at > start else grammar.trailer
+        self._left = at - end
+        return b"".join(parts), data[at:]
 
+    def _keep(self, begun: bytes) -> None:
+        """Keep the beginning of some framing, unless it cannot be one."""
+        beginning = self._grammar.begun[self._next].match(begun)
+        if beginning is None or begun.find(b"\n", beginning.end(), self._limit) >= 0:
+            raise BodyFramingError("a size, the end of a chunk, or a trailer is not valid")
+        if len(begun) > self._limit:
+            raise TrailersTooLargeError(f"the framing of a chunk is longer than {self._limit} bytes")
+        self._begun = begun
 
-class LengthReader:
-    """Reads a body of known length.
-
-    Args:
-        length: Number of bytes of the body.
-    """
-
-    __slots__ = ("_left", "whole")
-
-    def __init__(self, length: int) -> None:
-        self._left = length
-        self.whole = length == 0
-
-    def read(self, data: bytes) -> tuple[bytes, bytes]:
-        """See `BodyReader.read`."""
-        size = len(data)
-        if size < self._left:
-            self._left -= size
-            return data, b""
-        part, rest = (data, b"") if size == self._left else (data[: self._left], data[self._left :])
-        self._left = 0
-        self.whole = True
-        return part, rest
-
-
-class UntilCloseReader:
-    """Reads a body that ends at the end of the connection."""
-
-    __slots__ = ("whole",)
-
-    def __init__(self) -> None:
-        self.whole = False
-
-    def read(self, data: bytes) -> tuple[bytes, bytes]:
-        """See `BodyReader.read`."""
-        return data, b""
-
-
-class ChunkedReader:
-    """Reads a body in chunks (RFC 9112, section 7.1) with llhttp.
-
-    A chunked message ends with an empty line. The reader stops feeding llhttp after each empty line, so
-    llhttp never gets a byte of the next message. The framing (sizes, extensions, trailers) is bounded.
-
-    Args:
-        limit: Maximum bytes of framing between two parts of the body, and of all trailers.
-        padded: Whether the size of a chunk may have spaces behind it, as in the answers of some old servers.
-    """
-
-    __slots__ = (
-        "_chunk_began",
-        "_framing",
-        "_limit",
-        "_parser",
-        "_parts",
-        "_size",
-        "_tail",
-        "trailers",
-        "whole",
-    )
-    __deletable__ = ("_parser",)  # for mypyc
-
-    def __init__(self, limit: int, *, padded: bool = False) -> None:
-        self.whole = False
-        self.trailers: list[Header] = []
-        self._limit = limit
-        self._parts: list[bytes] = []
-        self._tail = b""
-        self._size = 0
-        self._framing = 0
-        self._chunk_began = False
-        # The real head was read before. This head tells llhttp that chunks follow.
-        self._parser = httptools.HttpRequestParser(_Chunks(self))
-        if padded:
-            self._parser.set_dangerous_leniencies(lenient_spaces_after_chunk_size=True)
-        self._parser.feed_data(b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
-        self.trailers.clear()
-        self._size = 0
-
-    def read(self, data: bytes) -> tuple[bytes, bytes]:
-        """See `BodyReader.read`."""
-        start = 0
-        tail = self._tail
-        while not self.whole and start < len(data):
-            end = self._next_stop(tail, data, start)
-            self._feed(data[start:end] if start or end < len(data) else data)
-            start, tail = end, b""
-        self._tail = (self._tail + data)[-3:] if len(data) < 3 else data[-3:]
-        part = self._parts[0] if len(self._parts) == 1 else b"".join(self._parts)
-        self._parts = []
-        return part, data[start:]
-
-    @staticmethod
-    def _next_stop(tail: bytes, data: bytes, start: int) -> int:
-        """Return the end of the next empty line, which may have begun in the bytes before."""
-        if tail:
-            across = (tail + data[:3]).find(b"\r\n\r\n")
-            if across >= 0:
-                return across + 4 - len(tail)
-        found = data.find(b"\r\n\r\n", start)
-        return found + 4 if found >= 0 else len(data)
-
-    def _feed(self, data: bytes) -> None:
-        parts = len(self._parts)
-        self._chunk_began = False
-        try:
-            self._parser.feed_data(data)
-        except httptools.HttpParserCallbackError as raised:
-            raise raised.__context__ or raised from None
-        except httptools.HttpParserError as error:
-            raise BodyFramingError(str(error)) from None
-        if self.whole:
-            del self._parser  # the two refer to each other
-        elif len(self._parts) > parts or self._chunk_began:
-            self._framing = 0
-        else:
-            self._framing += len(data)
-            if self._framing > self._limit:
-                raise TrailersTooLargeError(f"the framing of a chunk is longer than {self._limit} bytes")
-
-    def begin_chunk(self) -> None:
-        """The size of a chunk has come."""
-        self._chunk_began = True
-
-    def part(self, data: bytes) -> None:
-        """A part of the body has come."""
-        self._parts.append(data)
-
-    def trailer(self, name: bytes, value: bytes) -> None:
-        """A header has come after the body."""
-        self.trailers.append((name.lower(), value.strip(b" \t")))
-        self._size += len(name) + len(value) + 4
-        if self._size > self._limit or len(self.trailers) > MAX_NUMBER_OF_TRAILERS:
+    def _take_trailer(self, name: bytes | None, content: bytes | None) -> None:
+        fields = self._fields
+        if name is None or content is None:
+            self.trailers = [field for field in fields if may_be_trailer(field[0])] if fields else []
+            return
+        if name.lower() in (b"content-length", b"transfer-encoding"):
+            raise BodyFramingError("a trailer tells another end of the body")
+        fields.append((name.lower(), content.strip(b" \t")))
+        if len(fields) > MAX_NUMBER_OF_TRAILERS or len(lines(fields)) > self._limit:
             raise TrailersTooLargeError(
                 f"the trailers are more than {self._limit} bytes or {MAX_NUMBER_OF_TRAILERS} in number"
             )
-
-    def end(self) -> None:
-        """The last byte of the message has come."""
-        self.whole = True
-
-
-class _Chunks:
-    """The callbacks of llhttp."""
-
-    def __init__(self, reader: ChunkedReader) -> None:
-        self.on_chunk_header = reader.begin_chunk
-        self.on_body = reader.part
-        self.on_header = reader.trailer
-        self.on_message_complete = reader.end
-
-
-def allowed_trailers(body: BodyReader) -> list[Header]:
-    """Return the trailers that may be passed on (RFC 9110, section 6.5.1).
-
-    Args:
-        body: The reader of a whole body.
-    """
-    if not isinstance(body, ChunkedReader):
-        return []
-    return [trailer for trailer in body.trailers if may_be_trailer(trailer[0])]

@@ -1,52 +1,49 @@
 """A client's connection with HTTP/1.1, and its socket: requests in, answers out, and a careful end.
 
-`ClientSide` finds the requests in the bytes, and `quick` the usual ones. `converse` serves one after another.
+`ClientSide` finds the requests in the bytes. `converse` serves one after another.
 """
 
 import math
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any
 
 from mypy_extensions import mypyc_attr
 
 from loadbalancer.answers import Answer
 from loadbalancer.errors import HeadTimeoutError, LoadBalancerError
 from loadbalancer.proxy.delivery import LINGER, LINGER_IN_ALL, Ending, abort, has_ended
-from loadbalancer.proxy.fast.answer_head import AnswerHead
+from loadbalancer.proxy.fast.answer_head import Answered, as_answered
 from loadbalancer.proxy.fast.batching import FULL, SHARE, BatchedTransport
-from loadbalancer.proxy.fast.bodies import Framing
-from loadbalancer.proxy.fast.client import NEWS, Client, ClientGoneError, Stage
-from loadbalancer.proxy.fast.client_side import END_OF_HEAD, ClientSide, ClientState, Received
+from loadbalancer.proxy.fast.client import NONE, Client, ClientGoneError
+from loadbalancer.proxy.fast.client_side import (
+    ANSWER,
+    BODY,
+    CLOSED,
+    CLOSING,
+    HEAD,
+    IDLE,
+    REST,
+    ClientSide,
+    ClientState,
+)
 from loadbalancer.proxy.fast.common import Common
-from loadbalancer.proxy.fast.http1_answer import CONTINUE, AnswerWriter, own_answer, write_head
+from loadbalancer.proxy.fast.http1_answer import AnswerWriter, last_answer
 from loadbalancer.proxy.fast.http2.connection import Http2Connection
 from loadbalancer.proxy.fast.http2.frames import PREFACE
 from loadbalancer.proxy.fast.login import Login
 from loadbalancer.proxy.fast.peer import Peer
-from loadbalancer.proxy.fast.replica import Replica
-from loadbalancer.proxy.fast.replica_side import Answered
+from loadbalancer.proxy.fast.replica import NEWS, Replica
 from loadbalancer.proxy.fast.request_head import Request
 from loadbalancer.proxy.fast.serve import serve
 from loadbalancer.proxy.fast.upstream import UpstreamConnection
 from loadbalancer.routing.upstream import Upstream
-
-# Members of an enumeration are slow to look up.
-_IDLE: Final = ClientState.IDLE
-_HEAD: Final = ClientState.HEAD
-_BODY: Final = ClientState.BODY
-_ANSWER: Final = ClientState.ANSWER
-_REST: Final = ClientState.REST
-_TUNNEL: Final = ClientState.TUNNEL
-_CLOSING: Final = ClientState.CLOSING
-_CLOSED: Final = ClientState.CLOSED
-_NONE: Final = Stage.NONE
 
 
 async def converse(client: "ClientConnection") -> None:
     """Serve the requests of a connection, one after the other, until the client has gone."""
     with suppress(ClientGoneError):
         while True:
-            await serve(client, client.next_request() or await NEWS)
+            await serve(client, (client.next_request() if client.side.unread else None) or await NEWS)
             client.finished()
 
 
@@ -59,28 +56,16 @@ class ClientConnection(Client):
         source: Address of the client from the PROXY header; empty if there is none.
     """
 
-    __slots__ = (
-        "_ending",
-        "_login",
-        "_served",
-        "_source",
-        "_writer",
-        "peer",
-        "side",
-        "transport",
-    )
-
     def __init__(self, lane: Common, source: str = "") -> None:
         super().__init__(lane)
-        self.side = ClientSide(lane.limits, lane.ids)
+        self.side: ClientSide
         self.peer: Peer
         self.transport: BatchedTransport
         self._source = source
         self._served = False
         """Whether the connection has had a request."""
         self._login = Login()
-        self._writer: AnswerWriter | None = None
-        """Writes the answer that has begun, unless its request is usual."""
+        self._writer = AnswerWriter()
         self._ending = Ending()
 
     # -- asyncio.Protocol --------------------------------------------------------------------------------
@@ -89,7 +74,8 @@ class ClientConnection(Client):
         """Admit the client, or tell it why not."""
         self.transport = BatchedTransport(transport, self.lane.batch)
         tls = transport.get_extra_info("ssl_object")
-        self.peer = self.side.peer = self.lane.peer_of(transport, self._source)
+        self.peer = self.lane.peer_of(transport, self._source)
+        self.side = ClientSide(self.lane.reader(self.peer))
         http2 = tls is not None and tls.selected_alpn_protocol() == "h2"
         try:
             self.lane.admit(self)
@@ -109,19 +95,14 @@ class ClientConnection(Client):
 
     def data_received(self, data: bytes) -> None:
         """Find a request in the bytes, or pass a part of one on."""
-        lane, side = self.lane, self.side
-        if len(data) > SHARE and (side.in_chunks or len(data) > FULL):
-            data = self.transport.share(data, SHARE if side.in_chunks else len(data), self.data_received)
-        lane.tallies.received += len(data)
+        side = self.side
+        if len(data) > SHARE and (side.chunks is not None or len(data) > FULL):
+            data = self.transport.share(data, len(data) if side.chunks is None else SHARE, self.data_received)
+        self.lane.tallies.received += len(data)
         try:
-            if side.state is _IDLE and not self.write_held and self._login.upstream is None:
-                usual = lane.read_usual(data, self.peer)
-                if usual is not None:
-                    side.state = _ANSWER
-                    self.resume(usual)
-                    return
-            request = self._take(data)
-            if request is not None:
+            if side.state is not IDLE and side.state is not HEAD:
+                self._go_on(data)
+            elif (request := self._read_request(data)) is not None:
                 self.resume(request)
         except Exception as error:
             self.defect(error)
@@ -130,13 +111,13 @@ class ClientConnection(Client):
         """The client sends no more: see `Client.has_left`."""
         halves = self.transport.can_write_eof()  # asyncio cannot close one half of a TLS connection
         state = self.side.state
-        if halves and state is _TUNNEL and self.replica is not None:
+        if halves and state is ClientState.TUNNEL and self.replica is not None:
             self.half_closed = True
             self.replica.close_half()
             self.resume(Answered())
             return True
-        if state is _ANSWER or state is _BODY:
-            self.half_closed = halves and state is _ANSWER and not self.has_left()
+        if state is ANSWER or state is BODY:
+            self.half_closed = halves and state is ANSWER and not self.has_left()
             if self.half_closed:
                 self.lane.paused.add(self)
             else:
@@ -150,7 +131,7 @@ class ClientConnection(Client):
         """End the request in flight, because the client has gone."""
         self.deadline = math.inf
         self.lane.forget(self)
-        self.side.state = _CLOSED
+        self.side.state = CLOSED
         self.fail(ClientGoneError())
         self._login.close()
 
@@ -164,62 +145,68 @@ class ClientConnection(Client):
 
     # -- requests ------------------------------------------------------------------------------------------
 
-    def _take(self, data: bytes) -> Request | None:
-        """Take bytes of the client, and return the head of a request if one begins."""
-        side = self.side
-        state = side.state
-        if state is _TUNNEL:
-            if self.replica is not None:
-                self.replica.send(data, None)
-                self.tunnel_alive()
-        elif (state is _IDLE or state is _HEAD) and self._begins_http2(data):
-            self._go_on_with_http2(side.take_back() + data)
-        elif state is _CLOSING:
-            self._linger()  # the bytes are dropped
-        elif state is not _CLOSED:
-            request = self._handle(side.receive(data))
-            if side.state is _HEAD and state is not _HEAD:
-                self.deadline = self.lane.now + self.lane.limits.head_timeout
-            elif state is _REST:
-                self._rest_received()
-            return request
-        return None
-
-    def _handle(self, received: Received[Request]) -> Request | None:
-        request = received.request if received.error is None else None
-        if request is not None:
-            self.take(request, received.body, received.trailers if received.whole else None)
-        elif received.error is None and (received.body or received.whole):
-            self.body_came(received.body, received.trailers if received.whole else None)
-        if received.error is not None:
-            self._refuse(received.error)
-        if request is None:
+    def _read_request(self, data: bytes) -> Request | None:
+        """Take bytes between two requests, and return the next one if its head is whole."""
+        side, before = self.side, self.side.state
+        if not self._served and self._begins_http2(data):
+            self._go_on_with_http2(side.leave(CLOSED) + data)
+            return None
+        try:
+            request = side.read_request(data)
+        except LoadBalancerError as error:
+            self._refuse(error)
+            return None
+        if side.state is HEAD and before is IDLE:
+            self.deadline = self.lane.now + self.lane.limits.head_timeout
+        if side.unread or self.transport.held:
             self.regulate()
         return request
+
+    def _go_on(self, data: bytes) -> None:
+        """Take bytes that come after the head of a request."""
+        side, state = self.side, self.side.state
+        if state is BODY or state is REST:
+            try:
+                part, trailers = side.read_body(data)
+            except LoadBalancerError as error:
+                self._refuse(error)
+                return
+            if state is REST:
+                self._rest_received()
+            elif part or trailers is not None:
+                self.body_came(part, trailers)
+        elif state is ANSWER:
+            side.keep(data)
+        elif state is CLOSING:
+            self._linger()  # the bytes are dropped
+        elif self.replica is not None:  # a tunnel
+            self.replica.send(data, None)
+            self.tunnel_alive()
+        if side.unread:
+            self.regulate()
+
+    def _rest_received(self) -> None:
+        """A part of the rest of an answered request has come, and is dropped."""
+        if self.side.state is REST:
+            self._linger()
+            return
+        self.deadline = self.lane.now + self.lane.limits.idle_timeout
+        if (request := self.next_request()) is not None:
+            self.resume(request)
+        elif self.lane.closing:
+            self.drain()
 
     def next_request(self) -> Request | None:
         """Return the request that the client has sent already, behind the last one."""
         side = self.side
-        if not side.unread:
-            return None
-        request = self._take(b"")
-        if self.half_closed and (side.state is _IDLE or side.state is _HEAD):
+        request = self._read_request(side.unread) if side.state is IDLE else None
+        if self.half_closed and (side.state is IDLE or side.state is HEAD):
             self._close()
         return request
 
-    def _rest_received(self) -> None:
-        """A part of the rest of an answered request has come."""
-        state = self.side.state
-        if state is _REST:
-            self._linger()
-        elif state is _IDLE and self.lane.closing:
-            self._close_when_taken()
-        elif state is _IDLE:
-            self.deadline = self.lane.now + self.lane.limits.idle_timeout
-
     def _begins_http2(self, data: bytes) -> bool:
         """Whether a client without TLS begins to speak HTTP/2 unasked (RFC 9113, section 3.3)."""
-        begun = self.side.begun(data)[: len(PREFACE)]
+        begun = (self.side.begun + data)[: len(PREFACE)]
         begins = begun[:4] == PREFACE[:4] and PREFACE.startswith(begun)
         return begins and self.transport.get_extra_info("ssl_object") is None
 
@@ -230,7 +217,7 @@ class ClientConnection(Client):
             early: The bytes that the client has sent already.
             refusal: Why no request of the connection is served; empty: they are served.
         """
-        self.side.state = _CLOSED
+        self.side.state = CLOSED
         connection = Http2Connection(self.lane, self.peer, self.transport.detach())
         self.lane.exchange(self, connection)
         connection.begin(early)
@@ -242,21 +229,16 @@ class ClientConnection(Client):
 
     def finished(self) -> None:
         """The request in flight is over."""
-        side = self.side
-        writer, lane = self._writer, self.lane
-        if writer is None:
-            keeps = self.request.keep_alive  # the request and its answer were usual
-        else:
-            keeps, self._writer = writer.keeps, None
+        side, lane, keeps = self.side, self.lane, self._writer.keeps
         self.clear()
         self._served = True
-        if side.state is _CLOSED or side.state is _CLOSING:
+        if side.state is CLOSED or side.state is CLOSING:
             return
         if not keeps or lane.closing or (self.half_closed and self.last) or self.transport.is_closing():
             self._close()
             return
         side.answered()
-        if side.state is _IDLE:
+        if side.state is IDLE:
             self.deadline = lane.now + lane.limits.idle_timeout
         else:
             self._linger(LINGER_IN_ALL)
@@ -280,62 +262,42 @@ class ClientConnection(Client):
         """Whether the connection ends after the current answer for a reason outside this answer."""
         return self.lane.closing or (self.half_closed and not self.side.unread)
 
-    @property
-    def login(self) -> Upstream | None:
-        """See `Client.login`."""
-        return self._login.upstream
-
     def keep(self, connection: Replica) -> bool:
         """See `Asker.keep`."""
-        return self.side.state is not _CLOSED and self._login.keep(self.upstream, connection)
+        kept = self.side.state is not CLOSED and self._login.keep(self.upstream, connection)
+        self.login = self._login.upstream
+        return kept
 
     def own_connection(self, upstream: Upstream) -> UpstreamConnection | None:
         """See `Client.own_connection`."""
+        self.login = None
         return self._login.take(upstream)
 
-    def pass_on(self, data: bytes, post: bool) -> None:
-        """See `Client.pass_on`."""
-        if not self.request.keep_alive or ((self.lane.closing or self.half_closed) and self.last):
-            data = data.replace(END_OF_HEAD, b"\r\nconnection: close\r\n\r\n", 1)
-        self.lane.tallies.sent += len(data)
-        if post:
-            self.transport.post(data)
-        else:
-            self.transport.write(data)
-
-    def inform(self, head: AnswerHead) -> None:
+    def inform(self, head: bytes) -> None:
         """See `Client.inform`."""
-        self._write(write_head(head, head.headers))
-
-    def ask_for_body(self) -> None:
-        """See `Client.ask_for_body`."""
-        self._write(CONTINUE)
-
-    def _begin(self) -> AnswerWriter:
-        request = self.request
-        return AnswerWriter(
-            http_1_1=request.version != "1.0", keeps=request.keep_alive, upgrade=request.upgrade
-        )
+        self._write(head + b"\r\n")
 
     def send(self, answered: Answered) -> None:
         """See `Client.send`."""
-        if answered.head is not None:
-            self._writer = self._begin()
-        if self._writer is not None:
-            self._write(self._writer.write(answered, last=self.last or self.awaits_continue))
+        if answered.head is not None and (self.expects_continue or self.lane.closing or self.half_closed):
+            # Who waits for a 100 may omit the body now, so the next bytes are ambiguous.
+            self._writer.keeps &= not self.expects_continue and not self.last
+        data = self._writer.write(self.request, answered)
+        if self.batches and answered.trailers is not None:
+            self.lane.tallies.sent += len(data)
+            self.transport.post(data)
+        else:
+            self._write(data)
 
     def answer(self, ours: Answer) -> None:
         """See `Client.answer`."""
-        self._writer = writer = self._begin()
-        last = self.last or not self.request_whole
-        self._write(
-            writer.own(ours, last=last, head_only=self.read_in_general(self.request).method == "HEAD")
-        )
+        self._writer.keeps &= self.request_whole and self.request.terms.version != "1.0"
+        self.send(as_answered(ours, self.request.method == b"HEAD"))
 
     def break_off(self) -> None:
         """See `Client.break_off`."""
         # An orderly end of the connection might look like the end of the answer.
-        abort(self.transport, reset=self._writer is not None and self._writer.framing is Framing.CLOSE)
+        abort(self.transport, reset=self._writer.until_close)
 
     def give_up(self) -> None:
         """See `Client.give_up`."""
@@ -343,7 +305,7 @@ class ClientConnection(Client):
 
     def switch(self) -> bytes:
         """See `Client.switch`."""
-        early = self.side.switched()
+        early = self.side.leave(ClientState.TUNNEL)
         self.lane.becomes(self, "tunnel")
         self.tunnel_alive()
         self.regulate()
@@ -371,7 +333,7 @@ class ClientConnection(Client):
         """See `Client.regulate`: bytes are read only if they can be passed on, or are dropped."""
         if self.transport.is_closing():
             return
-        pause = self.side.unread or self.must_wait
+        pause = bool(self.side.unread) or self.must_wait
         if pause is not self.transport.held:
             self.transport.hold(pause)
             if pause:
@@ -383,7 +345,7 @@ class ClientConnection(Client):
 
     def defect(self, error: BaseException) -> None:
         """Handle an unforeseen exception of the load balancer itself."""
-        if self.stage is _NONE:
+        if self.stage is NONE:
             self.lane.defect(error)
             self.transport.abort()
         else:
@@ -391,17 +353,16 @@ class ClientConnection(Client):
 
     def _refuse(self, error: LoadBalancerError) -> None:
         """Answer with an error, because the bytes are no request that can be served, and close."""
-        if self.side.state is _REST:
+        if self.side.state is REST:
             self._close()  # the request has been answered
-        elif self.stage is not _NONE:
+        elif self.stage is not NONE:
             # The body of the current request is malformed: the replica must not take it for whole.
             self.fail(error)
         else:
             self.lane.accounting.refused(error.status)
             self._write(
-                own_answer(
+                last_answer(
                     self.lane.services.refusal(error, self.peer.scheme),
-                    close=True,
                     head_only=self.side.head_only,
                 )
             )
@@ -418,10 +379,12 @@ class ClientConnection(Client):
             unread: Whether the client has sent, or may still send, bytes that are not read.
         """
         side = self.side
-        unread = unread or side.state is _BODY or side.state is _REST or self.transport.held or side.unread
+        unread = (
+            unread or side.state is BODY or side.state is REST or self.transport.held or bool(side.unread)
+        )
         if self.transport.is_closing():
             return
-        side.stop_reading()
+        side.leave(CLOSING)
         if not unread:
             self._close_when_taken()
             return
@@ -435,7 +398,7 @@ class ClientConnection(Client):
 
         A new connection has some time for its first request, which may be on its way.
         """
-        if self.side.state is not _IDLE:
+        if self.side.state is not IDLE:
             return
         if self._served:
             self._close_when_taken()
@@ -455,10 +418,10 @@ class ClientConnection(Client):
                 self.transport.abort()
             else:
                 self._linger()
-        elif state is _HEAD:
+        elif state is HEAD:
             seconds = self.lane.limits.head_timeout
             self._refuse(HeadTimeoutError(f"the head of the request did not come within {seconds:g} s"))
-        elif state is _IDLE or state is _REST or state is _CLOSING:
+        elif state is IDLE or state is REST or state is CLOSING:
             self._close_when_taken()  # no reset, because the kernel may still hold a part of the answer
         else:
             self.run_out()

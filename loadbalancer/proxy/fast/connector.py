@@ -2,12 +2,14 @@
 
 import asyncio
 import errno
+import socket
 from abc import ABC, abstractmethod
 from collections import Counter
 from typing import Any, Final, Generic, TypeVar
 
 from loadbalancer.errors import LoadBalancerError, UpstreamLeftError, UpstreamUnreachableError
 from loadbalancer.open_files import Budget, next_number
+from loadbalancer.proxy.accepting import TO_REPLICAS, probe_when_silent
 from loadbalancer.proxy.limits import Limits
 
 LATE_TURNS: Final = 4
@@ -34,8 +36,10 @@ class Connector(ABC, Generic[C, Place]):
 
     def __init__(self, name: str, host: str, port: int, limits: Limits) -> None:
         self.name = name
-        self.opened: Counter[str] | None = None
-        """Where open connections are counted; None: nowhere."""
+        self.opened: Counter[str] = Counter()
+        """Where open connections are counted."""
+        self.own: set[C] = set()
+        """Idle connections that clients keep, because they have logged in there (see `logins`)."""
         self._limits = limits
         self._host = host
         self._port = port
@@ -44,6 +48,22 @@ class Connector(ABC, Generic[C, Place]):
         """The files of its connections have lower numbers."""
         self._obtaining: dict[asyncio.Timeout, LoadBalancerError | None] = {}
         """The time-out of each request that needs a connection, and the error that it raises then."""
+
+    def connected(self, transport: Any) -> None:
+        """A connection is open."""
+        self.opened["replica"] += 1
+        sock = transport.get_extra_info("socket")
+        if sock is not None and sock.family != socket.AF_UNIX:
+            probe_when_silent(sock, TO_REPLICAS)
+
+    def lost(self, connection: C) -> None:
+        """A connection has ended."""
+        self.opened["replica"] -= 1
+        self.own.discard(connection)
+
+    @abstractmethod
+    def give_back(self, connection: C) -> None:
+        """A connection takes another request."""
 
     async def obtain(self) -> Place:
         """Return a new connection, or a used one that becomes idle first.

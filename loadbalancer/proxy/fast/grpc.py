@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 from loadbalancer.answers import Answer
 from loadbalancer.proxy.fast.request_head import Request
-from loadbalancer.proxy.headers import Header, first
+from loadbalancer.proxy.head import Header, value
 
 Code = IntEnum(
     "Code",
@@ -63,9 +63,9 @@ class Call:
     @classmethod
     def of(cls, request: Request) -> "Call | None":
         """Return the call that a request is, or None."""
-        if not _MEDIA_TYPE.fullmatch(first(request.headers, b"content-type") or b""):
+        if not _MEDIA_TYPE.fullmatch(value(request.head, b"content-type")):
             return None
-        match = _TIMEOUT.fullmatch(first(request.headers, b"grpc-timeout") or b"")
+        match = _TIMEOUT.fullmatch(value(request.head, b"grpc-timeout"))
         return cls(int(match[1]) * _UNITS[match[2]] if match is not None else None)
 
 
@@ -75,10 +75,10 @@ def code_of(fields: list[Header]) -> Code | None:
     Args:
         fields: The fields, names in lower case.
     """
-    value = first(fields, b"grpc-status")
-    if value is None:
+    told = dict(fields).get(b"grpc-status")
+    if told is None:
         return None
-    return Code(int(value)) if value.isdigit() and len(value) < 3 and int(value) in _CODES else Code.UNKNOWN
+    return Code(int(told)) if told.isdigit() and len(told) < 3 and int(told) in _CODES else Code.UNKNOWN
 
 
 _CODES = frozenset(Code)
@@ -93,7 +93,7 @@ def may_go_elsewhere(fields: list[Header]) -> bool:
     Args:
         fields: The only block of fields of the answer.
     """
-    pushback = first(fields, b"grpc-retry-pushback-ms")
+    pushback = dict(fields).get(b"grpc-retry-pushback-ms")
     return code_of(fields) is Code.UNAVAILABLE and (pushback is None or pushback.isdigit())
 
 

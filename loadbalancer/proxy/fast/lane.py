@@ -1,8 +1,8 @@
 """The fast lane: accepts clients, and owns the state that their connections share.
 
 It replaces Hypercorn and the ASGI lane on the port of the clients. Hypercorn serves the admin application on
-a private Unix socket, and the lane sends requests for admin paths there as to any other upstream. A usual
-request needs no task, no timer and no lock: one task checks the deadlines of all connections.
+a private Unix socket, and the lane sends requests for admin paths there as to any other upstream. A
+request usually needs no task, no timer and no lock: one task checks the deadlines of all connections.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ from loadbalancer.routing.upstream import Upstream
 from loadbalancer.settings import Settings
 
 TICK = 0.05
-"""Seconds between two readings of the clock, and the time for which a part of a short answer is collected."""
+"""Seconds between two readings of the clock, and the time for which a short message is collected."""
 
 
 class FastLane(Common):
@@ -163,13 +163,12 @@ class FastLane(Common):
         loop = asyncio.get_running_loop()
         swept = 0.0
         while True:
-            owed = len(self.collecting)
             await asyncio.sleep(TICK)
             self.due = self.now
             self.now = now = loop.time()
-            for _ in range(owed):
-                client, request = self.collecting.popleft()
-                client.ticked(request)
+            for client in [client for client, since in self.collecting.items() if since < self.due]:
+                if self.collecting.pop(client, None) is not None:
+                    client.resume(None)
             self._door.tick()
             if now - swept >= self._sweep_every:
                 swept = now

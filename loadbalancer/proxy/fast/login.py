@@ -31,7 +31,7 @@ class Login:
         if connection is None:
             return None
         connection.pool.own.discard(connection)
-        if home is upstream and connection.state is ReplicaState.IDLE and not connection.closing:
+        if home is upstream and connection.side.state is ReplicaState.IDLE and not connection.closing:
             return connection
         connection.transport.close()
         return None

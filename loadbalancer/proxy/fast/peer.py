@@ -3,8 +3,10 @@
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 
-from loadbalancer.proxy.forwarding import Identity, TrustedProxies
-from loadbalancer.proxy.headers import Header
+from loadbalancer.proxy.forwarding import Identity, TrustedProxies, believed_scheme
+from loadbalancer.proxy.head import lines, values, without
+
+_FOR, _PROTO, _HOST = b"x-forwarded-for", b"x-forwarded-proto", b"x-forwarded-host"
 
 
 @dataclass(slots=True)
@@ -18,7 +20,6 @@ class Peer:
         proxies: The trusted proxies.
         name: The name of the load balancer in `Via`; empty: replicas get none.
         hosts: The hosts that requests with HTTP/2 may be for; None: any. See `proxy.hosts`.
-        version: The version of HTTP that it speaks: 1.1, unless a request says 1.0, or 2.
     """
 
     address: str
@@ -27,32 +28,30 @@ class Peer:
     proxies: TrustedProxies
     name: bytes = b""
     hosts: Collection[str] | None = None
-    version: str = "1.1"
     trusted: bool = field(init=False)
     """Whether the peer is a trusted proxy."""
-    forwarded: bytes = field(init=False)
-    """The forwarding headers of the peer's requests, up to the value of `X-Forwarded-Host`. Requests of a
-    trusted proxy do not get them."""
+    identity: Identity = field(init=False)
+    """The client of requests that tell of no other."""
 
     def __post_init__(self) -> None:
         self.trusted = self.proxies.trusts(self.address)
-        self.forwarded = b"x-forwarded-for: %b\r\nx-forwarded-proto: %b\r\nx-forwarded-host: " % (
-            self.address.encode(),
-            self.scheme.encode(),
-        )
-        if self.name:
-            self.forwarded = b"via: %b %b\r\n%b" % (self.version.encode(), self.name, self.forwarded)
+        self.identity = Identity(self.address, self.scheme, via=self.address if self.trusted else "")
 
-    def with_http2(self) -> "Peer":
-        """Return the same peer, which turns out to speak HTTP/2."""
-        return Peer(self.address, self.scheme, self.host, self.proxies, self.name, self.hosts, "2")
+    def forwarding(self, host: bytes) -> bytes:
+        """Return the forwarding headers of such a request for a host."""
+        told = b"x-forwarded-proto: %b\r\nx-forwarded-host: %b\r\n" % (self.scheme.encode(), host)
+        return b"x-forwarded-for: %b\r\n%b" % (self.address.encode(), told) if self.address else told
 
-    def identify(self, headers: list[Header]) -> Identity:
-        """Find out which client has sent a request.
+    def believe(self, head: bytes, host: bytes) -> tuple[bytes, Identity]:
+        """Return the head of a trusted proxy's request as the replica gets it, and its client.
 
-        Args:
-            headers: The headers of the request.
+        `X-Forwarded-For` gets the proxy's address at its end. The scheme and the host are added if they are
+        missing.
         """
-        if not self.trusted:
-            return Identity(self.address, self.scheme, via="")
-        return self.proxies.identify(headers, peer=self.address, scheme=self.scheme)
+        hops = values(head, _FOR)
+        schemes = [*filter(None, values(head, _PROTO))] or [self.scheme.encode()]
+        hosts = [*filter(None, values(head, _HOST))] or [host]
+        told = [(_FOR, b", ".join([*hops, self.address.encode()]))]
+        told += [(_PROTO, one) for one in schemes] + [(_HOST, one) for one in hosts]
+        client, scheme = self.proxies.client(self.address, hops), believed_scheme(schemes[0]) or self.scheme
+        return without(head, (_FOR, _PROTO, _HOST)) + lines(told), Identity(client, scheme, self.address)

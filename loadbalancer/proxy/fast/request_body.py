@@ -3,7 +3,7 @@
 from typing import Final
 
 from loadbalancer.errors import DefectError
-from loadbalancer.proxy.headers import Header
+from loadbalancer.proxy.head import Header
 
 REPLAYED: Final = 64 * 1024
 """Maximum bytes of a body to keep, so that the request can be sent again."""
@@ -12,7 +12,7 @@ REPLAYED: Final = 64 * 1024
 class RequestBody:
     """What has come of a body. Its beginning is kept for another attempt."""
 
-    __slots__ = ("_kept", "_kept_size", "_sending", "received", "repeatable", "trailers")
+    __slots__ = ("_kept", "_sending", "received", "repeatable", "trailers")
 
     def __init__(self) -> None:
         self.received = 0
@@ -24,35 +24,22 @@ class RequestBody:
         self._sending = False
         """Whether a replica gets the parts as they come."""
         self._kept: list[bytes] = []
-        self._kept_size = 0
 
-    @property
-    def whole(self) -> bool:
-        """Whether the whole request has come."""
-        return self.trailers is not None
-
-    @property
-    def may_repeat(self) -> bool:
-        """Whether the whole body is at hand."""
-        return self.trailers is not None and self.repeatable
-
-    def add(self, data: bytes) -> None:
+    def add(self, data: bytes, trailers: list[Header] | None = None) -> None:
         """Keep a part that has come: all of it until there is a replica, then as much as may be repeated."""
         self.received += len(data)
-        if not self.repeatable:
-            return
-        self._kept.append(data)
-        self._kept_size += len(data)
-        if self._sending and self._kept_size > REPLAYED:
-            self._forget()
+        self.trailers = trailers
+        if self._sending and self.received > REPLAYED:
+            self.repeatable, self._kept = False, []
+        elif data:
+            self._kept.append(data)
 
     def begin(self) -> bytes:
         """There is a connection to a replica: return the part that has come."""
         self._sending = True
         data = b"".join(self._kept)
-        self._kept = [data]
-        if self._kept_size > REPLAYED:
-            self._forget()
+        if self.received > REPLAYED:
+            self.repeatable, self._kept = False, []
         return data
 
     def begin_again(self) -> None:
@@ -64,7 +51,3 @@ class RequestBody:
         if not self.repeatable:
             raise DefectError("a request is sent again although a part of it was not kept")
         self._sending = False
-
-    def _forget(self) -> None:
-        self.repeatable = False
-        self._kept = []

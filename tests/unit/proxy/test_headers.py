@@ -4,28 +4,38 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loadbalancer.proxy.headers import (
-    HOP_BY_HOP,
-    MEANT_NAMES,
-    Header,
-    first,
-    may_be_trailer,
-    to_client,
-    to_replica,
-)
-from loadbalancer.proxy.ids import given_id
+from loadbalancer.proxy.fast.answer_head import read_answer_head
+from loadbalancer.proxy.fast.peer import Peer
+from loadbalancer.proxy.fast.request_head import Request
+from loadbalancer.proxy.forwarding import TrustedProxies
+from loadbalancer.proxy.head import Header, fields, lines
+from loadbalancer.proxy.headers import HOP_BY_HOP, MEANT_NAMES, may_be_trailer
+from tests.unit.proxy.fast.rig import read
 
 TRACE = b"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 TOKEN = st.text("abcdefghijklmnopqrstuvwxyzABCXYZ-", min_size=1, max_size=12).map(str.encode)
-VALUE = st.binary(max_size=20)
-ENDS_HERE = HOP_BY_HOP | {b"expect"}
+VALUE = st.binary(max_size=20).map(lambda value: re.sub(rb"[\0-\x1f\x7f]", b"", value).strip())
+ENDS_HERE = HOP_BY_HOP | {b"expect", b"host", b"forwarded", b"traceparent", b"tracestate"}
 END_TO_END = st.lists(st.tuples(TOKEN.filter(lambda name: name.lower() not in ENDS_HERE), VALUE), max_size=10)
 
 
-def forwarded(
-    headers: list[Header], client: str = "192.0.2.1", scheme: str = "http", via: str = ""
-) -> list[Header]:
-    return to_replica(headers, client=client, scheme=scheme, request_id="made-up", trace=TRACE, via=via)
+def request(headers: list[Header], client: str = "192.0.2.1", scheme: str = "http", via: str = "") -> Request:
+    """Read a request with these headers, and with Host if they lack it. `via`: a trusted proxy sends it."""
+    peer = Peer(via or client, scheme, bytes, TrustedProxies([via] if via else []))
+    host = b"" if values(headers, b"host") else b"Host: h\r\n"
+    return read(b"GET / HTTP/1.1\r\n%b%b\r\n" % (lines(headers), host), peer)
+
+
+def forwarded(headers: list[Header], **peer: str) -> list[Header]:
+    return fields(request(headers, **peer).outgoing)
+
+
+def to_client(headers: list[Header]) -> list[Header]:
+    return fields(read_answer_head(b"HTTP/1.1 103 Hint\r\n%b\r\n" % lines(headers), False).outgoing)
+
+
+def first(headers: list[Header], name: bytes) -> bytes | None:
+    return next(iter(values(headers, name)), None)
 
 
 def values(headers: list[Header], name: bytes) -> list[bytes]:
@@ -51,9 +61,11 @@ def test_what_connection_names_is_dropped_whatever_its_case(headers: list[Header
 
 @pytest.mark.parametrize("name", sorted(HOP_BY_HOP))
 def test_hop_by_hop_headers_are_dropped_both_ways(name: bytes) -> None:
-    sent = [(name.title(), b"x"), (b"Kept", b"y")]
+    sent = [(name.title(), b"Chunked"), (b"Kept", b"y")]
     assert to_client(sent) == [(b"Kept", b"y")]
-    assert first(forwarded(sent), name) is None
+    assert first(forwarded(sent), name) == (b"chunked" if name == b"transfer-encoding" else None), (
+        "or our own"
+    )
 
 
 def test_the_upgrade_to_http_2_goes_with_its_settings() -> None:  # RFC 9113, section 3.1
@@ -122,7 +134,7 @@ OURS = [
     (b"x-forwarded-for", b"192.0.2.1"),
     (b"x-forwarded-proto", b"http"),
     (b"x-forwarded-host", b"h"),
-    (b"x-request-id", b"made-up"),
+    (b"x-request-id", b"made-up-id"),
     (b"traceparent", TRACE),
 ]
 
@@ -150,14 +162,13 @@ KNOWN = st.sampled_from(
 
 @given(st.one_of(ANY_NAME, KNOWN, st.tuples(KNOWN, ANY_NAME).map(b"".join)))
 def test_what_the_regular_expression_does_not_find_goes_on_as_it_is(name: bytes) -> None:
-    passes = (name, b"1") in forwarded([(name, b"1")])
+    value = b"Chunked" if name == b"transfer-encoding" else b"1"
+    passes = (name, value) in forwarded([(name, value)])
     exempt = name.lower() in (b"host", b"content-length", b"x-request-id", b"tracestate")  # matched, but kept
     assert bool(MEANT.fullmatch(name)) == (not passes or exempt)
 
 
-@pytest.mark.parametrize(
-    ("scheme", "told"), [("http", b"http"), ("https", b"https"), ("ws", b"http"), ("wss", b"https")]
-)
+@pytest.mark.parametrize(("scheme", "told"), [("http", b"http"), ("https", b"https")])
 def test_the_scheme_is_told_as_the_client_spoke(scheme: str, told: bytes) -> None:
     sent = [(b"X-Forwarded-Proto", b"gopher")]
     assert values(forwarded(sent, scheme=scheme), b"x-forwarded-proto") == [told]
@@ -172,14 +183,10 @@ def test_an_unknown_client_is_not_made_up() -> None:
 
 
 def test_a_trusted_proxys_forwarding_headers_pass() -> None:
-    told = [(name, value) for name, value in CLAIMED if name.lower() != b"x-forwarded-for"]
-    assert forwarded([*CLAIMED, (b"Host", b"h")], client="203.0.113.8", via="10.0.0.1") == [
-        *told,
-        (b"Host", b"h"),
-        (b"x-forwarded-for", b"203.0.113.7, 203.0.113.8, 10.0.0.1"),
-        (b"x-request-id", b"made-up"),
-        (b"traceparent", TRACE),
-    ]
+    told = [(name.lower(), value) for name, value in CLAIMED if name.lower() != b"x-forwarded-for"]
+    hops = (b"x-forwarded-for", b"203.0.113.7, 203.0.113.8, 10.0.0.1")
+    got = [(name.lower(), value) for name, value in forwarded(CLAIMED, via="10.0.0.1")]
+    assert sorted(got) == sorted([*told, (b"host", b"h"), hops, *OURS[3:]])
 
 
 def test_what_a_trusted_proxy_does_not_tell_is_added() -> None:
@@ -201,17 +208,16 @@ def test_a_trusted_proxy_may_have_passed_a_strangers_on(header: Header) -> None:
 
 
 def test_a_request_id_is_added_only_when_there_is_none() -> None:
-    assert first(forwarded([]), b"x-request-id") == b"made-up"
+    assert first(forwarded([]), b"x-request-id") == b"made-up-id"
     assert values(forwarded([(b"X-Request-ID", b"7")]), b"x-request-id") == [b"7"]
 
 
 def test_an_empty_request_id_is_none_and_there_is_only_one() -> None:
     empty = (b"X-Request-Id", b" ")
-    assert values(forwarded([empty]), b"x-request-id") == [b"made-up"]
+    assert values(forwarded([empty]), b"x-request-id") == [b"made-up-id"]
     several = [empty, (b"X-Request-Id", b"7"), (b"x-request-id", b"8"), (b"Connection", b"x-request-id")]
     assert values(forwarded(several), b"x-request-id") == [b"7"]
-    lower = [(name.lower(), value) for name, value in several]
-    assert given_id(lower) == "7", "the one that is logged and hashed"
+    assert request(several).request_id == "7", "the one that is logged and hashed"
 
 
 # -- traces ------------------------------------------------------------------------------------------
@@ -225,7 +231,7 @@ def test_a_request_has_one_traceparent() -> None:
 
 def test_tracestate_passes_only_with_its_trace() -> None:
     state = [(b"Tracestate", b"a=1"), (b"tracestate", b"b=2")]
-    other = TRACE.replace(b"0af", b"fff")
+    other = TRACE.replace(b"0af", b"zzz")
     assert values(forwarded([(b"traceparent", TRACE), *state]), b"tracestate") == [b"a=1", b"b=2"]
     for parents in ([], [other], [TRACE, TRACE], [b""]):
         sent = [(b"traceparent", parent) for parent in parents]

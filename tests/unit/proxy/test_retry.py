@@ -7,7 +7,9 @@ from loadbalancer.errors import (
     UpstreamTimeoutError,
     UpstreamUnreachableError,
 )
-from loadbalancer.proxy.retry import IDEMPOTENT, RetryBudget, is_idempotent, may_repeat
+from loadbalancer.proxy.head import Header, lines
+from loadbalancer.proxy.retry import IDEMPOTENT, RetryBudget, may_repeat
+from tests.unit.proxy.fast.rig import read
 
 
 @pytest.mark.parametrize("idempotent", [True, False])
@@ -29,10 +31,14 @@ def test_what_was_answered_or_timed_out_is_not_repeated(error: UpstreamError) ->
     assert not may_repeat(error, idempotent=True, body_at_hand=True)
 
 
+def is_idempotent(method: bytes, headers: list[Header]) -> bool:
+    return read(b"%b / HTTP/1.1\r\nHost: x\r\n%b\r\n" % (method, lines(headers))).idempotent
+
+
 def test_a_request_is_idempotent_by_its_method_or_by_its_key() -> None:
     key = [(b"idempotency-key", b"8e03978e")]
     assert all(is_idempotent(method, []) for method in IDEMPOTENT)
-    for method in ("POST", "PATCH", "BREW"):
+    for method in (b"POST", b"PATCH", b"LOCK"):
         assert is_idempotent(method, key)
         assert not is_idempotent(method, [])
         assert not is_idempotent(method, [(b"idempotency-key", b" ")]), "an empty key is no key"

@@ -277,7 +277,7 @@ async def test_a_replica_that_came_before_the_wait_began_is_seen() -> None:
     """It enters the rotation between `first` and `wait`. The fast lane calls `wait` in a later turn."""
     source = Source()
     routing, begun = router(source, size=0), now()
-    assert routing.first("key") is None
+    assert routing.begin(Route("key")) is None
     source.publish(upstream(7))
     assert (await routing.wait(Route("key"))).hostname == "S7"
     assert now() == begun

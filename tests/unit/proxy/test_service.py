@@ -98,4 +98,4 @@ def test_replicas_do_not_get_the_prefix_of_their_service(target: bytes, asked: b
     assert prefix.without(target) == asked
     head = b"GET %b HTTP/1.1\r\nHost: a\r\nX-Forwarded-Prefix: /mine\r\nA: b\r\n\r\n"
     told = b"GET %b HTTP/1.1\r\nx-forwarded-prefix: /api\r\nHost: a\r\nA: b\r\n\r\n"
-    assert prefix.in_head(head % target, target) == told % asked
+    assert prefix.in_head(head % target, forwarded=True) == told % asked

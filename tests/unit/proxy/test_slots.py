@@ -148,13 +148,12 @@ async def test_a_newcomer_does_not_pass_those_that_wait() -> None:
     fleet = Fleet(replicas=1, limit=1)
     first, second = fleet.ask_later("first"), fleet.ask_later("second")
     await pass_time(0.1)
-    assert fleet.router.first("key") is None
+    assert fleet.router.begin(Route("key")) is None
     await first
     # The slot is free for a moment, but it belongs to the second.
-    assert fleet.router.first("key") is None
     assert fleet.router.begin(Route("key")) is None
     await second
-    assert fleet.router.first("key") is fleet.upstreams[0]
+    assert fleet.router.begin(Route("key")) is fleet.upstreams[0]
 
 
 @scenario

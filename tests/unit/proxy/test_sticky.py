@@ -4,10 +4,10 @@ import asyncio
 import random
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from loadbalancer.errors import PausedError, UpstreamRefusedError
+from loadbalancer.proxy.head import Header, fields
+from loadbalancer.proxy.head import lines as written
 from loadbalancer.proxy.retry import RetryBudget
 from loadbalancer.proxy.route import Route
 from loadbalancer.proxy.router import Router
@@ -36,6 +36,19 @@ def published(*members: Upstream) -> Publication:
     return Publication(make_snapshot(members), lambda: True)
 
 
+def head_of(headers: list[Header]) -> bytes:
+    return b"GET / HTTP/1.1\r\n" + written(headers)
+
+
+def route_of(key: str, headers: list[Header]) -> Route:
+    return Route(key, Sticky("seat").values(head_of(headers)))
+
+
+def cookies(router: Router, route: Route, upstream: Upstream, scheme: str) -> list[Header]:
+    """Return the headers that an answer gets."""
+    return fields(router.keep(route, upstream, scheme, b"HTTP/1.1 200 OK\r\n"))
+
+
 def cookie(hostname: str) -> list[tuple[bytes, bytes]]:
     return [(b"cookie", b"seat=" + cookie_value(hostname))]
 
@@ -52,41 +65,35 @@ def cookie(hostname: str) -> list[tuple[bytes, bytes]]:
         ([f"seat={VALUE}0", f"seat={VALUE.upper()}", f"seat={VALUE} x", "seat", "seat=", ";;;"], []),
     ],
 )
-def test_values_are_found_in_headers_and_in_heads(lines: list[str], values: list[str]) -> None:
+def test_values_are_found_in_a_head(lines: list[str], values: list[str]) -> None:
     sticky = Sticky("seat")
-    expected = tuple(value.encode() for value in values)
-    assert sticky.values([(b"cookie", line.encode()) for line in lines]) == expected
+    expected = [value.encode() for value in values]
     head = "GET / HTTP/1.1\r\nHost: x\r\n" + "".join(f"Cookie: {line}\r\n" for line in lines) + "X: y\r\n\r\n"
-    assert sticky.values_in(head.encode()) == expected
-
-
-@given(st.lists(st.text('seat=; \t"0fX,', max_size=40), max_size=3))
-def test_both_ways_of_reading_agree(lines: list[str]) -> None:
-    sticky = Sticky("seat")
-    head = "GET / HTTP/1.1\r\n" + "".join(f"cookie: {line}\r\n" for line in lines) + "\r\n"
-    fields = [(b"cookie", line.encode().strip(b" \t")) for line in lines]
-    assert sticky.values_in(head.encode()) == sticky.values(fields)
+    assert sticky.values(head.encode()) == expected
 
 
 def test_the_number_of_values_is_bounded() -> None:
     assert (
-        len(Sticky("seat").values([(b"cookie", b"; ".join([b"seat=" + VALUE.encode()] * 99))])) == MAX_VALUES
+        len(Sticky("seat").values(head_of([(b"cookie", b"; ".join([b"seat=" + VALUE.encode()] * 99))])))
+        == MAX_VALUES
     )
 
 
 def test_a_name_with_signs_of_regular_expressions_is_taken_literally() -> None:
-    assert Sticky("a.b*").values([(b"cookie", f"axb={VALUE}; a.b*={VALUE}".encode())]) == (VALUE.encode(),)
+    assert Sticky("a.b*").values(head_of([(b"cookie", f"axb={VALUE}; a.b*={VALUE}".encode())])) == [
+        VALUE.encode()
+    ]
 
 
 async def test_a_client_stays_whatever_the_load() -> None:
     one, two, three = members = upstreams()
     router = sticky_router(published(*members))
     for _ in range(50):
-        route = router.route("key", cookie("S2"), "")
+        route = route_of("key", cookie("S2"))
         assert router.begin(route) is two
         two.acquire()
-        assert router.cookies(route, two, "http") == []
-    assert {router.begin(router.route(f"key {number}", [], "")) for number in range(100)} == {one, three}
+        assert cookies(router, route, two, "http") == []
+    assert {router.begin(route_of(f"key {number}", [])) for number in range(100)} == {one, three}
 
 
 async def test_a_client_without_a_replica_in_rotation_gets_a_cookie() -> None:
@@ -94,67 +101,64 @@ async def test_a_client_without_a_replica_in_rotation_gets_a_cookie() -> None:
     source = published(one, two)
     router = sticky_router(source)
     for headers in ([], cookie("S3"), cookie("unknown")):
-        route = router.route("key", headers, "")
+        route = route_of("key", headers)
         picked = router.begin(route)
         assert picked in (one, two)
         assert picked is not None
-        name, value = router.cookies(route, picked, "http")[0]
+        name, value = cookies(router, route, picked, "http")[0]
         assert (name, value.split(b";")[0]) == (b"set-cookie", b"seat=" + cookie_value(picked.hostname))
         assert b"Secure" not in value
-        for scheme in ("https", "wss"):
-            assert router.cookies(route, picked, scheme)[0][1].endswith(b"; SameSite=Lax; Secure")
+        assert cookies(router, route, picked, "https")[0][1].endswith(b"; SameSite=Lax; Secure")
     source.publish(make_snapshot([one, two, three]))
-    assert router.begin(router.route("key", cookie("S3"), "")) is three
+    assert router.begin(route_of("key", cookie("S3"))) is three
 
 
 async def test_of_several_cookies_the_first_in_rotation_counts() -> None:
     one, two, _ = upstreams()
     router = sticky_router(published(one, two))
     headers = [*cookie("S3"), *cookie("S2"), *cookie("S1")]
-    assert router.begin(router.route("key", headers, "")) is two
+    assert router.begin(route_of("key", headers)) is two
 
 
 async def test_after_a_failure_elsewhere_a_client_keeps_its_replica() -> None:
     one, two, three = upstreams()
     source = published(one, two, three)
     router = sticky_router(source)
-    route = router.route("key", cookie("S1"), "")
+    route = route_of("key", cookie("S1"))
     assert router.begin(route) is one
     assert router.may_go_on(route, one, UpstreamRefusedError("refused"), repeatable=True)
     another = router.pick(route)
     assert another in (two, three)
     assert another is not None
-    assert router.cookies(route, another, "http") == []
+    assert cookies(router, route, another, "http") == []
     source.publish(make_snapshot([two, three]))
-    assert router.cookies(route, another, "http") != [], "its replica has left the rotation meanwhile"
+    assert cookies(router, route, another, "http") != [], "its replica has left the rotation meanwhile"
 
 
 async def test_a_replacement_under_the_hostname_keeps_the_clients() -> None:
     old, other, _ = upstreams()
     source = published(old, other)
     router = sticky_router(source)
-    assert router.begin(router.route("key", cookie("S1"), "")) is old
+    assert router.begin(route_of("key", cookie("S1"))) is old
     new = Upstream("S1", 1, "fake", 7)
     source.publish(make_snapshot([new, other]))
-    route = router.route("key", cookie("S1"), "")
+    route = route_of("key", cookie("S1"))
     assert router.begin(route) is new
-    assert router.cookies(route, new, "http") == []
-    assert router.cookies(route, old, "http") == [], "an answer of the old one is of the same hostname"
+    assert cookies(router, route, new, "http") == []
+    assert cookies(router, route, old, "http") == [], "an answer of the old one is of the same hostname"
 
 
 async def test_a_replica_that_takes_no_new_requests_gets_none_of_its_clients() -> None:
     one, two, three = members = upstreams()
     router = sticky_router(published(*members))
     one.share = 0.5
-    assert router.begin(router.route("key", cookie("S1"), "")) is one, (
-        "an overloaded replica keeps its clients"
-    )
+    assert router.begin(route_of("key", cookie("S1"))) is one, "an overloaded replica keeps its clients"
     one.share = 0.0
-    route = router.route("key", cookie("S1"), "")
+    route = route_of("key", cookie("S1"))
     another = router.begin(route)
     assert another in (two, three)
     assert another is not None
-    assert router.cookies(route, another, "http") != []
+    assert cookies(router, route, another, "http") != []
 
 
 # -- pauses ---------------------------------------------------------------------------------------------
@@ -166,8 +170,8 @@ async def test_nobody_is_picked_in_a_pause_and_it_ends_by_itself() -> None:
     source, over = published(one), []
     router = sticky_router(source)
     source.pause(now() + 10, lambda: over.append(now()))
-    assert router.first("key") is router.first_at_home([cookie_value("S1")]) is None
-    assert router.begin(router.route("key", cookie("S1"), "")) is None
+    assert router.begin(Route("key")) is None
+    assert router.begin(route_of("key", cookie("S1"))) is None
     waiting = asyncio.create_task(router.wait(Route("key")))
     await pass_time(5)
     source.publish(make_snapshot([two]))

@@ -55,6 +55,7 @@ def line(*records: RequestRecord, combined: bool = False) -> str:
     log = AccessLog(file, combined=combined, wall=lambda: NOW)
     for record in records:
         log.write(record)
+    log.settle()
     return file.lines[-1]
 
 
@@ -100,29 +101,6 @@ def test_no_value_breaks_a_line(agent: bytes, referer: bytes, target: str, reque
     read = json.loads(as_json)
     assert (read["target"], read["request_id"]) == (target, request_id)
     assert COMBINED.fullmatch(line(record, combined=True))
-
-
-@pytest.mark.parametrize("version", ["1.1", "2"])
-@pytest.mark.parametrize("combined", [False, True])
-@given(st.binary().filter(lambda value: not set(value) & set(b"\r\n\0")), st.sampled_from('ab"\\%'))
-def test_the_line_of_a_usual_request_is_that_of_its_record(
-    version: str, combined: bool, agent: bytes, odd: str
-) -> None:
-    agent = agent.strip(b" \t")
-    file = Lines()
-    log = AccessLog(file, combined=combined, wall=lambda: NOW)
-    packet = (
-        f"GET /{odd} HTTP/1.1\r\nhOST: shop.example\r\nX: user-agent: no\r\nUSER-AGENT:".encode()
-        + agent
-        + b"\r\nContent-Length: 3\r\n\r\n\nReferer: no\r"
-    )
-    answer = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
-    log.usual(
-        (packet, version, answer, 200, USUAL.client, USUAL.request_id, USUAL.trace, "Server-1", 0.25, NOW)
-    )
-    log.settle()
-    log.write(replace(USUAL, target=f"/{odd}", version=version, agent=agent, received=13, sent=2))
-    assert file.lines[0] == file.lines[1]
 
 
 def test_the_phases_are_those_of_the_last_attempt() -> None:

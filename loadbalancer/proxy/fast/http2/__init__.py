@@ -32,7 +32,6 @@ Pure:
 - `hpack`: their compression.
 - `fields`: the fields in them.
 - `request`: a request, made of fields.
-- `answer`: an answer, made of fields.
 - `stream`: the state and the windows of one stream.
 - `streams`: those of a connection.
 - `output`: frames that wait.
@@ -45,6 +44,5 @@ With sockets:
 - `connection`: of a client.
 - `client_stream`: one request on it.
 - `pool`: the connections to one replica.
-- `replica_connection`: one of them.
-- `replica_stream`: one request on it.
+- `replica_connection`: one of them, and the requests on it.
 """

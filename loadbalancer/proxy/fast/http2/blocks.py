@@ -14,7 +14,7 @@ from loadbalancer.proxy.fast.http2.frames import (
     unpadded,
     wrong,
 )
-from loadbalancer.proxy.headers import Header
+from loadbalancer.proxy.head import Header
 
 MAX_CONTINUATIONS: Final = 32
 """Maximum number of CONTINUATION frames of one block (CVE-2024-27316). Usual clients send none."""

@@ -1,48 +1,49 @@
 """The client's side of an HTTP/2 connection, without I/O: the client opens streams, and requests come in."""
 
-from collections.abc import Callable
 from typing import Final
 
 from loadbalancer.errors import BodyTooLargeError, LoadBalancerError
-from loadbalancer.proxy.fast.bodies import Framing
-from loadbalancer.proxy.fast.client_side import Received
 from loadbalancer.proxy.fast.http2.abuse import Tokens
 from loadbalancer.proxy.fast.http2.blocks import Block, Blocks
 from loadbalancer.proxy.fast.http2.fields import MalformedError
 from loadbalancer.proxy.fast.http2.frames import ErrorCode, Setting, StreamFailedError, wrong
 from loadbalancer.proxy.fast.http2.output import FIRST_WINDOW, Output
-from loadbalancer.proxy.fast.http2.request import as_http1, read_request
+from loadbalancer.proxy.fast.http2.request import Http2Reader
 from loadbalancer.proxy.fast.http2.side import Http2Side, SideState
-from loadbalancer.proxy.fast.http2.stream import Stream, StreamState
+from loadbalancer.proxy.fast.http2.stream import OPEN, RECEIVED, SENT, Stream
 from loadbalancer.proxy.fast.http2.streams import Streams
-from loadbalancer.proxy.fast.peer import Peer
-from loadbalancer.proxy.fast.quick import AnyRequest, UsualRequest
-from loadbalancer.proxy.fast.request_head import Request
-from loadbalancer.proxy.headers import Header
-from loadbalancer.proxy.ids import Ids
-from loadbalancer.proxy.limits import Limits
+from loadbalancer.proxy.fast.request_head import Request, RequestReader
+from loadbalancer.proxy.head import Header
 
 MAX_STREAMS: Final = 128
 """Maximum number of streams at once, as nginx has it. More wait at the client."""
+
+
+class Received:
+    """The parts of a request that have come at once, in this order."""
+
+    __slots__ = ("body", "error", "head_only", "request", "trailers")
+
+    def __init__(self) -> None:
+        self.request: Request | None = None
+        self.body = b""
+        self.trailers: list[Header] | None = None
+        """The fields after the body, if the request is whole now."""
+        self.error: LoadBalancerError | None = None
+        """The reason why the request is refused."""
+        self.head_only = False
+        """Whether a head that is refused has the method HEAD, so that its answer has no body."""
 
 
 class Http2ClientSide(Http2Side):
     """The client's side of one connection.
 
     Args:
-        peer: The peer of the connection.
-        limits: The bounds of a request.
-        ids: Gives requests their ids.
-        read_usual: Reads the bytes of a request in HTTP/1.1, if it is usual: see `Common.read_usual`.
+        reader: Makes its requests.
     """
 
-    def __init__(
-        self,
-        peer: Peer,
-        limits: Limits,
-        ids: Ids,
-        read_usual: Callable[[bytes, Peer], UsualRequest | None] = lambda packet, peer: None,
-    ) -> None:
+    def __init__(self, reader: RequestReader) -> None:
+        limits = reader.limits
         ours = {
             Setting.MAX_CONCURRENT_STREAMS: MAX_STREAMS,
             Setting.MAX_HEADER_LIST_SIZE: limits.head,
@@ -53,13 +54,11 @@ class Http2ClientSide(Http2Side):
         super().__init__(
             SideState.PREFACE, output, ours, Streams(output, MAX_STREAMS, FIRST_WINDOW), Tokens(), blocks
         )
-        self._peer = peer.with_http2()
         self._limits = limits
-        self._ids = ids
-        self._read_usual = read_usual
-        self._came: dict[Stream, Received[AnyRequest]] = {}
+        self._reader = Http2Reader(reader)
+        self._came: dict[Stream, Received] = {}
 
-    def receive(self, data: bytes, now: float) -> dict[Stream, Received[AnyRequest]]:
+    def receive(self, data: bytes, now: float) -> dict[Stream, Received]:
         """Read bytes of the connection, and return what has come of each request.
 
         Args:
@@ -77,14 +76,14 @@ class Http2ClientSide(Http2Side):
         return self.streams.last
 
     def _all_sent(self, stream: Stream) -> None:
-        if stream.state is StreamState.OPEN and not stream.tunnel:
+        if stream.state is OPEN and not stream.tunnel:
             # RFC 9113, section 8.1, allows a reset now. But curl 7 drops an answer that it reads with one.
-            stream.state = StreamState.SENT
+            stream.state = SENT
             self.streams.drop(stream, ends=False)
         else:
             self.streams.close(stream, ErrorCode.NO_ERROR)
 
-    def _of(self, stream: Stream) -> Received[AnyRequest]:
+    def _of(self, stream: Stream) -> Received:
         """Return what has come of a request just now."""
         received = self._came.get(stream)
         if received is None:
@@ -95,14 +94,16 @@ class Http2ClientSide(Http2Side):
         limit, size = self._limits.body, len(data)
         if limit and stream.size > limit and not stream.tunnel:
             if stream.size - size <= limit:  # else it is refused already
-                self._of(stream).error = BodyTooLargeError(limit)
+                refused = self._of(stream)
+                refused.error = BodyTooLargeError(limit)
+                refused.head_only |= refused.request is not None and refused.request.method == b"HEAD"
             self.streams.consumed(stream, size)
             return
         received = self._of(stream)
         if data:
             self._bodies.setdefault(stream, []).append(data)
         if trailers is not None:
-            received.whole, received.trailers = True, trailers
+            received.trailers = trailers
 
     def _broken(self, stream: Stream, code: int) -> None:
         """The state of the stream tells it."""
@@ -122,31 +123,18 @@ class Http2ClientSide(Http2Side):
             raise StreamFailedError(block.stream, ErrorCode.REFUSED_STREAM)
         if block.failed is not None:
             raise StreamFailedError(block.stream, block.failed)
-        request: AnyRequest | LoadBalancerError
+        received = Received()
         try:
-            request = self._request(block)
+            received.request = self._reader.read(block.fields, block.ends)
         except MalformedError:
             raise StreamFailedError(block.stream, ErrorCode.PROTOCOL_ERROR) from None
         except LoadBalancerError as error:
-            request = error
-        stream = self.streams.add(block.stream)
+            received.error, received.head_only = error, (b":method", b"HEAD") in block.fields
+        stream, request = self.streams.add(block.stream), received.request
+        self._came[stream] = received
         if block.ends:
-            stream.state = StreamState.RECEIVED
-        if not isinstance(request, UsualRequest):
-            stream.head_only = (b":method", b"HEAD") in block.fields
-        if isinstance(request, LoadBalancerError):
-            self._of(stream).error = request
-            return
-        if isinstance(request, Request):
-            stream.tunnel = bool(request.upgrade)
-            if request.framing is not Framing.CHUNKED and not stream.tunnel:
-                stream.left = request.length
-        received = self._of(stream)
-        received.request, received.whole = request, block.ends
-
-    def _request(self, block: Block) -> AnyRequest:
-        """Read a request. For the errors see `read_request`."""
-        fields, peer = block.fields, self._peer
-        packet = as_http1(fields, peer) if block.ends else None
-        usual = None if packet is None else self._read_usual(packet, peer)
-        return usual or read_request(fields, peer, self._limits, self._ids, whole=block.ends)
+            stream.state, received.trailers = RECEIVED, []
+        elif request is not None and request.upgrade:
+            stream.tunnel = True
+        elif request is not None and not request.chunked:
+            stream.left = request.length

@@ -10,16 +10,15 @@ from typing import Any
 from loadbalancer.proxy.delivery import Ending, has_ended
 from loadbalancer.proxy.fast.batching import SHARE, BatchedTransport
 from loadbalancer.proxy.fast.client import log_pause
-from loadbalancer.proxy.fast.client_side import Received
 from loadbalancer.proxy.fast.common import Common
-from loadbalancer.proxy.fast.http2.client_side import Http2ClientSide
+from loadbalancer.proxy.fast.http2.client_side import Http2ClientSide, Received
 from loadbalancer.proxy.fast.http2.client_stream import ClientStream
 from loadbalancer.proxy.fast.http2.frames import ErrorCode
 from loadbalancer.proxy.fast.http2.shell import Http2Shell
 from loadbalancer.proxy.fast.http2.side import SideState
-from loadbalancer.proxy.fast.http2.stream import Stream, StreamState
+from loadbalancer.proxy.fast.http2.stream import CLOSED, Stream
 from loadbalancer.proxy.fast.peer import Peer
-from loadbalancer.proxy.fast.quick import AnyRequest
+from loadbalancer.proxy.head import Header
 
 
 class _Waiting(Enum):
@@ -49,7 +48,7 @@ class Http2Connection(Http2Shell):
     def __init__(self, lane: Common, peer: Peer, transport: Any) -> None:
         self.lane = lane
         self.peer = peer
-        self._requests = Http2ClientSide(peer, lane.limits, lane.ids, lane.read_usual)
+        self._requests = Http2ClientSide(lane.reader(peer))
         """The side of the connection, which finds the requests."""
         super().__init__(self._requests, transport)
         self._reading = BatchedTransport(transport, lane.batch)
@@ -190,7 +189,7 @@ class Http2Connection(Http2Shell):
 
     # -- within ------------------------------------------------------------------------------------------
 
-    def _guard(self, stream: Stream, received: Received[AnyRequest]) -> None:
+    def _guard(self, stream: Stream, received: Received) -> None:
         try:
             self._handle(stream, received)
         except Exception as error:
@@ -200,22 +199,21 @@ class Http2Connection(Http2Shell):
             else:
                 self.defect(error)
 
-    def _handle(self, stream: Stream, received: Received[AnyRequest]) -> None:
+    def _handle(self, stream: Stream, received: Received) -> None:
         client = self._clients.get(stream)
-        if stream.state is StreamState.CLOSED:
+        if stream.state is CLOSED:
             return  # the client has cancelled the request
         if received.error is not None:
             if client is not None:
                 client.fail(received.error)  # Nothing happens if the request has been answered.
                 return
-            self.lane.accounting.refused(received.error.status)
-            client = self._clients[stream] = ClientStream(self, stream)
-            client.refuse(received.error)
+            client = self._clients[stream] = _Client(self, stream)
+            client.refuse(received.error, received.head_only)
         elif received.request is not None:
-            client = self._clients[stream] = ClientStream(self, stream)
-            client.begin(received.request, received.body, received.trailers if received.whole else None)
+            client = self._clients[stream] = _Client(self, stream)
+            client.begin(received.request, received.body, received.trailers)
         elif client is not None:
-            client.receive(received.body, received.trailers if received.whole else None)
+            client.receive(received.body, received.trailers)
         else:
             self.consumed(stream)
 
@@ -230,7 +228,7 @@ class Http2Connection(Http2Shell):
     def _moved(self, stream: Stream) -> None:
         client = self._clients.get(stream)
         if client is not None:
-            client.moved()
+            client.moved(stream.held)
 
     def _flushed(self) -> None:
         self._drop_closed()
@@ -285,3 +283,34 @@ class Http2Connection(Http2Shell):
                 client.cancel()
             except Exception as error:
                 self.lane.defect(error)
+
+
+class _Client(ClientStream):
+    """One request of a connection."""
+
+    def __init__(self, connection: Http2Connection, stream: Stream) -> None:
+        super().__init__(connection.lane)
+        self._connection = connection
+        self._stream = stream
+
+    @property
+    def gone(self) -> bool:
+        return self._connection.gone
+
+    @property
+    def lingers(self) -> bool:
+        return self._stream.lingers
+
+    def _write(self, head: bytes, body: bytes, trailers: list[Header] | None) -> None:
+        connection, stream = self._connection, self._stream
+        stream.send(connection.side.writer.write(head) if head else b"", body, trailers)
+        connection.flush_soon()
+        if trailers is None and stream.held and not self.write_held:
+            self.hold(True)
+
+    def reset(self, code: ErrorCode) -> None:
+        self._connection.reset(self._stream, code)
+
+    def regulate(self) -> None:
+        if self._stream.unread and self.takes_more:
+            self._connection.consumed(self._stream)

@@ -6,7 +6,6 @@ before, and costs a few microseconds. The answers are a few bytes longer.
 """
 
 import re
-from collections.abc import Iterable
 from typing import Final
 
 from hpack import HPACKError
@@ -14,7 +13,8 @@ from hpack.table import HeaderTable
 
 from loadbalancer.proxy.fast.http2.frames import ConnectionFailedError, ErrorCode
 from loadbalancer.proxy.fast.http2.hpack import OVERHEAD, Reader, TooLargeError
-from loadbalancer.proxy.headers import HOP_BY_HOP, Header, may_be_trailer
+from loadbalancer.proxy.head import Header
+from loadbalancer.proxy.headers import HOP_BY_HOP, may_be_trailer
 
 NAME: Final = re.compile(rb"[!#$%&'*+.^_`|~0-9a-z-]+")
 """A valid name (RFC 9113, section 8.2.1): a token in lower case."""
@@ -34,6 +34,30 @@ OF_A_CONNECTION: Final = HOP_BY_HOP - {b"te", b"http2-settings"}
 
 class MalformedError(Exception):
     """A block of fields is malformed (RFC 9113, section 8.1.1)."""
+
+
+REMEMBERED: Final = 4096
+"""Bytes of fields that a connection remembers, counted as in the table of HPACK."""
+
+
+class Memory:
+    """What one connection has made of its last fields. Most of them repeat."""
+
+    __slots__ = ("_size", "known")
+
+    def __init__(self) -> None:
+        self.known: dict[object, bytes] = {}
+        self._size = 0
+
+    def keep(self, field: object, made: bytes, size: int) -> bytes:
+        """Remember what was made of a field of so many bytes, and return it. A full memory begins anew."""
+        if size < REMEMBERED // 4:
+            self._size += size + OVERHEAD
+            if self._size > REMEMBERED:
+                self._size = size + OVERHEAD
+                self.known.clear()
+            self.known[field] = made
+        return made
 
 
 class FieldReader:
@@ -100,26 +124,46 @@ _SHORT: Final = [bytes((size,)) for size in range(0x7F)]
 """The lengths of short strings without Huffman code (section 5.2)."""
 
 
-def write_fields(fields: Iterable[Header]) -> bytes:
-    """Write a block of fields.
+def write_field(name: bytes, value: bytes) -> bytes:
+    """Write a field whose name is in lower case."""
+    size = len(value)
+    begin = _NAMES.get(name) or b"\0" + _number(len(name), 7, 0) + name
+    return (
+        _INDEXED.get((name, value)) or begin + (_SHORT[size] if size < 0x7F else _number(size, 7, 0)) + value
+    )
 
-    Args:
-        fields: The fields, names in lower case.
+
+def write_fields(fields: list[Header]) -> bytes:
+    """Write a block of fields whose names are in lower case."""
+    return b"".join([write_field(name, value) for name, value in fields])
+
+
+class HeadWriter(Memory):
+    """Writes the heads of one connection as blocks of fields."""
+
+    __slots__ = ()
+
+    def write(self, head: bytes) -> bytes:
+        """Write the lines of a head (see `proxy.head`): a status line, and headers that HTTP/2 allows."""
+        known = self.known
+        return b"".join([known.get(line) or self._field(line) for line in head.splitlines()])
+
+    def _field(self, line: bytes) -> bytes:
+        name, _, value = (b":status", b"", line[9:12]) if line[:5] == b"HTTP/" else line.partition(b":")
+        name = name.lower()
+        if not name or name in OF_A_CONNECTION:
+            return b""
+        return self.keep(line, write_field(name, value.strip(b" \t")), len(line))
+
+
+def check_field(field: Header) -> None:
+    """Check a header of an answer, or a trailer.
+
+    Raises:
+        MalformedError: It is malformed or forbidden.
     """
-    parts: list[bytes] = []
-    for name, value in fields:
-        indexed = _INDEXED.get((name, value))
-        if indexed is not None:
-            parts.append(indexed)
-            continue
-        known = _NAMES.get(name)
-        size = len(value)
-        length = _SHORT[size] if size < 0x7F else _number(size, 7, 0)
-        if known is not None:
-            parts += (known, length, value)
-        else:
-            parts += (b"\0", _number(len(name), 7, 0), name, length, value)
-    return b"".join(parts)
+    if not NAME.fullmatch(field[0]) or not VALUE.fullmatch(field[1]) or field[0] in OF_A_CONNECTION:
+        raise MalformedError("a field is malformed or forbidden")
 
 
 def read_trailers(fields: list[Header]) -> list[Header]:
@@ -128,7 +172,6 @@ def read_trailers(fields: list[Header]) -> list[Header]:
     Raises:
         MalformedError: A field must not be in trailers.
     """
-    for name, value in fields:
-        if not NAME.fullmatch(name) or not VALUE.fullmatch(value) or name in OF_A_CONNECTION:
-            raise MalformedError("a trailer is malformed or forbidden")
+    for field in fields:
+        check_field(field)
     return [header for header in fields if may_be_trailer(header[0])]

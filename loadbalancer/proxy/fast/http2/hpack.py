@@ -10,7 +10,7 @@ from hpack import HPACKError
 from hpack.huffman_table import HUFFMAN_COMPLETE, HUFFMAN_EMIT_SYMBOL, HUFFMAN_FAIL, HUFFMAN_TABLE
 from hpack.table import HeaderTable
 
-from loadbalancer.proxy.headers import Header
+from loadbalancer.proxy.head import Header
 
 OVERHEAD: Final = 32
 """Bytes that count for each field beside its name and value (section 4.1)."""

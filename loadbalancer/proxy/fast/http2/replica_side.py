@@ -1,14 +1,14 @@
 """The replica's side of an HTTP/2 connection, without I/O: we open streams, and answers come in."""
 
 import math
+import re
 from typing import Final
 
 from loadbalancer.errors import UpstreamClosedError, UpstreamGarbledError, UpstreamUnprocessedError
-from loadbalancer.proxy.fast.bodies import Framing
+from loadbalancer.proxy.fast.answer_head import UNKNOWN, Answered, AnswerHead, status_line
 from loadbalancer.proxy.fast.http2.abuse import Tokens
-from loadbalancer.proxy.fast.http2.answer import read_answer
 from loadbalancer.proxy.fast.http2.blocks import Block, Blocks
-from loadbalancer.proxy.fast.http2.fields import MalformedError
+from loadbalancer.proxy.fast.http2.fields import DIGITS, MalformedError, Memory, check_field, write_fields
 from loadbalancer.proxy.fast.http2.frames import (
     MAX_WINDOW,
     PREFACE,
@@ -18,16 +18,19 @@ from loadbalancer.proxy.fast.http2.frames import (
 )
 from loadbalancer.proxy.fast.http2.output import Output
 from loadbalancer.proxy.fast.http2.side import Http2Side, SideState
-from loadbalancer.proxy.fast.http2.stream import WINDOW, Stream, StreamState
+from loadbalancer.proxy.fast.http2.stream import RECEIVED, WINDOW, Stream
 from loadbalancer.proxy.fast.http2.streams import Streams
-from loadbalancer.proxy.fast.replica_side import MAX_HEAD, Answered
-from loadbalancer.proxy.headers import Header
+from loadbalancer.proxy.fast.replica_side import MAX_HEAD
+from loadbalancer.proxy.head import Header
 
 MAX_STREAMS: Final = 250
 """Maximum number of streams at once on one connection. Most servers allow 100 to 250."""
 
 MAX_HEADERS: Final = 1000
 """Maximum number of headers of an answer."""
+
+_STATUS: Final = re.compile(rb"(?!101)[1-5][0-9][0-9]")
+"""HTTP/2 has no status 101 (RFC 9113, section 8.6)."""
 
 _OF_RULES: Final = frozenset(
     {
@@ -66,6 +69,8 @@ class Http2ReplicaSide(Http2Side):
         self._methods: dict[int, bytes] = {}
         """The method of each stream whose final head has not come."""
         self._name = name
+        self._checked = Memory()
+        """The line of each field."""
         self._came: dict[Stream, Answered] = {}
 
     def receive(self, data: bytes) -> dict[Stream, Answered]:
@@ -85,17 +90,18 @@ class Http2ReplicaSide(Http2Side):
         """Whether streams may be opened, as far as their number allows."""
         return self.state is SideState.OPEN and self.streams.last < MAX_WINDOW - 2
 
-    def ask(self, fields: list[Header]) -> Stream:
+    def ask(self, control: list[Header], lines: bytes = b"") -> Stream:
         """Open a stream, and send the head of a request.
 
         Args:
-            fields: The fields, beginning with `:method`; names in lower case.
+            control: The pseudo-header fields, beginning with `:method` (section 8.3.1).
+            lines: The lines of the other headers.
         """
         streams = self.streams
         streams.last += 2 if streams.last else 1
         stream = streams.add(streams.last, headed=False)
-        self._methods[stream.number] = fields[0][1]
-        stream.send_head(fields)
+        self._methods[stream.number] = control[0][1]
+        stream.send(write_fields(control) + self.writer.write(lines), b"", None)
         return stream
 
     def close(self, stream: Stream) -> None:
@@ -145,7 +151,7 @@ class Http2ReplicaSide(Http2Side):
         if data:
             self._bodies.setdefault(stream, []).append(data)
         if trailers is not None:
-            answered.whole, answered.trailers = True, trailers
+            answered.trailers = trailers
 
     def _broken(self, stream: Stream, code: int) -> None:
         answered = self._of(stream)
@@ -167,23 +173,38 @@ class Http2ReplicaSide(Http2Side):
             return
         method = self._methods[stream.number]
         try:
-            head = read_answer(block.fields, method)
+            head = self._read_head(block.fields, method)
         except MalformedError:
             raise StreamFailedError(stream.number, ErrorCode.PROTOCOL_ERROR) from None
-        if head.status >= 200:
+        if head.terms.status >= 200:
             del self._methods[stream.number]
             stream.headed = True
-            if method == b"CONNECT" and head.status < 300:
+            if method == b"CONNECT" and head.terms.status < 300:
                 stream.tunnel = True
-            elif head.framing is not Framing.CHUNKED:
-                stream.left = (head.length or 0) if head.framing is Framing.LENGTH else 0
+            elif head.length != UNKNOWN:
+                stream.left = head.length
         if block.ends:
             if stream.left or not stream.headed:
                 raise StreamFailedError(stream.number, ErrorCode.PROTOCOL_ERROR)
-            stream.state = StreamState.RECEIVED
+            stream.state = RECEIVED
         answered = self._of(stream)
-        answered.whole = block.ends
-        if head.status >= 200:
-            answered.head, answered.outcome = head, head.status
+        answered.trailers = [] if block.ends else None
+        if head.terms.status >= 200:
+            answered.head, answered.outcome = head, head.terms.status
         else:
-            answered.informational.append(head)
+            answered.informational += (head,)
+
+    def _read_head(self, fields: list[Header], method: bytes) -> AnswerHead:
+        """Make the head of an answer (section 8.3.2). A malformed one must not pass in any form (8.1.1)."""
+        if not fields or fields[0][0] != b":status" or not _STATUS.fullmatch(fields[0][1]):
+            raise MalformedError("the status is missing or malformed")
+        lengths = [value for name, value in fields if name == b"content-length"]
+        if lengths and not DIGITS.fullmatch(b",".join(lengths)):
+            raise MalformedError("content-length is repeated or no number")
+        lines = [self._checked.known.get(field) or self._line(field) for field in fields[1:]]
+        return AnswerHead(status_line(int(fields[0][1])) + b"".join(lines), method == b"HEAD")
+
+    def _line(self, field: Header) -> bytes:
+        check_field(field)
+        line = b"%b: %b\r\n" % field
+        return self._checked.keep(field, line, len(line))

@@ -15,7 +15,7 @@ from enum import Enum, auto
 
 from loadbalancer.proxy.fast.http2.abuse import Tokens
 from loadbalancer.proxy.fast.http2.blocks import Block, Blocks
-from loadbalancer.proxy.fast.http2.fields import MalformedError, read_trailers
+from loadbalancer.proxy.fast.http2.fields import HeadWriter, MalformedError, read_trailers
 from loadbalancer.proxy.fast.http2.frames import (
     ACK,
     END_STREAM,
@@ -38,9 +38,9 @@ from loadbalancer.proxy.fast.http2.frames import (
     wrong,
 )
 from loadbalancer.proxy.fast.http2.output import Output
-from loadbalancer.proxy.fast.http2.stream import Stream, StreamState
+from loadbalancer.proxy.fast.http2.stream import RECEIVED, SENT, Stream
 from loadbalancer.proxy.fast.http2.streams import Streams
-from loadbalancer.proxy.headers import Header
+from loadbalancer.proxy.head import Header
 
 
 class SideState(Enum):
@@ -82,6 +82,7 @@ class Http2Side(ABC):
         self.state = state
         self.output = output
         self.streams = streams
+        self.writer = HeadWriter()
         output.control.insert(0, settings(ours))
         self._tokens = tokens
         self._blocks = blocks
@@ -244,14 +245,14 @@ class Http2Side(ABC):
             streams.give_back(size)
             self._late(number)
             return
-        if stream.state is StreamState.RECEIVED:
+        if stream.state is RECEIVED:
             streams.give_back(size)
             raise StreamFailedError(number, ErrorCode.STREAM_CLOSED)
         stream.receive_window -= size
         stream.unread += size
         if stream.receive_window < 0:
             raise StreamFailedError(number, ErrorCode.FLOW_CONTROL_ERROR)
-        if stream.state is StreamState.SENT:
+        if stream.state is SENT:
             streams.drop(stream, ends=bool(flags & END_STREAM))
             return
         self._body(stream, data, ends=bool(flags & END_STREAM))
@@ -268,7 +269,7 @@ class Http2Side(ABC):
             if stream.left < 0 or (ends and stream.left):
                 raise StreamFailedError(stream.number, ErrorCode.PROTOCOL_ERROR)
         if ends:
-            stream.state = StreamState.RECEIVED
+            stream.state = RECEIVED
         self._body_came(stream, data, [] if ends else None)
 
     def _headers(self, flags: int, number: int, payload: bytes) -> None:
@@ -292,9 +293,9 @@ class Http2Side(ABC):
         self._tokens.take(self._now, "frames of closed streams")
 
     def _trailers(self, stream: Stream, block: Block) -> None:
-        if stream.state is StreamState.RECEIVED:
+        if stream.state is RECEIVED:
             raise StreamFailedError(stream.number, ErrorCode.STREAM_CLOSED)
-        if stream.state is StreamState.SENT and block.ends:
+        if stream.state is SENT and block.ends:
             self.streams.drop(stream, ends=True)
             return
         try:
@@ -303,7 +304,7 @@ class Http2Side(ABC):
             raise StreamFailedError(stream.number, ErrorCode.PROTOCOL_ERROR) from None
         if not block.ends or stream.tunnel or stream.left or block.failed is not None:
             raise StreamFailedError(stream.number, ErrorCode.PROTOCOL_ERROR)
-        stream.state = StreamState.RECEIVED
+        stream.state = RECEIVED
         self._body_came(stream, b"", trailers)
 
     def _priority(self, flags: int, stream: int, payload: bytes) -> None:

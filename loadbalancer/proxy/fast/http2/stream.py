@@ -9,6 +9,7 @@ and have no object.
 
 from collections import deque
 from enum import Enum, auto
+from typing import Final
 
 from loadbalancer.proxy.fast.http2.fields import write_fields
 from loadbalancer.proxy.fast.http2.frames import (
@@ -18,7 +19,7 @@ from loadbalancer.proxy.fast.http2.frames import (
     FrameType,
     field_block,
 )
-from loadbalancer.proxy.headers import Header
+from loadbalancer.proxy.head import Header
 
 WINDOW = 256 * 1024
 """Maximum bytes of a body that a peer may send before the other side takes them: at a round trip of 50 ms, an
@@ -41,6 +42,13 @@ class StreamState(Enum):
     """The stream has ended."""
 
 
+# Members of an enumeration are slow to look up.
+OPEN: Final = StreamState.OPEN
+RECEIVED: Final = StreamState.RECEIVED
+SENT: Final = StreamState.SENT
+CLOSED: Final = StreamState.CLOSED
+
+
 class Stream:
     """One stream.
 
@@ -59,7 +67,6 @@ class Stream:
         "_offset",
         "_ready",
         "_trailers",
-        "head_only",
         "headed",
         "left",
         "number",
@@ -81,7 +88,7 @@ class Stream:
         *,
         headed: bool = True,
     ) -> None:
-        self.state = StreamState.OPEN
+        self.state = OPEN
         self.headed = headed
         self.number = number
         self.send_window = send_window
@@ -94,8 +101,6 @@ class Stream:
         """Bytes that have come and that nobody has taken."""
         self.queued = 0
         """Bytes of a body that wait for the peer."""
-        self.head_only = False
-        """Whether the answer has no body, because the method is HEAD."""
         self.tunnel = False
         """Whether the stream carries another protocol."""
         self._ready = ready
@@ -108,35 +113,24 @@ class Stream:
 
     # -- the message that goes out ----------------------------------------------------------------------
 
-    def send_head(self, fields: list[Header]) -> None:
-        """Send a head, informational or final.
+    def send(self, head: bytes, body: bytes, trailers: list[Header] | None) -> None:
+        """Send parts of the message.
 
         Args:
-            fields: The fields, beginning with the pseudo-header fields; names in lower case.
+            head: The block of a head, informational or final; empty: none.
+            body: A part of the body.
+            trailers: The fields after the body, names in lower case, if the message ends now; else None.
         """
-        self._heads.append(write_fields(fields))
-        self._become_ready()
-
-    def send_body(self, data: bytes) -> None:
-        """Send a part of the body."""
-        if data:
-            self._body.append(data)
-            self.queued += len(data)
-            self._become_ready()
-
-    def send_end(self, trailers: list[Header]) -> None:
-        """End the message.
-
-        Args:
-            trailers: Fields after the body, names in lower case.
-        """
-        if not self._ended:
-            self._ended = True
-            self._trailers = write_fields(trailers)
-            self._become_ready()
-
-    def _become_ready(self) -> None:
-        if self.state is not StreamState.CLOSED:
+        if self._ended or self.state is CLOSED:
+            return
+        if head:
+            self._heads.append(head)
+        if body:
+            self._body.append(body)
+            self.queued += len(body)
+        if trailers is not None:
+            self._ended, self._trailers = True, write_fields(trailers) if trailers else b""
+        if head or body or self._ended:
             self._ready[self.number] = self
 
     @property
@@ -147,7 +141,7 @@ class Stream:
     @property
     def lingers(self) -> bool:
         """Whether the whole answer is sent, and the request has not ended."""
-        return self.state is StreamState.SENT
+        return self.state is SENT
 
     @property
     def begun(self) -> bool:

@@ -11,7 +11,7 @@ from loadbalancer.proxy.fast.http2.frames import (
     wrong,
 )
 from loadbalancer.proxy.fast.http2.output import FIRST_WINDOW, Output
-from loadbalancer.proxy.fast.http2.stream import WINDOW, Stream, StreamState
+from loadbalancer.proxy.fast.http2.stream import CLOSED, RECEIVED, WINDOW, Stream
 
 SHARED: Final = 4 * WINDOW
 """Bytes that the open streams share as their windows, so that a few uploads are fast, and many occupy little
@@ -88,11 +88,11 @@ class Streams:
             stream: The stream.
             size: Number of bytes.
         """
-        if stream.state is StreamState.CLOSED:
+        if stream.state is CLOSED:
             return  # all its bytes were given back when it ended
         stream.unread -= size
         self.give_back(size)
-        if stream.state is not StreamState.RECEIVED:
+        if stream.state is not RECEIVED:
             share = self._share(len(self.open))
             more = share - stream.receive_window - stream.unread
             if more >= share // 2:
@@ -120,7 +120,7 @@ class Streams:
             stream: The stream.
             code: The reason that the peer is told, if the request is not whole.
         """
-        if stream.state is StreamState.RECEIVED and stream.over:
+        if stream.state is RECEIVED and stream.over:
             self._forget(stream, _End.WHOLE)
         else:
             self.reset(stream, code)
@@ -132,7 +132,7 @@ class Streams:
             stream: The stream.
             code: The reason that the peer is told.
         """
-        if stream.state is not StreamState.CLOSED:
+        if stream.state is not CLOSED:
             self._output.control.append(rst_stream(stream.number, code))
             self._forget(stream, _End.RESET_BY_US)
 
@@ -145,7 +145,7 @@ class Streams:
 
     def withdraw(self, stream: Stream) -> None:
         """End a stream that the peer does not know of. RST_STREAM would end the connection (section 6.4)."""
-        if stream.state is not StreamState.CLOSED:
+        if stream.state is not CLOSED:
             self._forget(stream, _End.RESET_BY_US)
 
     def refuse(self, number: int, code: ErrorCode) -> None:
@@ -158,7 +158,7 @@ class Streams:
         self._forget(stream, _End.RESET_BY_PEER)
 
     def _forget(self, stream: Stream, end: _End) -> None:
-        stream.state = StreamState.CLOSED
+        stream.state = CLOSED
         del self.open[stream.number]
         self._output.forget(stream)
         self.give_back(stream.unread)

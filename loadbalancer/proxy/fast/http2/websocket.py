@@ -4,7 +4,7 @@ import base64
 from hashlib import sha1
 
 from loadbalancer.proxy.fast.request_head import Request
-from loadbalancer.proxy.headers import first
+from loadbalancer.proxy.head import value
 
 GUID = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 """Part of the proof that a server speaks the WebSocket protocol (RFC 6455, section 1.3)."""
@@ -16,5 +16,5 @@ def proof(request: Request) -> bytes:
     Args:
         request: The handshake, with its key.
     """
-    key = first(request.headers, b"sec-websocket-key") or b""
+    key = value(request.head, b"sec-websocket-key")
     return base64.b64encode(sha1(key + GUID).digest())  # noqa: S324 - RFC 6455 wants SHA-1

@@ -180,7 +180,7 @@ METHODS = [b"GET", b"POST", b"PUT", b"HEAD", b"OPTIONS", b"DELETE", b"PATCH", b"
 def heads(draw: st.DrawFn) -> bytes:
     """Draw a request of a browser or a tool, with up to three more header lines, and perhaps a body.
 
-    Half of the requests are usual, so that they go the quick way.
+    Half of the requests are usual ones.
     """
     usual = draw(st.booleans())
     base = draw(st.sampled_from([CHROME, CURL] if usual else [CHROME, CURL, FIREFOX])).split(b"\r\n")[:-1]

@@ -9,6 +9,7 @@ import random
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
+from itertools import repeat
 from typing import Any
 
 from structlog.testing import capture_logs
@@ -21,10 +22,10 @@ from loadbalancer.proxy.fast.http2.replica_connection import ReplicaConnection
 from loadbalancer.proxy.fast.lane import FastLane
 from loadbalancer.proxy.fast.peer import Peer
 from loadbalancer.proxy.fast.pool import Pool
-from loadbalancer.proxy.fast.request_head import Request, read_head
+from loadbalancer.proxy.fast.request_head import Request, RequestReader
 from loadbalancer.proxy.fast.upstream import UpstreamConnection
 from loadbalancer.proxy.forwarding import TrustedProxies
-from loadbalancer.proxy.ids import KnownIds
+from loadbalancer.proxy.ids import Ids
 from loadbalancer.proxy.limits import Limits
 from loadbalancer.proxy.prefix import Prefix
 from loadbalancer.proxy.router import Router
@@ -38,7 +39,8 @@ from tests.unit.fleet.fakes import make_snapshot
 CLIENT = "192.0.2.1"
 LIMITS = Limits.of(Settings.model_validate({}))
 TRACE = b"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
-IDS = KnownIds("made-up-id", TRACE)
+IDS = Ids(random.Random(1))
+IDS.new = repeat(("made-up-id", b"x-request-id: made-up-id\r\ntraceparent: %b\r\n\r\n" % TRACE))
 
 
 def make_peer(*trusted: str) -> Peer:
@@ -47,8 +49,8 @@ def make_peer(*trusted: str) -> Peer:
 
 
 def read(head: bytes, peer: Peer | None = None, limits: Limits = LIMITS) -> Request:
-    """Read a whole head the general way."""
-    return read_head(head, peer or make_peer(), limits, IDS)
+    """Read a whole head."""
+    return RequestReader(peer or make_peer(), limits, IDS).read(head)
 
 
 class Wire:
@@ -173,7 +175,7 @@ class Rig:
 
     def connection(self, pool: Pool) -> UpstreamConnection:
         """Make a new connection to a replica."""
-        connection = UpstreamConnection(pool)
+        connection = UpstreamConnection(pool, pool.batch)
         self._open(connection)
         return connection
 
@@ -185,7 +187,7 @@ class Rig:
             pool.open = self._opener(partial(self._http2_connection, pool))  # type: ignore[method-assign]
 
     def _http2_connection(self, pool: Http2Pool) -> ReplicaConnection:
-        connection = ReplicaConnection(pool)
+        connection = ReplicaConnection(pool, pool.calls)
         self._open(connection)
         return connection
 

@@ -1,30 +1,27 @@
 """The readers find the end of a body. The cuts in its data make no difference."""
 
+import httptools
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from loadbalancer.proxy.fast.bodies import (
     BodyFramingError,
-    BodyReader,
     ChunkedReader,
-    LengthReader,
     TrailersTooLargeError,
-    UntilCloseReader,
-    allowed_trailers,
     chunk,
-    last_chunk,
 )
-from tests.fuzzing import cut
+from tests.fuzzing import cut, mutated
+from tests.unit.proxy.fast.messages import read_messages
 
 NEXT = b"GET /next HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
-def read(reader: BodyReader, parts: list[bytes]) -> tuple[bytes, bytes]:
+def read(reader: ChunkedReader, parts: list[bytes]) -> tuple[bytes, bytes]:
     """Return the body and the data after it."""
     body = rest = b""
     for part in parts:
-        if reader.whole:
+        if reader.trailers is not None:
             rest += part
         else:
             got, rest = reader.read(part)
@@ -53,8 +50,8 @@ def test_chunks_end_where_they_end_however_they_are_cut(
     data, body, trailers = made
     reader = ChunkedReader(10_000)
     assert read(reader, cut(data + after, places)) == (body, after)
-    assert reader.whole
-    assert allowed_trailers(reader) == trailers
+    assert reader.trailers is not None
+    assert reader.trailers == trailers
 
 
 @pytest.mark.parametrize("after", [b"", NEXT])
@@ -64,26 +61,11 @@ def test_chunks_byte_by_byte(after: bytes) -> None:
     assert read(reader, [bytes([byte]) for byte in data + after]) == (b"hello\r\n\r\n", after)
 
 
-@given(st.integers(0, 20), st.lists(st.binary(min_size=1, max_size=7), max_size=6))
-def test_a_length_is_a_length(length: int, parts: list[bytes]) -> None:
-    reader = LengthReader(length)
-    data = b"".join(parts)
-    body, rest = read(reader, parts)
-    assert (body, rest) == (data[:length], data[length:])
-    assert reader.whole is (len(data) >= length)
-
-
 def test_what_we_write_in_chunks_is_read_as_it_was() -> None:
-    written = chunk(b"0\r\n\r\n") + chunk(b"x" * 300) + last_chunk([(b"x-sum", b"1")])
+    written = chunk(b"0\r\n\r\n") + chunk(b"x" * 300) + chunk(b"", [(b"x-sum", b"1")])
     reader = ChunkedReader(1000)
     assert reader.read(written + b"GET") == (b"0\r\n\r\n" + b"x" * 300, b"GET")
-    assert (reader.whole, reader.trailers) == (True, [(b"x-sum", b"1")])
-
-
-def test_a_body_until_the_end_is_never_whole_by_itself() -> None:
-    reader = UntilCloseReader()
-    assert read(reader, [b"a", NEXT]) == (b"a" + NEXT, b"")
-    assert not reader.whole
+    assert (reader.trailers is not None, reader.trailers) == (True, [(b"x-sum", b"1")])
 
 
 @pytest.mark.parametrize(
@@ -111,7 +93,7 @@ def test_trailers_are_bounded(piece: bytes, times: int, together: bool) -> None:
     reader = ChunkedReader(1000)
     if times == 1:
         read(reader, [b"".join(parts)] if together else parts)
-        assert reader.whole
+        assert reader.trailers is not None
     else:
         with pytest.raises(TrailersTooLargeError):
             read(reader, [b"".join(parts)] if together else parts)
@@ -126,7 +108,7 @@ def test_an_endless_extension_is_bounded(size: int) -> None:
 def test_many_short_chunks_are_no_endless_framing() -> None:
     reader = ChunkedReader(100)
     body, _ = read(reader, [b"1\r\n", b"x", b"\r\n"] * 500 + [b"0\r\n\r\n"])
-    assert (len(body), reader.whole) == (500, True)
+    assert (len(body), reader.trailers is not None) == (500, True)
 
 
 @pytest.mark.parametrize(
@@ -140,7 +122,7 @@ def test_what_may_not_be_a_trailer_is_dropped(name: bytes) -> None:
     """RFC 9110, section 6.5.1."""
     reader = ChunkedReader(1000)
     read(reader, [b"0\r\n" + name + b": 1\r\nX-Sum: 1\r\n\r\n"])
-    assert allowed_trailers(reader) == [(b"x-sum", b"1")]
+    assert reader.trailers == [(b"x-sum", b"1")]
 
 
 @pytest.mark.parametrize(
@@ -152,4 +134,17 @@ def test_a_trailer_changes_nothing_of_the_framing(trailers: bytes) -> None:
         body, rest = read(reader, [b"2\r\nab\r\n0\r\n" + trailers + b"\r\n\r\n" + NEXT])
     except BodyFramingError:
         return  # after a refusal, nothing more is read
-    assert (body, rest, reader.whole, allowed_trailers(reader)) == (b"ab", NEXT, True, [])
+    assert (body, rest, reader.trailers is not None, reader.trailers) == (b"ab", NEXT, True, [])
+
+
+@given(mutated([b'5;a=b\r\nhello\r\n01;c="d e"\r\n!\r\n0\r\nT: 1\r\n\r\n'], most=1))
+def test_a_body_that_is_accepted_is_the_one_that_llhttp_finds(data: bytes) -> None:
+    reader = ChunkedReader(1000)
+    try:
+        body, rest = reader.read(data)
+    except BodyFramingError:
+        return
+    if reader.trailers is not None:
+        request = b"PUT / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n" + data[: len(data) - len(rest)]
+        [message] = read_messages(request, httptools.HttpRequestParser)
+        assert (message.body, message.whole) == (body, True)

@@ -93,7 +93,7 @@ async def test_one_of_reading_a_request_ends_that_connection_alone(monkeypatch: 
     async with bare_rig() as fast:
         with capture_logs() as records:
             other = fast.client()
-            monkeypatch.setattr(fast.lane, "read_request", defective)
+            monkeypatch.setattr(fast.lane.ids, "new", iter(defective, None))
             client = fast.client()
             client.send(GET)
             monkeypatch.undo()
@@ -103,15 +103,14 @@ async def test_one_of_reading_a_request_ends_that_connection_alone(monkeypatch: 
         assert not other.closed
 
 
-async def test_one_of_the_quick_way_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_one_of_passing_an_answer_on_is_seen() -> None:
     async with bare_rig() as fast:
         fast.warm()
         with capture_logs() as records:
             client = fast.client()
             client.send(GET)
-            monkeypatch.setattr(fast.lane.pool(fast.service, fast.upstreams[0]), "read_answer", defective)
+            defective_once(client)
             fast.opened[-1].send(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
-            monkeypatch.undo()
             await fast.settle()
         assert [record["event"] for record in records] == ["internal error"]
         assert client.written.startswith(b"HTTP/1.1 500 ")

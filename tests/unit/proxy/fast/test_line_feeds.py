@@ -2,19 +2,20 @@
 
 import pytest
 
-from loadbalancer.proxy.fast.bodies import BodyFramingError
-from loadbalancer.proxy.fast.line_feeds import LineFeedReader
+from loadbalancer.proxy.fast.bodies import LINE_FEEDS, BodyFramingError, ChunkedReader
 
 BODY = b"5;a=b\nhello\n6 \r\n\nworld\r\n00\nX-Sum: 1\n\n"
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 7, len(BODY) + 4])
 def test_the_result_does_not_depend_on_the_packets(size: int) -> None:
-    reader, body, rest = LineFeedReader(100), b"", b""
+    reader, body, rest = ChunkedReader(100, LINE_FEEDS), b"", b""
     for start in range(0, len(BODY) + 4, size):
-        part, after = reader.read((BODY + b"next")[start : start + size]) if not reader.whole else (b"", b"")
+        part, after = (
+            reader.read((BODY + b"next")[start : start + size]) if reader.trailers is None else (b"", b"")
+        )
         body, rest = body + part, rest + after
-    assert (reader.whole, body) == (True, b"hello\nworld")
+    assert (reader.trailers, body) == ([(b"x-sum", b"1")], b"hello\nworld")
     assert b"next".startswith(rest)
 
 
@@ -23,4 +24,4 @@ def test_the_result_does_not_depend_on_the_packets(size: int) -> None:
 )
 def test_malformed_chunks_are_refused(body: bytes) -> None:
     with pytest.raises(BodyFramingError):
-        LineFeedReader(100).read(body)
+        ChunkedReader(100, LINE_FEEDS).read(body)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from loadbalancer.proxy.fast.http2.frames import PREFACE
-from loadbalancer.proxy.headers import Header
+from loadbalancer.proxy.head import Header
 from loadbalancer.proxy.service import Address
 from tests.unit.proxy.fast.http2 import frames
 from tests.unit.proxy.fast.rig import CLIENT, Rig, rig

@@ -52,7 +52,7 @@ class Controlled(Pool):
         return await self.opening[-1]
 
     def made(self) -> UpstreamConnection:
-        connection = UpstreamConnection(self)
+        connection = UpstreamConnection(self, self.batch)
         connection.transport = BatchedTransport(Transport(), self.batch)  # type: ignore[arg-type]
         return connection
 
@@ -171,7 +171,7 @@ async def test_a_replica_that_leaves_keeps_nobody_waiting() -> None:
 
 
 def idle_connection(pool: Pool) -> UpstreamConnection:
-    connection = UpstreamConnection(pool)
+    connection = UpstreamConnection(pool, pool.batch)
     connection.transport = BatchedTransport(Transport(), pool.batch)  # type: ignore[arg-type]
     pool.give_back(connection)
     return connection

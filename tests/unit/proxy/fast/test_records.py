@@ -1,7 +1,6 @@
-"""What is recorded of a request: the same by the quick way and the general way, with every attempt."""
+"""What is recorded of a request: the same however its packets are cut, with every attempt."""
 
 from dataclasses import replace
-from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -45,7 +44,7 @@ def facts(record: RequestRecord) -> dict[str, object]:
 @pytest.mark.parametrize(
     "answer", [[ANSWER], [ANSWER[:30], ANSWER[30:]], [ANSWER[:-3], ANSWER[-3:]], [IN_CHUNKS]]
 )
-async def test_both_ways_record_the_same(answer: list[bytes]) -> None:
+async def test_the_record_does_not_depend_on_the_packets(answer: list[bytes]) -> None:
     async with rig() as fast:
         kept = keep(fast)
         for parts in ([REQUEST], [REQUEST[:20], REQUEST[20:]]):
@@ -55,15 +54,15 @@ async def test_both_ways_record_the_same(answer: list[bytes]) -> None:
             for part in answer:
                 behind.send(part)
             client.lose()
-    quick, general = kept
-    assert facts(quick) == facts(general)
-    assert (quick.method, quick.target, quick.version, quick.client) == ("POST", "/a?b=1", "1.1", CLIENT)
-    assert (quick.host, quick.agent, quick.referer) == (b"shop.example", b"tests", b"http://x/")
-    assert (quick.received, quick.sent, quick.status, quick.replica) == (5, 7, 201, "S1")
-    assert quick.parent == quick.trace != b""
+    whole, parted = kept
+    assert facts(whole) == facts(parted)
+    assert (whole.method, whole.target, whole.version, whole.client) == ("POST", "/a?b=1", "1.1", CLIENT)
+    assert (whole.host, whole.agent, whole.referer) == (b"shop.example", b"tests", b"http://x/")
+    assert (whole.received, whole.sent, whole.status, whole.replica) == (5, 7, 201, "S1")
+    assert whole.parent == whole.trace != b""
 
 
-@pytest.mark.parametrize("parts", [[GET], [GET[:9], GET[9:]]], ids=["quick", "general"])
+@pytest.mark.parametrize("parts", [[GET], [GET[:9], GET[9:]]], ids=["whole", "parted"])
 async def test_every_attempt_is_recorded(parts: list[bytes]) -> None:
     async with rig(2) as fast:
         kept = keep(fast)
@@ -108,16 +107,3 @@ async def test_the_span_of_an_attempt_has_the_url_that_the_replica_got(
     ]
     assert told[0]["url.path"] == "/api/a"
     assert [one["url.full"] for one in told if "url.full" in one] == [f"http://127.0.0.1:1{asked}"]
-
-
-async def test_a_usual_request_is_logged_without_being_read_again() -> None:
-    """To read it in general takes longer than all the rest."""
-    logged: list[object] = []
-    async with rig() as fast:
-        log = SimpleNamespace(usual=logged.append)
-        fast.lane.accounting.records = Records(cast(Any, log), None)
-        behind, client = fast.warm(), fast.client()
-        client.send(GET)
-        behind.send(ANSWER)
-        client.lose()
-    assert len(logged) == 1

@@ -3,19 +3,13 @@
 import pytest
 
 from loadbalancer.errors import LoadBalancerError
-from loadbalancer.proxy.fast.client_side import ClientSide
-from loadbalancer.proxy.limits import Limits
-from loadbalancer.settings import Settings
-from tests.unit.proxy.fast.rig import IDS, make_peer, rig
+from tests.unit.proxy.fast.rig import rig
+from tests.unit.proxy.fast.test_client_side import make_side, receive
 
 
 def refusal(data: bytes) -> LoadBalancerError | None:
     """Return the error with which a client's side ends after the data."""
-    side = ClientSide(Limits.of(Settings.model_validate({})), IDS)
-    side.peer = make_peer()
-    error = side.receive(data).error
-    assert error is None or isinstance(error, LoadBalancerError)
-    return error
+    return receive(make_side(), data).error
 
 
 TWO_READINGS = {

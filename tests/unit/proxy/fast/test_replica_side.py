@@ -3,13 +3,8 @@
 import pytest
 
 from loadbalancer.errors import UpstreamGarbledError
-from loadbalancer.proxy.fast.bodies import Framing
-from loadbalancer.proxy.fast.replica_side import (
-    MAX_HEAD,
-    Answered,
-    ReplicaSide,
-    ReplicaState,
-)
+from loadbalancer.proxy.fast.answer_head import UNKNOWN, Answered
+from loadbalancer.proxy.fast.replica_side import MAX_HEAD, ReplicaSide, ReplicaState
 
 IDLE, ASKED, ANSWER, TUNNEL, CLOSED = ReplicaState
 
@@ -19,19 +14,19 @@ SWITCH = b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: e
 
 def asked(method: str = "GET") -> ReplicaSide:
     side = ReplicaSide("S1")
-    side.asked(method)
+    side.asked(method.encode())
     return side
 
 
 def status(answered: Answered) -> int:
     assert answered.error is None, answered.error
-    return answered.head.status if answered.head else 0
+    return answered.head.terms.status if answered.head else 0
 
 
 def test_one_answer_after_the_other() -> None:
     side = ReplicaSide("S1")
     for _ in range(3):
-        side.asked("GET")
+        side.asked(b"GET")
         answered = side.receive(OK + b"ok")
         assert (status(answered), answered.body, answered.whole) == (200, b"ok", True)
         assert side.reuse()
@@ -43,7 +38,7 @@ def test_an_answer_byte_by_byte(data: bytes) -> None:
     side, statuses, body = asked(), [], b""
     for byte in data:
         answered = side.receive(bytes([byte]))
-        statuses += [head.status for head in answered.informational]
+        statuses += [head.terms.status for head in answered.informational]
         statuses += [status(answered)] if answered.head else []
         body += answered.body
     assert statuses == [101] if data == SWITCH else statuses[-1:] == [200]
@@ -51,30 +46,30 @@ def test_an_answer_byte_by_byte(data: bytes) -> None:
 
 
 @pytest.mark.parametrize(
-    ("head", "method", "framing", "length"),
+    ("head", "method", "length", "kept"),
     [
-        (b"200 OK\r\nContent-Length: 7", "GET", Framing.LENGTH, 7),
-        (b"200 OK\r\nContent-Length: 0", "GET", Framing.NONE, 0),
-        (b"200 OK\r\nContent-Length: 7", "HEAD", Framing.NONE, 7),
-        (b"200 OK\r\nTransfer-Encoding: Chunked", "GET", Framing.CHUNKED, None),
-        (b"200 OK\r\nTransfer-Encoding: chunked", "HEAD", Framing.NONE, None),
-        (b"200 OK\r\nX: y", "GET", Framing.CLOSE, None),
-        (b"200 OK\r\nX: y", "HEAD", Framing.NONE, None),
-        (b"204 No Content\r\nContent-Length: 7", "GET", Framing.NONE, 7),
-        (b"304 Not Modified\r\nContent-Length: 7", "GET", Framing.NONE, 7),
-        (b"304 Not Modified\r\nTransfer-Encoding: chunked", "GET", Framing.NONE, None),
+        (b"200 OK\r\nContent-Length: 7", "GET", 7, True),
+        (b"200 OK\r\nContent-Length: 0", "GET", 0, True),
+        (b"200 OK\r\nContent-Length: 7", "HEAD", 0, True),
+        (b"200 OK\r\nTransfer-Encoding: Chunked", "GET", UNKNOWN, True),
+        (b"200 OK\r\nTransfer-Encoding: chunked", "HEAD", 0, False),
+        (b"200 OK\r\nX: y", "GET", UNKNOWN, False),
+        (b"200 OK\r\nX: y", "HEAD", 0, False),
+        (b"204 No Content\r\nContent-Length: 7", "GET", 0, True),
+        (b"304 Not Modified\r\nContent-Length: 7", "GET", 0, True),
+        (b"304 Not Modified\r\nTransfer-Encoding: chunked", "GET", 0, True),
     ],
 )
-def test_where_bodies_end(head: bytes, method: str, framing: Framing, length: int | None) -> None:
+def test_where_bodies_end(head: bytes, method: str, length: int, kept: bool) -> None:
     """RFC 9112, section 6.3."""
     side = asked(method)
     answered = side.receive(b"HTTP/1.1 " + head + b"\r\n\r\n")
     assert status(answered)
     assert answered.head is not None
-    assert (answered.head.framing, answered.head.length) == (framing, length)
-    assert answered.whole is (framing is Framing.NONE)
+    assert answered.head.length == length
+    assert answered.whole is (length == 0)
     # Some servers send a body after all, when an answer to HEAD has no length.
-    assert side.reuse() is (framing is not Framing.CLOSE and (method, length) != ("HEAD", None))
+    assert side.reuse() is kept
 
 
 @pytest.mark.parametrize(
@@ -87,7 +82,8 @@ def test_of_both_lengths_the_chunks_count_and_the_connection_is_not_kept(both: b
     answered = side.receive(b"HTTP/1.1 200 OK\r\n" + both + b"\r\n\r\n2\r\nok\r\n0\r\n\r\n")
     assert (status(answered), answered.body, answered.whole) == (200, b"ok", True)
     assert answered.head is not None
-    assert answered.head.length is None
+    assert answered.head.length == UNKNOWN
+    assert b"length" not in answered.head.outgoing.lower()
     assert not side.reuse()
 
 
@@ -95,8 +91,8 @@ def test_hints_come_before_the_answer() -> None:
     answered = asked().receive(
         b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n" + OK + b"ok"
     )
-    assert [head.status for head in answered.informational] == [100, 103]
-    assert answered.informational[1].headers == [(b"Link", b"</a>")]
+    assert [head.terms.status for head in answered.informational] == [100, 103]
+    assert answered.informational[1].outgoing == b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n"
     assert (status(answered), answered.body) == (200, b"ok")
 
 
@@ -135,7 +131,7 @@ def test_the_end_of_the_connection_ends_no_other_body(data: bytes) -> None:
     side = asked()
     if data:
         side.receive(data)
-    assert side.begun is bool(data)
+    assert side.heard is bool(data)
     assert not side.ended()
     assert side.state is CLOSED
 
@@ -200,4 +196,4 @@ def test_event_streams_are_known_whatever_the_case(name: str, media_type: str) -
     head = f"HTTP/1.1 200 OK\r\n{name}: {media_type}\r\nTransfer-Encoding: chunked\r\n\r\n"
     answered = asked().receive(head.encode())
     assert answered.head is not None
-    assert answered.head.endless
+    assert answered.head.terms.endless

@@ -11,9 +11,9 @@ def test_what_comes_before_there_is_a_connection_is_sent_with_it() -> None:
     body.add(b"he")
     assert body.begin() == b"he"
     body.add(b"llo")
-    assert not body.whole
-    body.trailers = []
-    assert (body.whole, body.received) == (True, 5)
+    assert (body.trailers, body.received) == (None, 5)
+    body.add(b"", [])
+    assert body.trailers == []
 
 
 def test_a_failed_attempt_is_sent_again_whole() -> None:

@@ -14,7 +14,7 @@ from loadbalancer.proxy.fast.replica_side import ReplicaSide, ReplicaState
 from loadbalancer.proxy.fast.upstream import UpstreamConnection
 from tests.harness import PATIENCE
 from tests.raw import GET, LAST
-from tests.unit.fleet.fakes import now, scenario, until
+from tests.unit.fleet.fakes import now, pass_time, scenario, until
 from tests.unit.proxy.fast.rig import Rig, Wire, make_peer, rig
 
 UPGRADE = b"GET /x HTTP/1.1\r\nHost: x\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n"
@@ -31,7 +31,7 @@ def test_both_lengths_mean_the_same_wherever_the_head_is_cut(both: bytes) -> Non
     head = b"HTTP/1.1 200 OK\r\n" + both + b"\r\nX-A: 1\r\n\r\n"
     for cut in range(1, len(head)):
         side = ReplicaSide("S1")
-        side.asked("GET")
+        side.asked(b"GET")
         first = side.receive(head[:cut])
         second = side.receive(head[cut:] + b"2\r\nok\r\n0\r\n\r\n")
         assert (first.error, second.error, second.body, second.whole) == (None, None, b"ok", True), cut
@@ -57,7 +57,7 @@ async def test_a_408_to_a_request_that_cannot_be_sent_again_is_its_answer() -> N
         replica, client = lane.warm(), lane.client()
         client.send(GET)
         replica.send(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
-        client.send(b"POST /x HTTP/1.1\r\nHost: x\r\nContent-Length: 4\r\n\r\nha")
+        client.send(b"POST /x HTTP/1.1\r\nHost: x\r\nContent-Length: 99999\r\n\r\nha")
         replica.send(b"HTTP/1.1 408 Request Timeout\r\nConnection: close\r\nContent-Length: 4\r\n\r\nlate")
         assert len(lane.opened) == 1, "on the connection that was used before"
         assert b"HTTP/1.1 408 Request Timeout\r\n" in client.written
@@ -155,6 +155,7 @@ async def test_a_drained_connection_ends_with_the_rest_of_its_request() -> None:
         lane.warm()
         client = lane.client()
         client.send(b"POST /x HTTP/1.1\r\nHost: x\r\nContent-Length: 4\r\n\r\nha")
+        await pass_time(0.2)  # Then the replica gets a request whose short body is late.
         lane.opened[0].send(OK)
         drain = asyncio.create_task(lane.lane.drain(PATIENCE))
         await lane.settle()
@@ -229,7 +230,7 @@ async def early_answer() -> None:
 
         async def connect() -> UpstreamConnection:
             address = replica.sockets[0].getsockname()
-            make: Any = lambda: UpstreamConnection(pool)  # noqa: E731
+            make: Any = lambda: UpstreamConnection(pool, pool.batch)  # noqa: E731
             made.append((await loop.create_connection(make, *address))[1])
             return made[0]
 
@@ -242,7 +243,7 @@ async def early_answer() -> None:
         await until(lambda: bool(writers and made and made[0].write_held), within=PATIENCE)
         writers[0].write(OK)
         await reader.readuntil(b"\r\n\r\nok")
-        await until(lambda: made[0].state is ReplicaState.CLOSED, within=PATIENCE)
+        await until(lambda: made[0].side.state is ReplicaState.CLOSED, within=PATIENCE)
         writer.close()
         writers[0].close()
         replica.close()

@@ -7,7 +7,8 @@ from hpack.hpack import Decoder, Encoder
 
 from loadbalancer.proxy.fast.http2.client_side import Http2ClientSide
 from loadbalancer.proxy.fast.http2.frames import PREFACE
-from loadbalancer.proxy.headers import Header
+from loadbalancer.proxy.fast.request_head import RequestReader
+from loadbalancer.proxy.head import Header
 from loadbalancer.proxy.limits import Limits
 from tests.unit.proxy.fast.rig import IDS, LIMITS, make_peer
 
@@ -48,7 +49,7 @@ def setting(name: int, value: int) -> bytes:
 
 def side(limits: Limits = LIMITS, *, begun: bool = True) -> Http2ClientSide:
     """Make a side whose client has sent its preface and settings, and take its first output."""
-    made = Http2ClientSide(make_peer(), limits, IDS)
+    made = Http2ClientSide(RequestReader(make_peer(), limits, IDS))
     if begun:
         made.receive(PREFACE + frame(SETTINGS), 0.0)
         made.take_output(1 << 20)

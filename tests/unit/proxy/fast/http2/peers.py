@@ -14,7 +14,7 @@ from h2.connection import H2Connection
 from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
 
-from loadbalancer.proxy.headers import Header
+from loadbalancer.proxy.head import Header
 from tests.unit.proxy.fast.echoing import PACKETS, Seen, body_of
 from tests.unit.proxy.fast.http2.frames import GOAWAY, frame, number
 from tests.unit.proxy.fast.rig import Wire

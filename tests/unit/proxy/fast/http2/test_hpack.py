@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loadbalancer.proxy.fast.http2.hpack import Reader, TooLargeError
-from loadbalancer.proxy.headers import Header
+from loadbalancer.proxy.head import Header
 
 MOST = 5000
 

@@ -3,7 +3,7 @@
 import pytest
 
 from loadbalancer.proxy.fast.http2.frames import PREFACE, Setting
-from loadbalancer.proxy.headers import Header
+from loadbalancer.proxy.head import Header
 from tests.unit.proxy.fast.http2.frames import (
     DATA,
     GET,
@@ -43,8 +43,8 @@ async def test_a_request_that_is_answered_is_not_refused_too() -> None:
         client.send(PREFACE + small + headers(1, [*POST, (b"content-type", b"a/b")], ends=False))
         client.send(frame(DATA, 0, 1, b"x" * 10))
         await fast.settle()
-        waiting, request = fast.lane.collecting[0]
-        waiting.ticked(request)  # a tick has passed without the end of the body
+        (waiting,) = fast.lane.collecting
+        waiting.resume(None)  # a tick has passed without the end of the body
         behind.send(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nearly")
         await fast.settle()
         client.send(frame(DATA, 0, 1, b"y"))

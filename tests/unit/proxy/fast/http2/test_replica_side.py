@@ -7,12 +7,11 @@ from loadbalancer.errors import (
     UpstreamGarbledError,
     UpstreamUnprocessedError,
 )
-from loadbalancer.proxy.fast.bodies import Framing
+from loadbalancer.proxy.fast.answer_head import UNKNOWN, Answered
 from loadbalancer.proxy.fast.http2.frames import PREFACE, ErrorCode
 from loadbalancer.proxy.fast.http2.replica_side import MAX_STREAMS, Http2ReplicaSide
 from loadbalancer.proxy.fast.http2.stream import WINDOW, Stream
-from loadbalancer.proxy.fast.replica_side import Answered
-from loadbalancer.proxy.headers import Header
+from loadbalancer.proxy.head import Header
 from tests.unit.proxy.fast.http2.frames import (
     DATA,
     END_STREAM,
@@ -46,7 +45,7 @@ def output(made: Http2ReplicaSide) -> Seen:
 
 def asked(made: Http2ReplicaSide, method: bytes = b"GET") -> Stream:
     stream = made.ask([(b":method", method), *REQUEST[1:]])
-    stream.send_end([])
+    stream.send(b"", b"", [])
     output(made)
     return stream
 
@@ -62,9 +61,9 @@ def test_an_answer_with_informational_heads_and_trailers() -> None:
     hint: list[Header] = [(b":status", b"103"), (b"link", b"</a>")]
     data = headers(1, hint, ends=False) + headers(1, OK, ends=False)
     came = made.receive(data + frame(DATA, 0, 1, b"hello") + headers(1, [(b"x-sum", b"5")]))[stream]
-    assert [head.status for head in came.informational] == [103]
+    assert [head.terms.status for head in came.informational] == [103]
     assert came.head is not None
-    assert came.head.status == came.outcome == 200
+    assert came.head.terms.status == came.outcome == 200
     assert (came.body, came.whole, came.trailers) == (b"hello", True, [(b"x-sum", b"5")])
     made.close(stream)
     assert output(made).reset == {}, "both messages are whole"
@@ -81,24 +80,22 @@ def test_a_replica_does_not_hear_of_a_request_that_is_cancelled_before_it_is_sen
 
 
 @pytest.mark.parametrize(
-    ("method", "fields", "framing"),
+    ("method", "fields", "length"),
     [
-        (b"GET", OK, Framing.CHUNKED),
-        (b"GET", [*OK, (b"content-length", b"5")], Framing.LENGTH),
-        (b"GET", [*OK, (b"content-length", b"0")], Framing.NONE),
-        (b"HEAD", [*OK, (b"content-length", b"5")], Framing.NONE),
-        (b"GET", [(b":status", b"204")], Framing.NONE),
-        (b"GET", [(b":status", b"304"), (b"content-length", b"5")], Framing.NONE),
+        (b"GET", OK, UNKNOWN),
+        (b"GET", [*OK, (b"content-length", b"5")], 5),
+        (b"GET", [*OK, (b"content-length", b"0")], 0),
+        (b"HEAD", [*OK, (b"content-length", b"5")], 0),
+        (b"GET", [(b":status", b"204")], 0),
+        (b"GET", [(b":status", b"304"), (b"content-length", b"5")], 0),
     ],
 )
-def test_how_a_client_with_http_1_1_learns_the_end(
-    method: bytes, fields: list[Header], framing: Framing
-) -> None:
+def test_how_a_client_with_http_1_1_learns_the_end(method: bytes, fields: list[Header], length: int) -> None:
     made = side()
     asked(made, method)
-    [came] = made.receive(headers(1, fields, ends=framing is not Framing.LENGTH)).values()
+    [came] = made.receive(headers(1, fields, ends=length <= 0)).values()
     assert came.head is not None
-    assert came.head.framing is framing
+    assert came.head.length == length
 
 
 @pytest.mark.parametrize(

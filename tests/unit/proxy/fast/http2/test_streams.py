@@ -1,7 +1,5 @@
 """Requests, answers and windows of HTTP/2 streams; the client is the library h2, or bytes drawn at random."""
 
-from typing import Any
-
 import h2.config
 import h2.connection
 import h2.events
@@ -11,14 +9,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loadbalancer.errors import BodyTooLargeError, HeadTooLargeError, LoadBalancerError
-from loadbalancer.proxy.fast.client_side import Received
-from loadbalancer.proxy.fast.http2.client_side import MAX_STREAMS
+from loadbalancer.proxy.fast.http2.client_side import MAX_STREAMS, Received
 from loadbalancer.proxy.fast.http2.fields import write_fields
 from loadbalancer.proxy.fast.http2.frames import MAX_FRAME, PREFACE
 from loadbalancer.proxy.fast.http2.side import SideState
 from loadbalancer.proxy.fast.http2.stream import WINDOW, Stream
 from loadbalancer.proxy.fast.request_head import Request
-from loadbalancer.proxy.headers import Header
+from loadbalancer.proxy.head import Header
 from loadbalancer.proxy.limits import Limits
 from loadbalancer.settings import Settings
 from tests.fuzzing import mutated
@@ -44,11 +41,11 @@ from tests.unit.proxy.fast.rig import TRACE
 OK: list[Header] = [(b":status", b"200"), (b"content-type", b"text/plain"), (b"x-other", b"y" * 300)]
 
 
-def first(came: dict[Stream, Received[Any]]) -> tuple[Stream, Request, bool]:
+def first(came: dict[Stream, Received]) -> tuple[Stream, Request, bool]:
     """Return the first stream, its request, and whether that is whole."""
     stream, received = next(iter(came.items()))
     assert received.request is not None
-    return stream, received.request, received.whole
+    return stream, received.request, received.trailers is not None
 
 
 def test_a_request_becomes_one_of_http_1_1() -> None:
@@ -63,11 +60,11 @@ def test_a_request_becomes_one_of_http_1_1() -> None:
         "x-forwarded-for: 192.0.2.1",
         "x-forwarded-proto: http",
         "x-forwarded-host: x",
+        "te: trailers",
+        "connection: te",
+        "transfer-encoding: chunked",
         "x-request-id: made-up-id",
         f"traceparent: {TRACE.decode()}",
-        "te: trailers",
-        "transfer-encoding: chunked",
-        "connection: te",
     ]
     assert not whole
 
@@ -142,9 +139,9 @@ def test_an_answer_is_framed_with_as_few_frames_as_can_be() -> None:
     made = side()
     for number_, body, trailers in ((1, b"", []), (3, b"hello", []), (5, b"hello", [(b"t", b"1")])):
         stream, _, _ = first(made.receive(headers(number_), 0.0))
-        stream.send_head(OK)
-        stream.send_body(body)
-        stream.send_end(trailers)
+        stream.send(write_fields(OK), b"", None)
+        stream.send(b"", body, None)
+        stream.send(b"", b"", trailers)
     seen = output(made)
     assert len(seen.sizes) == 1 + 2 + 3
     assert seen.ended == [1, 3, 5]
@@ -156,9 +153,9 @@ def test_answers_take_turns_and_stay_within_the_windows() -> None:
     made = side()
     streams = [first(made.receive(headers(number_), 0.0))[0] for number_ in (1, 3)]
     for stream in streams:
-        stream.send_head(OK)
-        stream.send_body(b"x" * 100_000)
-        stream.send_end([])
+        stream.send(write_fields(OK), b"", None)
+        stream.send(b"", b"x" * 100_000, None)
+        stream.send(b"", b"", [])
         assert stream.held
     seen = output(made)
     assert max(seen.sizes) <= MAX_FRAME
@@ -177,8 +174,8 @@ def test_a_window_may_become_negative() -> None:
     """RFC 9113, section 6.9.2."""
     made = side()
     stream, _, _ = first(made.receive(headers(1), 0.0))
-    stream.send_head(OK)
-    stream.send_body(b"x" * 70_000)
+    stream.send(write_fields(OK), b"", None)
+    stream.send(b"", b"x" * 70_000, None)
     assert len(output(made).data[1]) == 65_535
     made.receive(frame(SETTINGS, 0, 0, setting(4, 1)) + frame(WINDOW_UPDATE, 0, 0, number(100_000)), 0.0)
     made.receive(frame(WINDOW_UPDATE, 0, 1, number(65_534)), 0.0)
@@ -219,8 +216,8 @@ def test_no_stream_is_accepted_while_the_connection_drains() -> None:
     stream, _, _ = first(made.receive(headers(1), 0.0))
     made.drain()
     assert made.receive(headers(3), 0.0) == {}
-    stream.send_head(OK)
-    stream.send_end([])
+    stream.send(write_fields(OK), b"", None)
+    stream.send(b"", b"", [])
     seen = output(made)
     assert (seen.goaway, seen.reset, seen.ended) == (0, {3: 7}, [1])
 
@@ -266,11 +263,11 @@ def test_a_client_and_the_server_agree_in_any_order(data: st.DataObject) -> None
             assert received.error is None
             if received.body:
                 got[asked.number] = got.get(asked.number, b"") + received.body
-            if received.whole:
+            if received.trailers is not None:
                 answers[asked.number] = b"a" * data.draw(st.sampled_from([0, 10, 40_000]))
-                asked.send_head(OK)
-                asked.send_body(answers[asked.number])
-                asked.send_end([])
+                asked.send(write_fields(OK), b"", None)
+                asked.send(b"", answers[asked.number], None)
+                asked.send(b"", b"", [])
         wire = wire[size:]
         for answered in client.receive_data(made.take_output(20_000)[0]):
             if isinstance(answered, h2.events.DataReceived):
@@ -304,7 +301,7 @@ def test_no_bytes_of_a_client_are_our_fault(data: bytes, size: int) -> None:
     """Whatever comes, the side goes on, or ends the stream or the connection with a code."""
     whole, cut = side(), side()
     came = whole.receive(data, 0.0)
-    parts: dict[int, list[Received[Any]]] = {}
+    parts: dict[int, list[Received]] = {}
     for start in range(0, len(data), size):
         for stream, received in cut.receive(data[start : start + size], 0.0).items():
             parts.setdefault(stream.number, []).append(received)
@@ -319,12 +316,12 @@ def test_no_bytes_of_a_client_are_our_fault(data: bytes, size: int) -> None:
             assert b"" not in lines[:-2]
 
 
-def facts(parts: list[Received[Any]]) -> tuple[bool, bytes, bool, list[type[LoadBalancerError]]]:
+def facts(parts: list[Received]) -> tuple[bool, bytes, bool, list[type[LoadBalancerError]]]:
     """Return whether there is a head, the body, whether the request is whole, and the errors."""
     return (
         any(part.request is not None for part in parts),
         b"".join(part.body for part in parts),
-        any(part.whole for part in parts),
+        any(part.trailers is not None for part in parts),
         [type(part.error) for part in parts if part.error is not None],
     )
 
