@@ -16,10 +16,10 @@ from analysis.simulation.outside import Fleet
 from server.cluster.members import LEAVING, Members
 from server.cluster.node import Node, RefusedError
 from server.cluster.surroundings import Envelope, Handle, Surroundings, Task
+from server.lazy.errors import BehindError, FullError
+from server.lazy.messages import Value
+from server.lazy.timestamps import part_name
 from server.replicated.node import Membership, ReplicatedNode, Stage, UnsafeError
-from server.replication.errors import BehindError, FullError
-from server.replication.messages import Value
-from server.replication.timestamps import part_name
 
 FAULTS = 1
 """Number of replicas that may be lost at once."""

@@ -14,7 +14,7 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
-from server.table import TableError, number, open_table
+from server.ratings.table import TableError, number, open_table
 
 BATCH = 100_000
 """Requests of one batch."""

@@ -2,7 +2,7 @@
 
 Each other replica has an outbox. One task empties it: it sends all waiting messages in one request, while the
 next messages gather. A message that cannot be delivered is lost, as the node expects. Outboxes are bounded: a
-full outbox loses the newest message.
+full outbox loses the newest message. Short answers that are known at once come back with the same request.
 """
 
 import asyncio
@@ -17,15 +17,18 @@ import aiohttp
 from server.background import Loop
 from server.cluster.node import Node
 from server.cluster.surroundings import Envelope
-from server.cluster.wire import Codec
+from server.cluster.wire import Codec, WireError
 
 MESSAGES_PATH = "/cluster/messages"
+MESSAGES_TYPE = "application/msgpack"
 MOST_WAITING = 10_000
 """Maximum number of messages in one outbox."""
 MOST_BYTES = 256 * 2**20
 """Maximum number of bytes in one outbox, and in the body of one request."""
 BATCH_BYTES = 2**20
 """Bytes after which no further message goes into the same request."""
+SHORT_BYTES = 2**14
+"""Maximum bytes of a message that goes back with the request that it answers."""
 LONGEST_PAUSE = 0.5
 """Maximum seconds between two attempts to reach a replica that refuses connections."""
 LONGEST_REQUEST = 30.0
@@ -43,13 +46,23 @@ class Outbox:
         codec: Writes the messages.
         address: `host:port` of the replica.
         token: The fleet's token.
+        deliver: Takes the messages that come back; None: none are asked for.
     """
 
-    def __init__(self, session: aiohttp.ClientSession, codec: Codec, address: str, token: str) -> None:
+    def __init__(
+        self,
+        session: aiohttp.ClientSession,
+        codec: Codec,
+        address: str,
+        token: str,
+        deliver: Callable[[bytes], object] | None = None,
+    ) -> None:
         self.address = address
         self._session = session
         self._codec = codec
-        self._headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/msgpack"}
+        self._headers = {"Authorization": f"Bearer {token}", "Content-Type": MESSAGES_TYPE}
+        self._headers |= {"Accept": MESSAGES_TYPE} if deliver else {}
+        self._deliver = deliver
         self._waiting: deque[bytes] = deque()
         self._bytes = 0
         self._news = asyncio.Event()
@@ -97,6 +110,11 @@ class Outbox:
                     self._pause = LONGEST_PAUSE
                 else:
                     self._pause = 0.0
+                    if self._deliver and (answers := await answer.read()):
+                        self._deliver(answers)
+        except WireError as error:
+            log.warning("the answer of the replica at %s is of no use: %s", self.address, error)
+            self._pause = LONGEST_PAUSE
         except (aiohttp.ClientError, TimeoutError, OSError):
             self._pause = min(2 * self._pause + 0.02, LONGEST_PAUSE)  # the list omits dead replicas
         if self._pause:
@@ -125,6 +143,8 @@ class HttpSurroundings:
             cookie_jar=aiohttp.DummyCookieJar(),
         )
         self._outboxes: dict[str, Outbox] = {}
+        self._answers: dict[str, list[bytes]] = {}
+        """While a request is delivered: what goes back to its sender."""
         self.node = make(self)
         self._codec = Codec(self.node.endpoints)
         self.node.start()
@@ -139,20 +159,30 @@ class HttpSurroundings:
         closing = [self._outboxes.pop(id) for id in former]
         for id, address in addresses.items():
             if address is not None and id not in self._outboxes:
-                self._outboxes[id] = Outbox(self._session, self._codec, address, self._token)
+                self._outboxes[id] = Outbox(self._session, self._codec, address, self._token, self.deliver)
         self.others = tuple(sorted(addresses))
         self.node.members_changed()
         for outbox in closing:  # Last, because another call may come meanwhile.
             await outbox.close()
 
-    def deliver(self, body: bytes) -> None:
+    def deliver(self, body: bytes, *, answer: bool = False) -> bytes:
         """Hand the messages of a request to the node.
+
+        Args:
+            body: The messages, all of one replica.
+            answer: Whether to return the answers that the node gives at once, instead of sending them.
 
         Raises:
             WireError: The body does not consist of envelopes.
         """
-        for envelope in self._codec.decode(body):
-            self.node.receive(envelope)
+        answers: list[bytes] = []
+        try:
+            for envelope in self._codec.decode(body):
+                self._answers = {envelope.sender: answers} if answer else {}
+                self.node.receive(envelope)
+        finally:
+            self._answers = {}
+        return self._codec.join(answers) if answers else b""
 
     async def close(self) -> None:
         """Stop the node, and close all connections."""
@@ -175,8 +205,14 @@ class HttpSurroundings:
 
     def send(self, envelope: Envelope) -> None:
         """Put an envelope into the outbox of its receiver."""
-        if (outbox := self._outboxes.get(envelope.to)) is not None:
-            outbox.put(self._codec.encode(envelope))
+        if (outbox := self._outboxes.get(envelope.to)) is None:
+            return
+        message = self._codec.encode(envelope)
+        # A snapshot may have taken longer to make than the request waits.
+        if envelope.to in self._answers and len(message) <= SHORT_BYTES:
+            self._answers[envelope.to].append(message)
+        else:
+            outbox.put(message)
 
     def report(self, error: Exception, where: str) -> None:
         """Log an error of the node's own code."""

@@ -7,7 +7,7 @@ version.
 from dataclasses import dataclass, field
 from typing import Any
 
-from server.replication.timestamps import part_name
+from server.lazy.timestamps import part_name
 
 LEAVING = "draining"
 
@@ -94,7 +94,7 @@ def parse_members(body: bytes) -> Members:
     """
     import msgspec  # not at the top: the simulator has the members, and no msgspec
 
-    from server.unreadable import UNREADABLE
+    from server.cluster.unreadable import UNREADABLE
 
     try:
         data: Any = msgspec.json.decode(body)

@@ -7,7 +7,7 @@ import msgspec
 
 from server.cluster.endpoints import Endpoint
 from server.cluster.surroundings import Envelope, Kind
-from server.unreadable import UNREADABLE
+from server.cluster.unreadable import UNREADABLE
 
 
 class _Wire(msgspec.Struct, array_like=True):

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
-from server.replication.messages import ExecutedId, Order
+from server.lazy.messages import ExecutedId, Order
 
 MOST_TOPICS = 100_000
 LONGEST_TOPIC = 200

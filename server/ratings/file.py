@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from functools import lru_cache
 from sys import intern
 
+from server.ratings.table import Table, TableError, number, open_table
 from server.services import ConfigurationError
-from server.table import Table, TableError, number, open_table
 
 COLUMNS = ("userId", "movieId", "rating")
 LEAST, MOST = 1, 10

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from server.replication.messages import ExecutedId, Order
+from server.lazy.messages import ExecutedId, Order
 
 SET, DELETE = "set", "delete"
 

@@ -9,10 +9,10 @@ from quart import Response
 
 from server.cluster.members import MembersError
 from server.cluster.wire import WireError
+from server.lazy.errors import BehindError, FullError
 from server.refusal import RefusedError
 from server.replicated.node import UnsafeError
 from server.replicated.service import NotReadyError
-from server.replication.errors import BehindError, FullError
 
 log = logging.getLogger(__name__)
 

@@ -15,7 +15,7 @@ import secrets
 from base64 import urlsafe_b64encode
 from collections.abc import Mapping
 
-from server.replication.timestamps import format_label, parse_label
+from server.lazy.timestamps import format_label, parse_label
 
 LONGEST_LABEL = 16_000
 """Maximum length of a label in characters, for about 500 replicas. Browsers keep cookies of up to 4,096

@@ -11,12 +11,13 @@ from collections.abc import Callable
 from server.background import Loop
 from server.cluster.http import HttpSurroundings
 from server.cluster.members import LEAVING, Member, Members, MembersError
+from server.lazy.messages import Value
 from server.refusal import RefusedError
-from server.replicated.joining import Keeper
+from server.replicated.by_hand import Keeper
 from server.replicated.labels import Labels
-from server.replicated.node import OFFLINE, Membership, ReplicatedNode, SetStatus, Stage
+from server.replicated.node import Membership, ReplicatedNode, Stage
 from server.replicated.settings import Settings
-from server.replication.messages import Value
+from server.replicated.statuses import OFFLINE, SetStatus
 
 
 class NotReadyError(Exception):
@@ -122,14 +123,15 @@ class ReplicatedService:
         assert self._surroundings is not None, "the surroundings are made before the members are told"  # noqa: S101
         await self._surroundings.reach(others)
 
-    def deliver(self, body: bytes) -> None:
+    def deliver(self, body: bytes, *, answer: bool = False) -> bytes:
         """Take messages of other replicas. They are dropped while this replica does not know its name.
+
+        See `HttpSurroundings.deliver`.
 
         Raises:
             WireError: The body does not consist of messages.
         """
-        if self._surroundings is not None:
-            self._surroundings.deliver(body)
+        return b"" if self._surroundings is None else self._surroundings.deliver(body, answer=answer)
 
     @property
     def node(self) -> ReplicatedNode:

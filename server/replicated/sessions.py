@@ -12,11 +12,11 @@ from typing import Any
 from quart import Quart, Response, g, request
 from werkzeug.sansio.http import parse_cookie
 
+from server.lazy.timestamps import merged
 from server.refusal import RefusedError
 from server.replicated.labels import LabelError
 from server.replicated.node import ReplicatedNode
 from server.replicated.service import ReplicatedService
-from server.replication.timestamps import merged
 
 LABEL_HEADER = "X-Causal-Label"
 KEY_HEADER = "Idempotency-Key"

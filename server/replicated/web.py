@@ -10,17 +10,17 @@ from quart import Quart, Request, Response, request
 from werkzeug.datastructures import Headers
 from werkzeug.exceptions import HTTPException
 
-from server.cluster.http import MESSAGES_PATH, MOST_BYTES
+from server.cluster.http import MESSAGES_PATH, MESSAGES_TYPE, MOST_BYTES
 from server.cluster.members import parse_members
+from server.cluster.unreadable import UNREADABLE
 from server.encoding import check_encoding
 from server.greeting import greeting
 from server.page import add_page
 from server.refusal import RefusedError, sentence_of
 from server.replicated.answers import answer, answer_to, refusal
-from server.replicated.joining import JOIN_PATH
-from server.replicated.node import STATUSES
+from server.replicated.by_hand import JOIN_PATH
 from server.replicated.service import ReplicatedService
-from server.unreadable import UNREADABLE
+from server.replicated.statuses import STATUSES
 
 OVERLOADED = 512
 """Requests in progress above which the heartbeat says that the replica is overloaded."""
@@ -149,8 +149,9 @@ def _add_cluster(app: Quart, service: ReplicatedService) -> None:
 
     @app.post(MESSAGES_PATH)
     async def messages() -> Response:
-        service.deliver(await body())
-        return Response("", 204)
+        # Replicas of earlier releases read no answer here, and do not ask for one.
+        answers = service.deliver(await body(), answer=request.headers.get("Accept") == MESSAGES_TYPE)
+        return Response(answers, 200 if answers else 204, content_type=MESSAGES_TYPE)
 
     @app.get("/cluster/state")
     async def state() -> Response:

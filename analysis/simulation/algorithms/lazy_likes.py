@@ -21,8 +21,8 @@ from analysis.simulation.clients import Client
 from analysis.simulation.container import Container
 from analysis.simulation.settings import Role
 from server.cluster.endpoints import endpoint
+from server.lazy.messages import Value
 from server.likes.value import LIKE, UNLIKE, Likes
-from server.replication.messages import Value
 
 if TYPE_CHECKING:
     from analysis.simulation.world import World

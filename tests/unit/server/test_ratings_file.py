@@ -2,8 +2,8 @@
 
 import msgspec
 
+from server.lazy.messages import Order
 from server.ratings.value import Ratings
-from server.replication.messages import Order
 
 
 def test_a_snapshot_has_a_few_bytes_for_each_rating_of_the_file() -> None:

@@ -7,8 +7,8 @@ import pytest
 
 from analysis.simulation.fleet_requests import Keys, ServiceTime, read_trace
 from server.ratings.file import read_ratings
+from server.ratings.table import TableError, open_table
 from server.services import ConfigurationError
-from server.table import TableError, open_table
 
 FORMS = {
     "plain": "userId,movieId,rating,timestamp\n1,31,2.5,9\n7,anna b,4.0,9\n",

@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from server.lazy.timestamps import part_name
 from server.replicated.labels import LabelError, Labels
-from server.replication.timestamps import part_name
 
 PART = part_name("Server-1", "a")
 OTHER = part_name("Server-2", "b")

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
+from server.lazy.errors import BehindError
 from server.likes.value import Likes
 from server.ratings.value import Ratings
 from server.replicated.node import Membership, ReplicatedNode, Stage, UnsafeError
-from server.replication.errors import BehindError
 from tests.unit.server.cluster.world import Place, World, run
 
 LIKE = ["like", "x"]

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from analysis.simulation.algorithms.lazy_replication import LazyReplication
+from server.lazy.messages import ExecutedId, Order, Value
 from server.ratings.value import Ratings
-from server.replication.messages import ExecutedId, Order, Value
 
 
 class Arrival(Ratings):

@@ -5,8 +5,8 @@ from typing import Any, ClassVar
 
 from analysis.simulation.algorithms.lazy_replication import LazyReplication, Session
 from analysis.simulation.clients import Client
+from server.lazy.messages import ExecutedId, Order, Value
 from server.ratings.value import Ratings
-from server.replication.messages import ExecutedId, Order, Value
 
 
 class LastRecord(Ratings):

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from analysis.simulation.algorithms.lazy_likes import LazyLikes
+from server.lazy.messages import ExecutedId, Order, Value
 from server.likes.value import Likes
-from server.replication.messages import ExecutedId, Order, Value
 
 
 class Twice(Likes):

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-from server.replication.messages import ExecutedId, Record
+from server.lazy.messages import ExecutedId, Record
 
 
 @dataclass(slots=True)

@@ -6,8 +6,8 @@ member has, and the parts of former members that can be folded.
 
 from collections.abc import Iterable, Mapping
 
-from server.replication.messages import Row
-from server.replication.timestamps import VectorTimestamp, common, merged
+from server.lazy.messages import Row
+from server.lazy.timestamps import VectorTimestamp, common, merged
 
 
 class TimestampTable:

@@ -3,10 +3,10 @@
 from collections.abc import Collection, Sequence
 from typing import Any
 
+from server.lazy.messages import ExecutedId, Gossip, Order
+from server.lazy.replica import LazyReplica
 from server.likes.value import Likes
 from server.ratings.value import Ratings
-from server.replication.messages import ExecutedId, Gossip, Order
-from server.replication.replica import LazyReplica
 
 
 class Both:

@@ -5,10 +5,10 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from server.replication.errors import BehindError
-from server.replication.messages import Gossip
-from server.replication.timestamps import common, covers, merged
-from tests.unit.server.replication.group import Group
+from server.lazy.errors import BehindError
+from server.lazy.messages import Gossip
+from server.lazy.timestamps import common, covers, merged
+from tests.unit.server.lazy.group import Group
 
 timestamps = st.dictionaries(st.sampled_from("abcd"), st.integers(1, 5), max_size=4)
 

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
+from server.lazy.ids import ExecutedIds
+from server.lazy.messages import Record
 from server.ratings.value import Ratings
-from server.replication.ids import ExecutedIds
-from server.replication.messages import Record
 
 FIRST = Record("a", 1, {}, 10, "call", ["set", "u", "m", 1, "PUT", None])
 AGAIN = Record("b", 1, {}, 5, "call", ["set", "u", "m", 1, "PUT", 9])

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Mapping
 
-from server.replication.messages import Record
+from server.lazy.messages import Record
 
 
 class UpdateLog:

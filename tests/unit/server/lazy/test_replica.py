@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from server.replication.errors import BehindError, FullError, ReusedIncarnationError
-from server.replication.messages import Row
-from server.replication.replica import MOST_GIVEN_UP, LazyReplica
-from server.replication.timestamps import format_label, parse_label, part_name
-from tests.unit.server.replication.group import Both, Group
+from server.lazy.errors import BehindError, FullError, ReusedIncarnationError
+from server.lazy.messages import Row
+from server.lazy.replica import MOST_GIVEN_UP, LazyReplica
+from server.lazy.timestamps import format_label, parse_label, part_name
+from tests.unit.server.lazy.group import Both, Group
 
 LIKE = ["like", "x"]
 

@@ -21,12 +21,12 @@ Three points differ from the paper, each for a promise that the paper leaves to 
 from collections.abc import Mapping
 from typing import Any
 
-from server.replication.errors import BehindError, FullError, ReusedIncarnationError
-from server.replication.ids import ExecutedIds
-from server.replication.log import UpdateLog
-from server.replication.messages import ExecutedId, Gossip, Record, Row, Snapshot, Value
-from server.replication.table import TimestampTable
-from server.replication.timestamps import VectorTimestamp, covers, merged
+from server.lazy.errors import BehindError, FullError, ReusedIncarnationError
+from server.lazy.ids import ExecutedIds
+from server.lazy.log import UpdateLog
+from server.lazy.messages import ExecutedId, Gossip, Record, Row, Snapshot, Value
+from server.lazy.table import TimestampTable
+from server.lazy.timestamps import VectorTimestamp, covers, merged
 
 MOST_RECORDS = 2_000
 """Maximum number of records of one part in one gossip."""

@@ -1,0 +1,130 @@
+"""Replicas that are started by hand, without a load balancer: the first one keeps the list of members.
+
+    python -m server likes
+    python -m server likes --join http://127.0.0.1:5000
+
+The first replica does what the load balancer does for its fleet: it sends the list to each member, and leaves
+out those that have ended. It gives newcomers the group's token, so it takes only those of its own machine.
+"""
+
+import asyncio
+import json
+import secrets
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import replace
+from urllib.error import HTTPError, URLError
+from urllib.request import Request, urlopen
+
+import aiohttp
+import msgspec
+
+from server.cluster.members import Member, Members
+from server.services import ConfigurationError
+
+JOIN_PATH = "/cluster/join"
+EVERY = 0.5
+"""Seconds between two looks at the members."""
+MOST_MISSED = {"starting": 60, "up": 6}
+"""Number of looks without an answer after which a member has ended, by its state."""
+TIMEOUT = 2.0
+"""Seconds in which a member has to answer."""
+
+
+class Keeper:
+    """Keeps the list of members, and tells it to all.
+
+    Args:
+        me: The replica that keeps the list. Its address is known when the first newcomer has reached it.
+        token: The group's token.
+        set_members: Gives the list to this replica.
+    """
+
+    def __init__(self, me: Member, token: str, set_members: Callable[[Members], Awaitable[None]]) -> None:
+        self._members = [me]
+        self._token = token
+        self._set_members = set_members
+        self._version = 1
+        self._told: dict[str, int] = {}
+        """For each member, the version that it has acknowledged."""
+        self._missed: dict[str, int] = {}
+        self._count = 1
+
+    def join(self, mine: str, port: int) -> dict[str, str]:
+        """Add a newcomer on this machine, and return what it has to know.
+
+        Args:
+            mine: The address under which the newcomer has reached this replica.
+            port: The port on which the newcomer will serve.
+        """
+        self._count += 1
+        self._members[0] = replace(self._members[0], address=mine)
+        hostname, address = f"Server-{self._count}", f"127.0.0.1:{port}"
+        self._change([*self._members, Member(hostname, secrets.token_hex(8), address, "starting")])
+        return {"hostname": hostname, "token": self._token}
+
+    def _change(self, members: list[Member]) -> None:
+        self._members = members
+        self._version += 1
+
+    async def run(self) -> None:
+        """Look at the members, and tell them of changes, until cancelled."""
+        async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=None)) as session:
+            while True:
+                await asyncio.gather(*(self._look(session, member) for member in self._members[1:]))
+                if self._version > 1:
+                    await asyncio.gather(*(self._tell(session, member) for member in self._members))
+                await asyncio.sleep(EVERY)
+
+    async def _look(self, session: aiohttp.ClientSession, member: Member) -> None:
+        status = 0
+        with suppress(aiohttp.ClientError, TimeoutError):
+            async with asyncio.timeout(TIMEOUT), session.get(f"http://{member.address}/heartbeat") as answer:
+                status = answer.status
+        self._missed[member.id] = 0 if status else self._missed.get(member.id, 0) + 1
+        state = "up" if status == 200 else member.state
+        if self._missed[member.id] > MOST_MISSED[member.state]:
+            self._change([each for each in self._members if each.id != member.id])
+        elif state != member.state:
+            up = replace(member, state=state)
+            self._change([up if each.id == member.id else each for each in self._members])
+
+    async def _tell(self, session: aiohttp.ClientSession, member: Member) -> None:
+        version = self._version
+        if self._told.get(member.id) == version:
+            return
+        members = Members(version, member.hostname, tuple(self._members))
+        if member.id == self._members[0].id:
+            await self._set_members(members)
+            self._told[member.id] = version
+            return
+        headers = {"Authorization": f"Bearer {self._token}"}
+        with suppress(aiohttp.ClientError, TimeoutError):
+            url = f"http://{member.address}/cluster/members"
+            body = msgspec.json.encode(members)
+            async with asyncio.timeout(TIMEOUT), session.put(url, data=body, headers=headers) as answer:
+                if answer.status == 200:
+                    self._told[member.id] = version
+
+
+def join(url: str, port: int) -> tuple[str, str]:
+    """Ask the first replica of a group to let this one join. Return the new hostname and the group's token.
+
+    Args:
+        url: URL of the first replica.
+        port: The port on which this replica will serve.
+
+    Raises:
+        ConfigurationError: It did not.
+    """
+    body = json.dumps({"port": port}).encode()
+    try:
+        request = Request(url.rstrip("/") + JOIN_PATH, body, {"Content-Type": "application/json"})  # noqa: S310
+        with urlopen(request, timeout=10) as answer:  # noqa: S310 - the user's URL
+            given = json.load(answer)["message"]
+        return given["hostname"], given["token"]
+    except HTTPError as error:
+        reason = f"it answers {error.code}: only the first replica that was started by hand lets others join"
+    except (URLError, OSError, ValueError, KeyError, TypeError) as error:
+        reason = str(getattr(error, "reason", error))
+    raise ConfigurationError(f"--join {url}: {reason}")

@@ -1,0 +1,231 @@
+"""Lets a `LazyReplica` exchange gossip with the other replicas.
+
+An update is sent to all other replicas at once. Each pair of replicas also compares its updates twice a
+second, and repeats lost ones.
+"""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from enum import Enum
+
+from server.cluster.endpoints import endpoint, timer
+from server.cluster.node import NoAnswerError, Node
+from server.cluster.surroundings import Surroundings
+from server.lazy.errors import ReusedIncarnationError
+from server.lazy.messages import Gossip, Row, Value
+from server.lazy.replica import LazyReplica
+
+GOSSIP_INTERVAL = 0.5
+"""Seconds between two comparisons of updates (ticks)."""
+QUIET_TICKS = 8
+"""Ticks after which gossip is sent to a replica even if nothing has changed."""
+
+
+class Stage(Enum):
+    """The stages of a replica."""
+
+    JOINING = "joining"
+    """It does not have all updates yet, and answers no client."""
+    READY = "ready"
+    LOST = "lost"
+    """It is no longer a member, or has lost updates that it accepted. It never answers a client again."""
+
+
+@dataclass(frozen=True, slots=True)
+class Membership:
+    """The state of the members, for a node.
+
+    Args:
+        version: Version of the list of members.
+        leaving: Ids of members that are leaving; their copies do not count.
+        up: Ids of members that answer clients.
+        member: Whether this replica is a member itself.
+        expected: Number of members that should stay, including dead members without a replacement.
+    """
+
+    version: int = 1
+    leaving: frozenset[str] = frozenset()
+    up: frozenset[str] = frozenset()
+    member: bool = True
+    expected: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Pull:
+    """Requests the updates that the sender lacks.
+
+    Args:
+        timestamp: The updates that the sender has.
+        whole: Whether to send a snapshot in any case.
+    """
+
+    timestamp: dict[str, int] = field(default_factory=dict)
+    whole: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Pulled:
+    """The answer to a `Pull`.
+
+    Args:
+        gossip: The updates that the sender of the `Pull` lacks.
+        ready: Whether the answering replica is ready.
+    """
+
+    gossip: Gossip
+    ready: bool
+
+
+class GossipNode(Node):
+    """A replica that shares a value with other replicas.
+
+    Args:
+        surroundings: Time, random numbers and network.
+        value: The value, empty or as every replica loads it at the start.
+        faults: Number of replicas that may be lost at once.
+        patience: Maximum seconds for which an update or a query waits for other replicas.
+        keep: Minimum seconds to keep the ids of updates.
+        membership: Returns the state of the members; default: the members never change.
+    """
+
+    def __init__(
+        self,
+        surroundings: Surroundings,
+        value: Value,
+        *,
+        faults: int = 1,
+        patience: float = 2.0,
+        keep: float = 120.0,
+        membership: Callable[[], Membership] = Membership,
+    ) -> None:
+        super().__init__(surroundings)
+        self.replica = LazyReplica(surroundings.id, value, faults=faults, keep=keep)
+        self.stage = Stage.JOINING
+        self.patience = patience
+        self._faults = faults
+        self._membership = membership
+        self._waiters: list[tuple[Callable[[], bool], asyncio.Future[None]]] = []
+        self._gossiping: set[str] = set()
+        self._told: dict[str, tuple[Row, int]] = {}
+        """For each other replica, the row that was last sent, and the number of ticks since."""
+        self._forward: dict[str, int] = {}
+        """Replica timestamp at the last tick. Updates of other replicas are forwarded up to it."""
+        self.watchers: set[Callable[[], None]] = set()
+        """Called after each change of the value."""
+
+    def members_changed(self) -> None:
+        """Use the new members."""
+        known = self._membership()
+        if not known.member:
+            self.stage = Stage.LOST
+            return
+        staying = {id: id not in known.leaving for id in (self.id, *self.others)}
+        self.replica.set_members(known.version, staying, known.expected)
+        self._told = {other: told for other, told in self._told.items() if other in self.others}
+        self._changed()
+
+    # -- waiting for changes ---------------------------------------------------------------------------------
+
+    def _until(self, condition: Callable[[], bool]) -> "asyncio.Future[None]":
+        """Return a future that is done when a condition holds. The condition is checked after each change."""
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._waiters.append((condition, future))
+        return future
+
+    def _give_up(self, future: "asyncio.Future[None]") -> None:
+        """Stop waiting for a condition."""
+        if not future.done():
+            future.cancel()
+            self._waiters = [waiter for waiter in self._waiters if waiter[1] is not future]
+
+    async def _within(self, future: "asyncio.Future[None]", seconds: float) -> bool:
+        """Wait for a future up to a time limit. Return whether it is done."""
+        late = asyncio.Event()
+        handle = self.surroundings.call_later(max(seconds, 0), late.set)
+        wake: Callable[[asyncio.Future[None]], object] = lambda _: late.set()  # noqa: E731
+        future.add_done_callback(wake)
+        try:
+            await late.wait()
+        finally:
+            handle.cancel()
+            future.remove_done_callback(wake)
+        return future.done()
+
+    def _changed(self) -> None:
+        """Check all conditions and watchers after a change."""
+        waiting = []
+        for condition, future in self._waiters:
+            if future.done():
+                continue
+            if condition():
+                future.set_result(None)
+            else:
+                waiting.append((condition, future))
+        self._waiters = waiting
+        for watcher in list(self.watchers):
+            watcher()
+
+    # -- gossip --------------------------------------------------------------------------------------------
+
+    def _take(self, gossip: Gossip, *, joining: bool = False) -> None:
+        try:
+            self.replica.receive(gossip, self.now(), joining=joining)
+        except ReusedIncarnationError:
+            self.stage = Stage.LOST
+        self._changed()
+
+    @endpoint(Gossip)
+    def take_gossip(self, message: Gossip, sender: str) -> Row:
+        """Take gossip, and answer with the row of this replica."""
+        self._take(message)
+        return self.replica.row()
+
+    @endpoint(Pull)
+    def answer_pull(self, message: Pull, sender: str) -> Pulled:
+        """Answer with the updates that a replica lacks."""
+        gossip = self.replica.gossip(message.timestamp, whole=message.whole)
+        return Pulled(gossip, self.stage is Stage.READY)
+
+    @timer(GOSSIP_INTERVAL)
+    def tick(self) -> None:
+        """Start gossip with each other replica that needs it, and forget data that no member needs."""
+        self.replica.settle(self.now())
+        row = self.replica.row()
+        for other in self.others:
+            told, ticks = self._told.get(other, (None, 0))
+            lacks = self.replica.lacking(self.replica.table.row(other), self._forward)
+            if lacks or told != row or ticks >= QUIET_TICKS:
+                self._start(other, self._forward)
+            else:
+                self._told[other] = (row, ticks + 1)
+        self._forward = row.timestamp
+
+    def _start(self, other: str, forward: Mapping[str, int]) -> None:
+        """Start gossip to a replica, unless it is in progress: then its next message has the new updates."""
+        if other not in self._gossiping:
+            self._gossiping.add(other)
+            self.run(self._gossip(other, forward), f"gossip to {other}")
+
+    async def _gossip(self, other: str, forward: Mapping[str, int]) -> None:
+        """Send a replica the updates that it lacks, until it has all of them or accepts no more."""
+        try:
+            more = True
+            while more and other in self.others:
+                base, up = self.replica.table.row(other), self._membership().up
+                gossip = self.replica.gossip(base, forward, joining=bool(up) and other not in up)
+                row = await self.ask(other, gossip)
+                before = self.replica.table.row(other)
+                self.replica.learn(other, row)
+                self.replica.advance()
+                self._told[other] = (gossip.row, 0)
+                self._changed()
+                forward = {}
+                after = self.replica.table.row(other)
+                more = after != before and bool(self.replica.lacking(after, forward))
+        except NoAnswerError:
+            self._told.pop(other, None)  # the next tick tries again
+        except ReusedIncarnationError:
+            self.stage = Stage.LOST
+        finally:
+            self._gossiping.discard(other)
