@@ -99,6 +99,7 @@ class Acceptor:
         spawn: Runs a coroutine in a supervised task.
         handshakes: The handshakes before the first request.
         make_room: Returns whether there is room for another connection. Else it waits in the kernel.
+        turn_away: May refuse and close a connection that needs no handshake. Returns whether it has.
     """
 
     def __init__(
@@ -108,7 +109,9 @@ class Acceptor:
         spawn: Spawn,
         handshakes: Handshakes,
         make_room: Callable[[], bool] = _files_left,
+        turn_away: Callable[[socket.socket, str], bool] | None = None,
     ) -> None:
+        self._turn_away = turn_away if handshakes.tls is None and handshakes.proxies is None else None
         self._make_room = make_room
         self._listener = listener
         self._make_protocol = make_protocol
@@ -163,7 +166,9 @@ class Acceptor:
                 self._pause(PAUSE)
                 return False
             connection.setblocking(False)
-            self._spawn(self._open(connection, plain(peer[0]) if isinstance(peer, tuple) else ""))
+            address = plain(peer[0]) if isinstance(peer, tuple) else ""
+            if self._turn_away is None or not self._turn_away(connection, address):
+                self._spawn(self._open(connection, address))
         return True
 
     def _pause(self, seconds: float) -> None:

@@ -94,6 +94,23 @@ def test_more_clients_than_files_harm_nobody_who_is_inside(options: tuple[str, .
     assert len([record for record in lb.records if record.get("level") != "info"]) < 20
 
 
+def test_each_of_a_crowd_that_comes_at_once_gets_its_answer() -> None:
+    with with_files(200) as lb, ExitStack() as held:
+        lb.process.send_signal(signal.SIGSTOP)
+        try:
+            clients = [held.enter_context(connect(lb)) for _ in range(300)]
+            for number, client in enumerate(clients):
+                client.sendall(HEALTH if number == 250 else HOME)
+        finally:
+            lb.process.send_signal(signal.SIGCONT)
+        seen = [statuses(read_until(client, b"}"))[0] for client in clients]
+        assert {*seen[:60], seen.pop(250)} == {200}
+        assert set(seen[100:]) == {503}
+        assert f'503"}} {seen.count(503)}.0' in lb.call("GET", "/lb/metrics").body.decode().replace(
+            ',replica=""', ""
+        )
+
+
 def test_handshakes_that_never_begin_keep_nobody_out(issued: Issued) -> None:
     with with_files(200, *issued.options, "--head-timeout", "600") as lb, ExitStack() as held:
         for _ in range(200):

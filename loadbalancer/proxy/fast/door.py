@@ -9,22 +9,31 @@ Visitors, refused clients and handshakes have files too. When these run out, the
 
 import asyncio
 import math
+import socket
 from collections import OrderedDict
 from collections.abc import Coroutine
+from contextlib import suppress
 from typing import Any
 
+from loadbalancer.errors import TooManyConnectionsError
 from loadbalancer.open_files import next_number
 from loadbalancer.proxy.admin_paths import is_admin_target
 from loadbalancer.proxy.fast.common import Common
 from loadbalancer.proxy.fast.first_target import first_target
+from loadbalancer.proxy.fast.http1_answer import last_answer
 from loadbalancer.proxy.fast.http2.frames import PREFACE
 
 MOST_GUESTS = 16
 """Guests at the same time."""
 
 PATIENCE = 0.5
-"""Seconds that a visitor has for its request, a guest with HTTP/2 for further ones, and a handshake while
-others wait for its file."""
+"""Seconds that a visitor has for its request, and a guest with HTTP/2 for further ones."""
+
+HANDSHAKE_PATIENCE = 2.0
+"""Seconds that a handshake has while others wait for its file."""
+
+PACKET = 64 * 1024
+"""Bytes that are read of a client that is turned away. Unread ones would reset its connection."""
 
 SHORT_PATIENCE = 0.005
 """Seconds that a visitor has while others wait for its file."""
@@ -39,6 +48,8 @@ class Door:
         """The tasks that open accepted connections (PROXY header, TLS handshake), and since when."""
         self.visitors: OrderedDict[Visitor, float] = OrderedDict()
         """The visitors, and since when."""
+        self._crowded_at = 0.0
+        """When there was last no room. The loop has read from all older connections since, however busy."""
 
     def open(self, work: Coroutine[Any, Any, None]) -> None:
         """Run the opening of a connection."""
@@ -57,13 +68,42 @@ class Door:
             while lane.refused:
                 lane.refused.popitem()[0].abort()
             return False
-        now = lane.time()
-        self.end_visits(before=now - SHORT_PATIENCE)
+        then, self._crowded_at = self._crowded_at, lane.time()
+        self.end_visits(before=then - SHORT_PATIENCE)
         for task, since in self.opening.items():
-            if since >= now - PATIENCE:
+            if since >= then - HANDSHAKE_PATIENCE:
                 break
             lane.cancel(task)
         return False
+
+    def turn_away(self, connection: socket.socket, address: str) -> bool:
+        """In a crowd, refuse a client whose request is there already, and return whether it was refused.
+
+        A visitor has its file for several turns of the loop, which is too slow for thousands.
+        """
+        lane = self.lane
+        if lane.time() - self._crowded_at > PATIENCE or not (reason := lane.refusal(address)):
+            return False
+        try:
+            seen = connection.recv(PACKET, socket.MSG_PEEK)
+        except OSError:
+            return False  # Nothing has come yet.
+        target = first_target(seen)
+        if target is None or self.is_guest(target):
+            return False
+        ours = lane.services.refusal(TooManyConnectionsError(reason), "http")
+        lane.accounting.refused(ours.status)
+        lane.refusals.tell(reason=reason)
+        with connection, suppress(OSError):  # The client may have gone.
+            connection.recv(PACKET)
+            connection.send(last_answer(ours, head_only=seen.startswith(b"HEAD ")))
+        return True
+
+    def is_guest(self, target: bytes) -> bool:
+        """Whether a connection that asks for a target gets one of the kept places."""
+        lane = self.lane
+        has_place = lane.serves_admin and len(lane.guests) < min(MOST_GUESTS, lane.files.share // 2)
+        return has_place and is_admin_target(target, lb_alone=lane.limits.lb_alone)
 
     def tick(self) -> None:
         """End the time of visitors and guests, and close idle connections whose files others need."""
@@ -114,8 +154,7 @@ class Visitor(asyncio.Protocol):
         target, lane = first_target(self._received), self._door.lane
         if target is None:
             return
-        has_place = len(lane.guests) < min(MOST_GUESTS, lane.files.share // 2)
-        if has_place and is_admin_target(target, lb_alone=lane.limits.lb_alone):
+        if self._door.is_guest(target):
             lane.guests[self._connection] = lane.time() + PATIENCE
             if not self._received.startswith(PREFACE):
                 self._received = self._received.replace(b"\n", b"\nConnection: close\r\n", 1)

@@ -121,6 +121,7 @@ class FastLane(Common):
                 proxies=self.proxies if self._proxy_protocol else None,
             ),
             self._door.make_room,
+            self._door.turn_away,
         )
         self._acceptors[listener] = acceptor
         acceptor.start(BACKLOG)
