@@ -12,14 +12,17 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-EVERY = 0.2
+EVERY = 0.1
 """Seconds between two collections of young objects."""
 
-COUNTED_EVERY = 10
+COUNTED_EVERY = 20
 """Such collections between two counts of all objects."""
 
 GROWTH = 2
 """All objects are collected when there are so many times as many as after the last time."""
+
+YOUNG = 5000
+"""New objects after which a collection does not wait for the timer."""
 
 _NEVER = 1 << 30
 
@@ -49,7 +52,7 @@ def collecting() -> Iterator[None]:
         yield
         return
     usual, collector = gc.get_threshold(), _Collector()
-    gc.set_threshold(usual[0], 2, _NEVER)
+    gc.set_threshold(YOUNG, 0, _NEVER)
     try:
         yield
     finally:

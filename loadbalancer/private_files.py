@@ -48,11 +48,12 @@ def why_not(file: Path, error: OSError) -> str:
             continue
         if owner == os.geteuid():
             break
-        # Never a folder further up, which may be one of the system.
         folder = shlex.quote(str(file.parent))
-        remedy = f"mkdir -p {folder} && chown -R {os.geteuid()} {folder}"
-        if place in file.parent.parents and not os.access(place, os.X_OK):
-            remedy = f"chown -R {os.geteuid()} {shlex.quote(str(place))}, if it is for this program alone"
+        remedy = f"chown -R {os.geteuid()} {folder}"
+        if place in file.parent.parents:  # It may be a folder of the system, which nobody should give away.
+            remedy = f"mkdir -p {folder} && {remedy}"
+            if not os.access(place, os.X_OK):
+                remedy += f" && chmod o+x {shlex.quote(str(place))}"
         return f"{reason}; {place} belongs to {_user(owner)}. As root: {remedy}"
     return reason
 

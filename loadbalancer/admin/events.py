@@ -115,9 +115,11 @@ class _Stream:
         for numbered in past:
             yield self._numbered(numbered)
         if state is not None:
+            await asyncio.sleep(0)  # With hundreds of replicas, each of these parts takes milliseconds.
             yield _encode("fleet", state, self._events.id(end))
         self._sent = end
         if self._query.traffic:
+            await asyncio.sleep(0)
             yield _encode("history", self._recorder.history())
 
     def _numbered(self, numbered: Numbered) -> bytes:

@@ -2,7 +2,8 @@
 
 from typing import Any
 
-from quart_schema import OpenAPIProvider
+from quart import Quart, request
+from quart_schema import OpenAPIProvider, QuartSchema
 from quart_schema.typing import Model
 from quart_schema.validation import DataSource
 from werkzeug.routing import Rule
@@ -11,6 +12,7 @@ from werkzeug.routing.converters import BaseConverter
 from loadbalancer.admin.changes import HOSTNAME
 from loadbalancer.admin.guard import is_open
 from loadbalancer.admin.schemas import FailureAnswer
+from loadbalancer.tasks import gradually
 
 _EVERYWHERE = ("400", "408", "413", "414", "421", "431", "500", "501", "503")
 """Statuses of refusals before or beside the handlers: by a lane, by a bound, at the end, or by a defect."""
@@ -18,9 +20,29 @@ _EVERYWHERE = ("400", "408", "413", "414", "421", "431", "500", "501", "503")
 _WITH_TOKEN = ("401", "403", "429")
 """Further statuses if there is an admin token."""
 
+_Built = tuple[dict[str, Any], dict[str, Any]]
+"""A part of the document, and the schemas that it refers to."""
+
 
 class Provider(OpenAPIProvider):
     """Makes the document; a list in a query is separated by commas (`hostnames=a,b`)."""
+
+    def __init__(self, app: Quart, extension: QuartSchema) -> None:
+        super().__init__(app, extension)
+        self._paths: dict[tuple[str, str], _Built] = {}
+        self._responses: dict[tuple[object, object], _Built] = {}
+        app.before_request(self._prepare)
+
+    async def _prepare(self) -> None:
+        """Build the paths once, one by one. All at once would hold requests up for a tenth of a second."""
+        if request.path == self._extension.openapi_path:
+            await gradually(map(self.build_paths, self.generate_rules()))
+
+    def build_response_object(self, model: type[Model], headers_model: type[Model] | None) -> _Built:
+        """Build an answer, once for all paths."""
+        if (name := (model, headers_model)) not in self._responses:
+            self._responses[name] = super().build_response_object(model, headers_model)
+        return self._responses[name]
 
     def build_querystring_parameters(self, model: type[Model]) -> tuple[list[dict[str, Any]], dict[str, Any]]:
         """Build the parameters of a model."""
@@ -46,6 +68,8 @@ class Provider(OpenAPIProvider):
 
     def build_paths(self, rule: Rule) -> tuple[dict[str, Any], dict[str, Any]]:
         """Build the operations of a path, with the answers that each may have."""
+        if (name := (rule.rule, rule.endpoint)) in self._paths:
+            return self._paths[name]
         paths, components = super().build_paths(rule)
         failure, more = self.build_response_object(FailureAnswer, None)
         guarded = bool(self._extension.security) and not is_open(rule.rule)
@@ -64,7 +88,7 @@ class Provider(OpenAPIProvider):
                         {**each, "required": False} if each["in"] == "query" else each
                         for each in operation["parameters"]
                     ]
-        return paths, {**components, **more}
+        return self._paths.setdefault(name, (paths, {**components, **more}))
 
 
 def model_required(model: Any) -> set[str]:

@@ -27,6 +27,7 @@ from loadbalancer.control.keepers import Keepers, named
 from loadbalancer.control.plan import Entry, Given, Plan
 from loadbalancer.errors import BackendError, ClosingError, LoadBalancerError
 from loadbalancer.fleet.backends.base import Backend
+from loadbalancer.pacing import give_way
 from loadbalancer.proxy.forwarding import TrustedProxies
 from loadbalancer.publication import Publication
 from loadbalancer.surroundings import new_token, wall_time
@@ -112,6 +113,7 @@ class Active:
             unusable = by_hand.mistakes(configuration.settings) if configuration.settings.tls_cert else []
             if check:
                 return Applied(changes, later, unusable)
+            await give_way()
             log.info("options applied", changes=changes, after_restart=later or None)
             # If it is the file of --config, that has been brought in now, and a later start compares with it.
             own = await common.read_file() if common.configuration.file else None

@@ -8,6 +8,7 @@ neither. Each replica has a loop of its own, so a slow replica does not delay th
 """
 
 import asyncio
+import math
 from dataclasses import dataclass
 from functools import lru_cache
 
@@ -72,6 +73,9 @@ _LOADS = {"overloaded": Load.OVERLOADED, "draining": Load.DRAINING}
 """The values of the header `X-Load`; all others are ignored."""
 
 NOT_READY = 503
+
+ROUNDS = 20
+"""Moments in each interval at which heartbeats leave."""
 
 _statuses = lru_cache(parse_statuses)
 
@@ -209,4 +213,6 @@ class Ticker:
         """Return at the next tick, so many seconds after the last one."""
         now = asyncio.get_running_loop().time()
         self._last = max(self._last + interval, now)
-        await asyncio.sleep(self._last - now)
+        # Heartbeats that leave together cost much less than each one that wakes the process by itself.
+        next_round = math.ceil(round(self._last / interval * ROUNDS, 3)) * interval / ROUNDS
+        await asyncio.sleep(next_round - now)

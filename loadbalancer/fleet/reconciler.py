@@ -25,11 +25,15 @@ from loadbalancer.fleet.replica import Replica, Standing
 from loadbalancer.fleet.runner import Runner
 from loadbalancer.fleet.steps import BUSY, LAST_COPY, Act, Action, next_steps
 from loadbalancer.fleet.waiting import first_of
+from loadbalancer.pacing import is_late
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.tasks import Service
 
 ENGINE_POLL = 1.0
 """Seconds between two attempts to start a replica while the engine cannot be reached."""
+
+TOGETHER = 16
+"""Actions that one pass takes in any case. Further ones may be left to the next, a millisecond later."""
 
 OUTAGE = 3
 """Failures in a row of every replica after which the fault is that of the service: a bad command, or a
@@ -110,7 +114,9 @@ class Reconciler:
             actions = next_steps(self._board.replicas, now, options.timing, copies_state=options.copies_state)
             touched = list({id(action.replica): action.replica for action in actions}.values())
             before = _in_rotation(touched)
-            for action in actions:
+            for number, action in enumerate(actions):
+                if number >= TOGETHER and is_late() and done:
+                    break  # Requests wait. The next pass finds what is left.
                 log.debug("plan", action=str(action))
                 try:
                     self._carry_out(action)
@@ -243,13 +249,15 @@ class Reconciler:
         replica.reason, replica.suspected = one.fault, action.suspect or replica.suspected
         # An engine that is away says nothing about the replica, which is needed as soon as it returns.
         away = isinstance(one.error, EngineAwayError)
-        pause = ENGINE_POLL if away else replica.backoff.next() * self._look_for_outage()
+        pause = ENGINE_POLL if away else replica.backoff.next() * self._look_for_outage(replica)
         replica.not_before = self._clock() + pause
         replica.note_change()
         self._board.tell("down", replica, one.fault)
 
-    def _look_for_outage(self) -> float:
+    def _look_for_outage(self, fallen: Replica) -> float:
         """Return by which factor the pauses between two starts are longer, because no replica can start."""
+        if not self._outage and fallen.downs < OUTAGE:
+            return 1.0
         members = self._board.members()
         if not self._outage and members and all(not one.serving and one.downs >= OUTAGE for one in members):
             self._outage = True

@@ -269,8 +269,9 @@ class Roster:
                 f"{self._board.options.capacity}"
             )
         names = list(hostnames)
+        taken.update(name.lower() for name in names)
         while len(names) < n:
-            names.append(self._names.make(taken.union(name.lower() for name in names)))
+            names.append(self._names.make(taken))  # It gives none twice.
         return names
 
     def _choose(self, n: int, hostnames: Collection[str]) -> list[Replica]:

@@ -27,6 +27,7 @@ import sys
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from hashlib import shake_128
+from mmap import ACCESS_COPY, mmap
 from operator import add
 from typing import Final
 
@@ -53,7 +54,7 @@ _NOWHERE: Final = 0xFF
 Probing = Callable[[int, int], Iterator[int]]
 """The slots that a virtual server tries, in this order: (home slot, number of slots) → slots."""
 
-Placement = tuple[bytearray, "bytearray | array[int]"]
+Placement = tuple[bytearray | mmap, "bytearray | mmap | array[int]"]
 """For each slot its mark, and for each slot the number of the member that holds it, or 0."""
 
 
@@ -109,19 +110,17 @@ def place_in_strata(members: Sequence[int], former: Sequence[int], placement: Pl
         placement: The earlier placement, which stays unchanged.
     """
     lowest = [number for number in members if number <= WIDTH]
-    if len(lowest) == len(members):
-        return _without_sharing(members)
     staying = set(members).intersection(former)
     joining = [number for number in members if number not in staying]
     leaving = [number for number in former if number not in staying]
     held, owners = placement
     if isinstance(owners, array) and len(joining) + len(leaving) < len(members) - len(lowest):
-        ring = _Contest(held[:], owners[:], staying)
+        ring = _Contest(bytearray(held), owners[:], staying)
         for number in leaving:
             ring.remove(number)
     else:
-        held, owners = _without_sharing(lowest)
-        ring = _Contest(held, _widened(owners), set(lowest))
+        marks, names = _masks(lowest)
+        ring = _Contest(_table().translate(marks), _widened(_table().translate(names)), set(lowest))
         joining = list(members[len(lowest) :])
     for number in joining:
         ring.add(number)
@@ -174,15 +173,44 @@ def _table() -> bytearray:
     return bytearray().join(rows)
 
 
-def _without_sharing(members: Iterable[int]) -> Placement:
-    """Place members up to `WIDTH`, which share no home slot."""
+class Unshared:
+    """The placement of members up to `WIDTH`, which share no home slot. It is written where it is needed.
+
+    To write all of it takes 3 MB and 4 ms, for each replica that comes or goes. The system gives memory only
+    to the pages that are written.
+
+    Args:
+        members: The members' ring numbers.
+    """
+
+    BLOCK: Final = 4096
+    """Slots that are written at once."""
+
+    def __init__(self, members: Iterable[int]) -> None:
+        self.held, self.owners = (mmap(-1, STRATA * WIDTH, access=ACCESS_COPY) for _ in range(2))
+        self._marks, self._names = _masks(members)
+        self._written = bytearray(STRATA * WIDTH // self.BLOCK + 1)
+        self.write(0)  # It follows the last block.
+
+    def write(self, slot: int) -> None:
+        """Write the block of a slot, and so much after it that each member follows."""
+        block = slot // self.BLOCK
+        if not self._written[block]:
+            self._written[block] = True
+            part = slice(block * self.BLOCK, (block + 1) * self.BLOCK + 2 * WIDTH)
+            homes = _table()[part]
+            self.held[part], self.owners[part] = homes.translate(self._marks), homes.translate(self._names)
+
+
+def _masks(members: Iterable[int]) -> tuple[bytearray, bytearray]:
+    """Return what translates the table of home slots into marks, and into owners."""
     marks, names = bytearray(256), bytearray(256)
     for number in members:
         marks[number], names[number] = HELD, number
-    return _table().translate(marks), _table().translate(names)
+    return marks, names
 
 
-def _widened(owners: "bytearray | array[int]") -> "array[int]":
+def _widened(owners: bytearray) -> "array[int]":
     """Widen the numbers of owners from 8 to 16 bits."""
     wide = bytearray(2 * len(owners))
     wide[0 if sys.byteorder == "little" else 1 :: 2] = owners

@@ -3,7 +3,7 @@
 A virtual server holds one slot. A key belongs to the owner of the first held slot at or after the key's slot,
 clockwise (Karger et al., "Consistent Hashing and Random Trees", 1997). A look-up costs one hash and one index
 if the slot is held or was looked up before. Otherwise it searches the next held slot, and writes its owner
-into the slots up to it for later look-ups. So a change of members writes held slots only. The answers of a
+into the slots up to it for later look-ups. So a change of members writes held slots at most. The answers of a
 ring never change: they depend on its preset and the set of its members' numbers only.
 
 Keys that move when a member joins or leaves:
@@ -25,6 +25,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from fractions import Fraction
 from itertools import compress
+from mmap import mmap
 from pathlib import PurePath
 from types import MappingProxyType
 from typing import Final
@@ -37,6 +38,7 @@ from loadbalancer.routing.placement import (
     WIDTH,
     Placement,
     Probing,
+    Unshared,
     linear,
     place_by_probing,
     place_in_strata,
@@ -45,8 +47,7 @@ from loadbalancer.routing.placement import (
 MAX_NUMBER: Final = (1 << 16) - 1
 """Largest ring number."""
 
-COUNTED_AT_ONCE: Final = 4096
-"""Slots of one step of `Ring.count_slots`: less than a millisecond."""
+_MARK: Final = bytes([HELD])
 
 
 class RingFullError(ValueError):
@@ -113,10 +114,12 @@ class Ring:
     probing: Probing
     numbers: tuple[int, ...]
     """The members' numbers, ascending."""
-    _held: bytearray = field(repr=False)
+    _held: bytearray | mmap = field(repr=False, compare=False)
     """For each slot, `HELD` if a virtual server holds it, else 0."""
-    _owners: "bytearray | array[int]" = field(repr=False, compare=False)
+    _owners: "bytearray | mmap | array[int]" = field(repr=False, compare=False)
     """For each held slot, the number of its member. For each other slot, its owner if known, else 0."""
+    _write: Callable[[int], None] = field(default=lambda slot: None, repr=False, compare=False)
+    """Is called before both are read at a slot: see `Unshared`."""
 
     @classmethod
     def build(
@@ -157,6 +160,9 @@ class Ring:
             return self
         if not members:
             return _empty(preset, self.probing)
+        if preset.hash_point is None and members[-1] <= WIDTH:
+            lazy = Unshared(members)
+            return Ring(preset, self.probing, members, lazy.held, lazy.owners, lazy.write)
         held, owners = preset.place(members, self.probing, self.numbers, (self._held, self._owners))
         return Ring(preset, self.probing, members, held, owners)
 
@@ -188,15 +194,18 @@ class Ring:
     def walk(self, key: str) -> Iterator[int]:
         """Yield the members' numbers clockwise from the key, its owner first, each once."""
         start = self.slot_of(key)
+        self._write(start)
         seen: set[int] = set()
         for begin, end in ((start, self.slots), (0, start)):
-            slot = self._held.find(HELD, begin, end)
-            while slot >= 0 and len(seen) < len(self.numbers):
+            slot = self._held.find(_MARK, begin, end)
+            while slot >= 0:
                 number = self._owners[slot]
                 if number not in seen:
                     seen.add(number)
                     yield number
-                slot = self._held.find(HELD, slot + 1, end)
+                    if len(seen) == len(self.numbers):
+                        return
+                slot = self._held.find(_MARK, slot + 1, end)
 
     def slot_owner(self, slot: int) -> int:
         """Return the number of the member that owns the keys of a slot.
@@ -208,15 +217,17 @@ class Ring:
 
     def is_held(self, slot: int) -> bool:
         """Return whether a virtual server holds a slot."""
+        self._write(slot)
         return self._held[slot] == HELD
 
     def _search(self, slot: int) -> int:
         """Find the owner of a slot: the member of the next held slot."""
-        owners, held = self._owners, self._held.find(HELD, slot)
+        self._write(slot)
+        owners, held = self._owners, self._held.find(_MARK, slot)
         if held < 0:  # After the last held slot, the first one follows.
-            return owners[self._held.find(HELD)]
+            return owners[self._held.find(_MARK)]
         # An array is not written: `changed_to` copies it, and its slots that are not held must be 0.
-        if isinstance(owners, bytearray):
+        if not isinstance(owners, array):
             owners[slot:held] = owners[held : held + 1] * (held - slot)
         return owners[held]
 
@@ -228,9 +239,11 @@ class Ring:
     def count_slots(self) -> Iterator[Mapping[int, int]]:
         """Count the slots of each member in short steps. Each yields the counts so far, by number."""
         count = dict.fromkeys(self.numbers, 0)
-        last = self._held.rfind(HELD) - self.slots
-        for begin in range(0, self.slots, COUNTED_AT_ONCE):
-            end = begin + COUNTED_AT_ONCE
+        self._write(self.slots - 1)
+        last = self._held.rfind(_MARK) - self.slots
+        for begin in range(0, self.slots, Unshared.BLOCK):
+            self._write(begin)
+            end = begin + Unshared.BLOCK
             for slot in compress(range(begin, end), self._held[begin:end]):
                 count[self._owners[slot]] += slot - last
                 last = slot

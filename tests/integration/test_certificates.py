@@ -2,8 +2,11 @@
 
 import http.client
 import json
+import os
+import shutil
 import signal
 import ssl
+import subprocess
 from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path
@@ -109,3 +112,31 @@ def test_https_on_ones_own_machine(tmp_path: Path) -> None:
         lb.process.send_signal(signal.SIGHUP)
         lb.wait_for("certificate issued", host="localhost")
         eventually(lambda: trusted(lb, "localhost", trust_in(root)), "the new root has signed")
+
+
+@pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("setpriv"), reason="only root can give files away")
+def test_files_of_another_user_are_named_with_the_remedy(tmp_path: Path) -> None:
+    theirs = tmp_path / "loadbalancer"
+    theirs.mkdir(mode=0o700)
+    os.chown(theirs, 4711, 4711)
+    without_privileges = ("setpriv", "--bounding-set=-all", "--inh-caps=-all")
+    remedy = f"{theirs} belongs to uid 4711. As root: chown -R 0 {theirs}"
+
+    lb = LoadBalancer(replicas=0, env={"XDG_STATE_HOME": str(tmp_path)})
+    lb.wrap(*without_privileges)
+    with pytest.raises(AssertionError):
+        lb.start()
+    assert remedy in lb.records[-1]["event"]
+    assert not any("exception" in record for record in lb.records)
+
+    key = str(theirs / "key.pem")
+    lb = LoadBalancer(
+        "--tls-local", "--acme-folder", str(theirs), "--tls-cert", key, "--tls-key", key, replicas=0
+    )
+    lb.wrap(*without_privileges)
+    with lb:
+        own, local, _ = listed(lb)
+        assert "Permission denied for root (uid 0)" in own["trouble"]
+        assert f"{theirs} belongs to uid 4711" in local["trouble"]
+        subprocess.run(["sh", "-c", local["trouble"].partition("As root: ")[2]], check=True)
+        assert listed(lb, retry=True)[1]["state"] == "valid"

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from numpy.typing import NDArray
 
 from loadbalancer.routing.ring import Ring
+from tests.unit.routing.test_ring import write_all
 
 SLOTS = 251 * 6000
 
@@ -19,8 +20,9 @@ Slots = NDArray[np.int64]
 
 def owners(ring: Ring) -> Slots:
     """Return the owner of every slot."""
+    write_all(ring)
     held = np.flatnonzero(np.frombuffer(ring._held, np.uint8))
-    size = np.uint8 if isinstance(ring._owners, bytearray) else np.dtype(ring._owners.typecode)
+    size = np.dtype(memoryview(ring._owners).format)
     names = np.frombuffer(ring._owners, size)[held].astype(np.int64)
     # After the last held slot, the first one follows.
     return np.repeat(np.append(names, names[0]), np.diff(held, prepend=-1, append=SLOTS - 1))

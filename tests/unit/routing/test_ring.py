@@ -6,6 +6,7 @@ import random
 import subprocess
 import sys
 from collections.abc import Collection, Iterator
+from dataclasses import replace
 from fractions import Fraction
 from itertools import compress, islice
 
@@ -14,7 +15,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loadbalancer.routing.hashing import hash_pair
-from loadbalancer.routing.placement import Probing, linear, quadratic, slots_of
+from loadbalancer.routing.placement import Probing, Unshared, linear, place_in_strata, quadratic, slots_of
 from loadbalancer.routing.ring import PRESETS, Ring, RingFullError, RingPreset, capacity
 
 CLASSIC = ["classic", "classic-modified", "classic-sha256"]
@@ -86,13 +87,19 @@ def heads_from(held: dict[int, tuple[int, int]], start: int) -> Iterator[tuple[i
     yield from (held[slot] for slot in sorted(slot for slot in held if slot < start))
 
 
+def write_all(ring: Ring) -> None:
+    for slot in range(0, ring.slots, Unshared.BLOCK):
+        ring.is_held(slot)
+
+
 def holders(ring: Ring) -> list[int]:
     """Return the members of the held slots, in the order of the slots."""
-    return list(compress(ring._owners, ring._held))
+    write_all(ring)
+    return list(compress(ring._owners[:], ring._held[:]))
 
 
 def same(one: Ring, other: Ring) -> bool:
-    return one == other and one._held == other._held and holders(one) == holders(other)
+    return one == other and holders(one) == holders(other) and one._held[:] == other._held[:]
 
 
 def slot_owners(ring: Ring) -> list[int]:
@@ -350,3 +357,13 @@ def test_in_a_classic_ring_other_keys_move_only_where_a_displaced_virtual_server
     for slot in range(preset.slots):
         if old[slot] not in (leaver, new[slot]):
             assert {next(heads_from(before, slot)), next(heads_from(after, slot))} & moved
+
+
+@pytest.mark.parametrize("numbers", [(7,), (1, 2, 3), tuple(range(1, 252))])
+def test_a_ring_that_is_written_where_it_is_needed_answers_as_a_whole_one(numbers: tuple[int, ...]) -> None:
+    by_slot = replace(PRESETS["default"], hash_key=int)
+    whole = Ring(by_slot, linear, numbers, *place_in_strata(numbers, (), (bytearray(), bytearray())))
+    for edge in (Unshared.BLOCK, 77 * Unshared.BLOCK, whole.slots):
+        for key in map(str, range(edge - 601, edge + 600, 20)):
+            assert Ring.build(by_slot, numbers).owner(key) == whole.owner(key)
+            assert [*Ring.build(by_slot, numbers).walk(key)] == [*whole.walk(key)]
