@@ -113,7 +113,7 @@ async def _run(configuration: Configuration, port: Port, shutdown: Shutdown) -> 
         BackendError: No replica can be started, or some could not be stopped.
     """
     settings, rng = configuration.settings, new_rng()
-    common = Common(configuration, settings, Directory(configuration.services, rng), shutdown, rng)
+    common = Common(configuration, settings, Directory((), rng), shutdown, rng)
     # Signals that came during the start are obeyed as soon as this function waits.
     async with AsyncExitStack() as stack:
         await common.open()
@@ -227,6 +227,7 @@ async def _build(common: Common, certificate: Certificate | None) -> AsyncIterat
     """Make all parts and connect them. At the end, stop the replicas and close the parts."""
     settings = common.settings
     async with recording(settings) as records:
+        common.directory.records = records
         if records is not None:
             common.shutdown.on_reopen = records.reopen
         run = _run_among_others if settings.effective_backend() in _SHARED else _run_alone

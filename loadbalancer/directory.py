@@ -24,6 +24,9 @@ from loadbalancer.routing.upstream import Upstream
 from loadbalancer.settings import Settings
 from loadbalancer.telemetry.metrics import Collected, Metrics, collect_all
 
+AT_ONCE = 10
+"""Services that are prepared in one turn."""
+
 
 def snapshots(settings: Settings, rng: random.Random) -> Callable[[Sequence[Upstream]], Snapshot]:
     """Return a function that makes the snapshots of a service."""
@@ -56,8 +59,9 @@ class Served:
 
     def change(self, service: ServiceSettings) -> None:
         """Go by other options from now on."""
-        if service != self.service:
-            self.service, self._proxied = service, {}
+        if service.settings is not self.service.settings and service.settings != self.service.settings:
+            self._proxied = {}
+        self.service = service
 
     def proxied(self, path: str, records: Records | None) -> Service:
         """Return what the data path has to know of it.
@@ -102,6 +106,8 @@ class Directory:
         """Set when a service has another snapshot."""
         self._known: dict[str, Served] = {}
         """These, and those that have gone: counts do not begin anew."""
+        self.records: Records | None = None
+        """What `table` is called with in this process."""
         self.follow(services)
 
     @property
@@ -130,6 +136,19 @@ class Directory:
         self._news.set()
         for callback in self.on_change:
             callback()
+
+    async def follow_gradually(self, services: Iterable[ServiceSettings]) -> None:
+        """Do what `follow` does, and most of `table`, in several turns. The last one puts all in force."""
+        prepared = []
+        for service in services:
+            prepared.append(service)
+            served = self.make(service)
+            served.change(service)
+            for _, path in service.addresses if self.services else ():  # At first, `records` is unknown.
+                served.proxied(path, self.records)
+            if len(prepared) % AT_ONCE == 0:
+                await asyncio.sleep(0)
+        self.follow(prepared)
 
     def table(self, records: Records | None) -> Services:
         """Return the services by their addresses.

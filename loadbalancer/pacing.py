@@ -133,3 +133,21 @@ async def give_way() -> None:
     """Go on in a later turn if the slice is used up, and else at once."""
     if is_late():
         await asyncio.sleep(0)
+
+
+async def stepwise(work: Generator[None, None, T], *, first_aside: bool = False) -> T:
+    """Return the result of a generator, and give way wherever it yields.
+
+    Args:
+        work: The generator.
+        first_aside: Whether its first step is too long for the loop, and may run in a thread.
+    """
+    if first_aside and asyncio.get_running_loop() in _paces:
+        await asyncio.to_thread(next, work)
+    try:
+        while True:
+            next(work)
+            await give_way()
+    except StopIteration as end:
+        result: T = end.value
+        return result

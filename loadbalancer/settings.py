@@ -326,7 +326,7 @@ class Settings(ServiceOptions):
 
     def without_secrets(self) -> dict[str, Any]:
         """Return the options for a worker, which needs no secret, as values that JSON can represent."""
-        return self.model_dump(mode="json", exclude=set(SECRETS))
+        return self.model_dump(mode="json", exclude=set(SECRETS), exclude_defaults=True)
 
     def own_options(self) -> dict[str, Any]:
         """Return the options of the service alone, for another load balancer that may start its replicas."""

@@ -14,11 +14,11 @@ from loadbalancer.control.plan import Entry, Given
 from loadbalancer.directory import Directory
 from loadbalancer.errors import BadRequestError
 from loadbalancer.fleet.scaler import Demand
-from loadbalancer.pacing import give_way
+from loadbalancer.pacing import give_way, stepwise
 from loadbalancer.settings import Settings
 from loadbalancer.shutdown import Shutdown
 from loadbalancer.surroundings import wall_time
-from loadbalancer.tasks import Jobs
+from loadbalancer.tasks import Jobs, start
 
 REMEDY = "what ran last goes on: mend the file, and send SIGHUP"
 
@@ -65,11 +65,12 @@ class Common:
         """Take note of the options of the start, and read them again at each SIGHUP."""
         if self.configuration.file is not None:
             self.shutdown.on_config = lambda: self._readings.start(self._read_again(), "file of options")
-        if self.mistake:
-            log.error("options not applied", reason=self.mistake, remedy=REMEDY)
-        else:
-            async with self._reading:
-                self._note(await given_by(self.configuration), self.configuration)
+        async with self._reading:
+            await self.directory.follow_gradually(self.configuration.services)
+            if self.mistake:
+                log.error("options not applied", reason=self.mistake, remedy=REMEDY)
+            else:
+                self._note(await start(given_by(self.configuration)), self.configuration)
 
     async def close(self) -> None:
         """Read nothing any more."""
@@ -103,14 +104,7 @@ class Common:
 
 async def read_again(configuration: Configuration, table: Mapping[str, Any] | None) -> Configuration:
     """Read the options while requests go on: see `Configuration.read`."""
-    reading = configuration.read(table)
-    try:
-        while True:
-            next(reading)
-            await give_way()
-    except StopIteration as end:
-        configuration = end.value
-    return configuration
+    return await stepwise(configuration.read(table), first_aside=True)
 
 
 async def given_by(configuration: Configuration) -> Given:

@@ -8,8 +8,9 @@ An address changes hands when its new owner serves there, and not before:
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
 from dataclasses import dataclass
+from itertools import chain
 from typing import Any
 
 from loadbalancer.configuration import Place, places
@@ -31,44 +32,50 @@ class Attained:
     serves: bool
 
 
-def handed_over(plan: Plan, attained: Mapping[str, Attained]) -> Plan:
-    """Return the plan with the options and the addresses that are in force from now on.
+def handed_over(plan: Plan, attained: Callable[[str], Attained | None]) -> Generator[None, None, Plan]:
+    """Return the plan with the options and addresses that are in force now. Pauses between the services.
 
     Args:
         plan: The plan.
-        attained: How far each service has come that has begun.
+        attained: Returns how far a service has come; None: it has not begun.
     """
     present, wanted = by_name(plan.services), by_name(plan.wanted)
     owners = {place: one.name for one in plan.services for place in one.addresses}
-    answered = _Areas(owners)
+    yield
     asked = {one.name: one.addresses for one in plan.wanted}
-    coming = _Areas(place for addresses in asked.values() for place in addresses)
+    answered, coming = _Areas(owners), _Areas(chain(*asked.values()))
+    yield
     given_up = [place for place, name in owners.items() if place not in asked.get(name, ())]
     wider = {above for place in given_up for above in coming.covering(place)}
-    behind: set[str] = set()
-    for name, entry in wanted.items():
-        state = attained.get(name)
-        current = state is not None and state.options == entry.options and state.deployed
-        if name in present and not current:
-            behind.add(name)
+    entries = []
+    for name in {**wanted, **present}:
+        yield
+        state, entry = attained(name), wanted.get(name)
+        current = (
+            state is not None and entry is not None and state.options == entry.options and state.deployed
+        )
+        if entry is None or (name in present and not current):
+            entry = present[name]
         elif state is not None and current and state.serves:
             owners.update(dict.fromkeys(asked[name], name))
         else:
             free = [place for place in asked[name] if place not in wider and not answered.cover(place)]
             owners.update(dict.fromkeys(free, name))
+        if state is not None and state.options != entry.options:
+            entry = entry.model_copy(update={"options": state.options})
+        entries.append(entry)
     lacking = {place: name for name in wanted for place in asked[name] if owners.get(place) != name}
     awaited, waiting = _Areas(lacking), set(lacking.values())
     inherited = {above for place in lacking for above in answered.covering(place)}
     held: dict[str, list[Place]] = defaultdict(list)
     for place, name in owners.items():
+        yield
         if place in asked.get(name, ()) or name in waiting or place in inherited or awaited.cover(place):
             held[name].append(place)
     services = []
-    for name in {**wanted, **present}:
-        entry = present[name] if name in behind or name not in wanted else wanted[name]
-        if name in attained and attained[name].options != entry.options:
-            entry = entry.model_copy(update={"options": attained[name].options})
-        services.append(_at(entry, held[name]))
+    for entry in entries:
+        yield
+        services.append(_at(entry, held[entry.name]))
     return plan.model_copy(update={"services": tuple(services)})
 
 

@@ -104,8 +104,10 @@ class Keeper:
         return self.fleet.board.life is Life.OPEN
 
     @property
-    def attained(self) -> Attained:
-        """How far it has come."""
+    def attained(self) -> Attained | None:
+        """How far it has come; None: it has not begun."""
+        if not self.is_open:
+            return None
         deployed = not self.fleet.deployer.pending and not self._gone_back
         return Attained(self.options, deployed, self._serves)
 
@@ -136,14 +138,13 @@ class Keeper:
         """Tell what keeps it from its options, or from an address for which it waits; empty: nothing."""
         if self.error is not None or not self.is_open or self.deploys_options:
             return str(self.error or "")
-        if waits and (self.undone or self._gone_back):
+        undone = self.undone
+        if waits and (undone or self._gone_back):
             last = self.fleet.deployer.describe()
             return f"stays at its address, because its new version is {last.state}: {last.reason}"
-        if self.undone:
+        if undone:
             last = self.fleet.deployer.describe()
-            return (
-                f"deployment {last.id}: {last.state}, so {', '.join(self.undone)} is as before: {last.reason}"
-            )
+            return f"deployment {last.id}: {last.state}, so {', '.join(undone)} is as before: {last.reason}"
         board = self.fleet.board
         if (waits or self._is_new) and not self._serves:
             failed = all(one.setback or one.serving for one in board.members())
@@ -212,8 +213,7 @@ class Keeper:
 
     def at(self, entry: Entry) -> ServiceSettings:
         """Be at the addresses of an entry from now on, and return the service."""
-        if (service := entry.service(self.service.settings)) != self.service:
-            self.service = service
+        self.service = entry.service(self.service.settings)
         return self.service
 
     def show(self) -> None:

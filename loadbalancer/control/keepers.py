@@ -6,7 +6,7 @@ made the plan. So a load balancer that starts, or takes over, in the middle of a
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Collection, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import AbstractContextManager, suppress
 from typing import Any
 
@@ -20,7 +20,7 @@ from loadbalancer.control.plan import Entry, Plan, by_name
 from loadbalancer.errors import BackendError, DeposedError, EngineAwayError
 from loadbalancer.fleet.backends.base import Backend
 from loadbalancer.fleet.ledger import Ledger
-from loadbalancer.pacing import give_way
+from loadbalancer.pacing import give_way, stepwise
 from loadbalancer.tasks import Jobs, Service, result_of
 
 STEP = 0.05
@@ -49,13 +49,17 @@ class Keepers:
         self.ledger = Ledger(Plan(), store, self._obey)
         self._present: dict[str, Entry] = {}
         self._wanted: dict[str, Entry] = {}
+        self._waiting: set[str] = set()
+        """The services that lack an address that they should have."""
+        self._gone: dict[str, bool] = {}
+        """Those that leave the plan with its next edit, and whether they keep versions."""
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         """One thing at a time happens to a service."""
         self._jobs = Jobs(BackendError)
         self._loop = Service(self._run, "services")
         self._news = asyncio.Event()
         self._begun = False
-        self._logged: Collection[str] = ()
+        self._logged: dict[str, str] = {}
 
     @property
     def mistakes(self) -> list[str]:
@@ -63,7 +67,7 @@ class Keepers:
         return [
             f"{name}: {mistake}"
             for name, keeper in self.by_name.items()
-            if (mistake := keeper.mistake(waits=self._waits(name)))
+            if (mistake := keeper.mistake(waits=name in self._waiting))
         ]
 
     async def begin(self, plan: Plan, start: Start) -> None:
@@ -72,7 +76,7 @@ class Keepers:
         Raises:
             BackendError: None can begin, or the engine is away.
         """
-        await self.ledger.edit(lambda _: handed_over(plan, {}))
+        await self.ledger.edit(lambda _: self._handed_over(plan))
         names = [name for name in self.by_name if not self._leaves(name)]
         for name in names:
             self.by_name[name].begins_with(start)
@@ -100,21 +104,21 @@ class Keepers:
         names = [
             name
             for name, entry in self._wanted.items()
-            if self._waits(name) or self._locks[name].locked() or not self.by_name[name].rests_with(entry)
+            if name in self._waiting or self._locks[name].locked() or not self.by_name[name].rests_with(entry)
         ]
         await self._each(names, self._tend)
         while True:
             undecided = [
                 name
                 for name in self._wanted
-                if self.by_name[name].is_under_way(waits=self._waits(name)) and name in names
+                if self.by_name[name].is_under_way(waits=name in self._waiting) and name in names
             ]
             await self._hand_over()
             if not undecided:
                 break
             await asyncio.sleep(STEP)
         await self._each([*filter(self._leaves, self.by_name)], self._tend)
-        self._log_mistakes()
+        await self._log_mistakes()
 
     async def forget(self, name: str) -> None:
         """Remove the versions of a service that has left; see `Plan.check_retired`."""
@@ -122,7 +126,7 @@ class Keepers:
         async with self._locks[name]:
             self.ledger.plan.check_retired(name)
             await self.erase(name)
-            await self.ledger.edit(lambda plan: plan.left(name, keeps_versions=False))
+            await self.ledger.edit(lambda plan: plan.left({name: False}))
         log.info("service forgotten", service=name)
 
     async def erase(self, name: str) -> None:
@@ -139,47 +143,47 @@ class Keepers:
 
     # -- within --------------------------------------------------------------------------------------
 
-    def _waits(self, name: str) -> bool:
-        """Whether a service lacks an address that it should have."""
-        wanted, present = self._wanted.get(name), self._present[name]
-        if wanted is None or wanted is present:
-            return False
-        return wanted.strip_path != present.strip_path or not {*wanted.addresses} <= {*present.addresses}
-
     def _leaves(self, name: str) -> bool:
         """Whether a service is not wanted, and no request reaches it any more."""
         return name not in self._wanted and not self._present[name].addresses
 
-    def _log_mistakes(self) -> None:
-        logged, self._logged = self._logged, dict.fromkeys(self.mistakes)
-        for mistake in self._logged:
-            if mistake not in logged:
-                log.error("options not applied", reason=mistake)
+    async def _log_mistakes(self) -> None:
+        for name, keeper in [*self.by_name.items()]:
+            await give_way()
+            mistake = keeper.mistake(waits=name in self._waiting)
+            if mistake and mistake != self._logged.get(name):
+                log.error("options not applied", reason=f"{name}: {mistake}")
+            self._logged[name] = mistake
 
-    def _handed_over(self, plan: Plan) -> Plan:
-        return handed_over(plan, {name: one.attained for name, one in self.by_name.items() if one.is_open})
+    async def _handed_over(self, plan: Plan) -> Plan:
+        return await stepwise(
+            handed_over(plan, lambda name: self.by_name[name].attained if name in self.by_name else None)
+        )
 
     async def _hand_over(self) -> None:
         plan = self.ledger.plan
         noted = all(one.options == self._present[name].options for name, one in self.by_name.items())
-        if not noted or plan.services != plan.wanted:
+        if not noted or plan.services != plan.wanted or self.ledger.editing.locked():
             await self.ledger.edit(self._handed_over)
 
     async def _obey(self) -> None:
         """Give each service of the plan a keeper, and lead requests to them."""
         plan, common = self.ledger.plan, self._common
-        new = {}
-        for entry in plan.services:
-            if entry.name not in self.by_name:
-                new[entry.name] = self._make(entry)
-                await give_way()
-        keepers = {**self.by_name, **new}
-        self._present, self._wanted = by_name(plan.services), by_name(plan.wanted)
-        self.by_name.clear()
-        self.by_name.update((name, keepers[name]) for name in self._present)
+        present, wanted = by_name(plan.services), by_name(plan.wanted)
         services = {DEFAULT: ServiceSettings(DEFAULT, common.settings, described=False)}
-        services.update((name, keepers[name].at(entry)) for name, entry in self._present.items())
-        common.directory.follow(services.values())
+        new, waiting = {}, set()
+        for name, entry in present.items():
+            await give_way()
+            if name not in self.by_name:
+                new[name] = self._make(entry)
+            services[name] = (new.get(name) or self.by_name[name]).at(entry)
+            if name in wanted and not entry.is_at(wanted[name]):
+                waiting.add(name)
+        await common.directory.follow_gradually(services.values())
+        keepers = {**self.by_name, **new}
+        self.by_name.clear()
+        self.by_name.update((name, keepers[name]) for name in present)
+        self._present, self._wanted, self._waiting = present, wanted, waiting
         self._news.set()
 
     async def _run(self) -> None:
@@ -189,11 +193,9 @@ class Keepers:
             await self._hand_over()
             due = [name for name, one in self.by_name.items() if one.is_due(leaves=self._leaves(name))]
             await self._start([name for name in due if not self._locks[name].locked()], self._tend)
-            self._log_mistakes()
+            await self._log_mistakes()
             await self.ledger.maintain()
-            waited_for = any(
-                self._waits(name) and one.is_under_way(waits=True) for name, one in self.by_name.items()
-            )
+            waited_for = any(self.by_name[name].is_under_way(waits=True) for name in self._waiting)
             with suppress(TimeoutError):
                 async with asyncio.timeout(STEP if waited_for else SLOW_STEP):
                     await self._news.wait()
@@ -213,13 +215,18 @@ class Keepers:
                 return
             error = None
             try:
-                kept = await keeper.retire()
-                await self.ledger.edit(lambda plan: plan.left(name, keeps_versions=kept))
+                keeps_versions = await keeper.retire()
+                self._gone[name] = keeps_versions
+                await self.ledger.edit(self._note_gone)
             except BackendError as failure:
                 error = failure
-            if name in self.by_name:  # It is wanted again, or something is left of it.
+            if self.by_name.get(name) is keeper:  # It is wanted again, or something is left of it.
                 self.by_name[name] = self._make(self._present[name])
                 self.by_name[name].note(error, again=True)
+
+    def _note_gone(self, plan: Plan) -> Plan:
+        gone, self._gone = self._gone, {}
+        return plan.left(gone)
 
     async def _start(
         self, names: Iterable[str], work: Callable[[str], Coroutine[Any, Any, None]]

@@ -7,12 +7,12 @@ service are a part of their own (`fleet.plan`), so that `/add` writes one servic
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Self
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from loadbalancer.configuration import Place, ServiceSettings, conflict, places
-from loadbalancer.errors import BadRequestError, ConflictError
+from loadbalancer.errors import BackendError, BadRequestError, ConflictError
 from loadbalancer.fleet.ledger import Storable
-from loadbalancer.settings import SHARED, Settings
+from loadbalancer.settings import SHARED, Settings, option_name
 
 OWN = tuple(name for name in Settings.model_fields if name not in SHARED)
 """The options of one service."""
@@ -44,9 +44,25 @@ class Entry(BaseModel):
         """Where requests reach it."""
         return places(self.hosts, self.paths, self.without)
 
+    def is_at(self, other: "Entry") -> bool:
+        """Whether it has all addresses of another one."""
+        return self.strip_path == other.strip_path and {*other.addresses} <= {*self.addresses}
+
     def settings(self, whole: Settings) -> Settings:
-        """Return its options in a load balancer. Those that only a later release knows are left out."""
-        own = Settings.model_validate({name: value for name, value in self.options.items() if name in OWN})
+        """Return its options in a load balancer. Those that only a later release knows are left out.
+
+        Raises:
+            BackendError: Another release has written a value that this one refuses.
+        """
+        try:
+            own = Settings.model_validate(
+                {name: value for name, value in self.options.items() if name in OWN}
+            )
+        except ValidationError as error:
+            option = option_name(str(error.errors()[0]["loc"][0]))
+            raise BackendError(
+                f"what should run cannot be read ({option} of {self.name}): to begin anew, serve --fresh"
+            ) from None
         return ServiceSettings(self.name, own).within(whole).settings
 
     def service(self, settings: Settings) -> ServiceSettings:
@@ -60,20 +76,25 @@ class Entry(BaseModel):
         moved = [key for name, key in _WHERE.items() if getattr(self, name) != getattr(other, name)]
         if not moved and self.without != other.without:
             moved = ["host" if self.hosts else "path"]
-        if self.options == other.options:
-            return moved
-        changed = (name for name in OWN if self.options.get(name) != other.options.get(name))
-        return [*moved, *(name.replace("_", "-") for name in changed)]
+        return [*moved, *(name.replace("_", "-") for name in _changed(self, other))]
 
     def edited(self, before: "Entry", after: "Entry") -> Self:
         """Return it with what has changed from one entry to another."""
-        changed = {name for name in OWN if before.options.get(name) != after.options.get(name)}
+        changed = _changed(before, after)
         options = {name: value for name, value in self.options.items() if name not in changed}
         options |= {name: value for name, value in after.options.items() if name in changed}
         moved = {
             name: getattr(after, name) for name in _WHERE if getattr(before, name) != getattr(after, name)
         }
         return self.model_copy(update={"options": options, **moved})
+
+
+def _changed(before: Entry, after: Entry) -> list[str]:
+    """Return the options that differ, in the order of `Settings`."""
+    old, new = before.options, after.options
+    return sorted(
+        (name for name in {*old, *new} if old.get(name) != new.get(name) and name in OWN), key=OWN.index
+    )
 
 
 class Given(BaseModel):
@@ -126,13 +147,14 @@ class Plan(Storable):
                 services = tuple(wanted.values())
         return self.applied(services).model_copy(update={"given": given})
 
-    def left(self, name: str, *, keeps_versions: bool) -> Self:
-        """Note that the replicas of a service are gone. It stays if it is wanted again meanwhile."""
-        if name in by_name(self.wanted):
+    def left(self, keep_versions: Mapping[str, bool]) -> Self:
+        """Note that the replicas of services are gone. One that is wanted again meanwhile stays."""
+        if not keep_versions:
             return self
-        services = tuple(one for one in self.services if one.name != name)
-        retired = [other for other in self.retired if other != name] + ([name] if keeps_versions else [])
-        return self.model_copy(update={"services": services, "retired": tuple(retired)})
+        gone = keep_versions.keys() - by_name(self.wanted)
+        services = tuple(one for one in self.services if one.name not in gone)
+        retired = {*self.retired} - gone | {name for name in gone if keep_versions[name]}
+        return self.model_copy(update={"services": services, "retired": tuple(sorted(retired))})
 
     def check_retired(self, name: str) -> None:
         """Check that a service can be forgotten.

@@ -103,7 +103,7 @@ class Ledger(Generic[P]):
             await self._look()
         self._is_open = False
 
-    async def edit(self, change: Callable[[P], P], *, strict: bool = False) -> None:
+    async def edit(self, change: Callable[[P], P | Awaitable[P]], *, strict: bool = False) -> None:
         """Come to the next plan, also if the caller is cancelled.
 
         Args:
@@ -124,10 +124,11 @@ class Ledger(Generic[P]):
             await self._look()
         return max(0.0, self._due - self._clock())
 
-    async def _edit(self, change: Callable[[P], P], strict: bool) -> None:
+    async def _edit(self, change: Callable[[P], P | Awaitable[P]], strict: bool) -> None:
         async with self.editing:
-            plan = change(self.plan)
-            if plan == self.plan:
+            changed = change(self.plan)
+            plan: P = await changed if isinstance(changed, Awaitable) else changed
+            if plan is self.plan or plan == self.plan:
                 return
             self._latest = plan
             writing = self._jobs.start(self._write(), "what should run")

@@ -15,7 +15,7 @@ import gc
 import signal
 import socket
 import sys
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from functools import partial
 
 import structlog
@@ -76,9 +76,9 @@ async def _serve(channel: socket.socket, listeners: Sequence[socket.socket]) -> 
         if not isinstance(served, messages.Serve):
             raise TypeError("the services do not come first")
 
-        def described(command: messages.Serve) -> list[ServiceSettings]:
+        def described(command: messages.Serve) -> Iterator[ServiceSettings]:
             """Return the services of a command, with this worker's share of their limits."""
-            return [one.service(partial(_with_own_share, number=begin.number)) for one in command.services]
+            return (one.service(partial(_with_own_share, number=begin.number)) for one in command.services)
 
         configure_logs(settings.log_format, settings.log_level)
 
@@ -99,10 +99,11 @@ async def _serve(channel: socket.socket, listeners: Sequence[socket.socket]) -> 
             _reports(followers, directory.metrics.tallies),
         ):
             acceptor = _Acceptor(lane, listeners, certificate)
+            directory.records = records
             directory.on_change.append(lambda: lane.serve(directory.table(records)))
 
-            def serve(command: messages.Serve) -> None:
-                directory.follow(described(command))
+            async def serve(command: messages.Serve) -> None:
+                await directory.follow_gradually(described(command))
 
             await _obey(reader, acceptor, followers, serve, records, send)
             if begin.succession and not lane.closing:
@@ -178,7 +179,7 @@ async def _obey(
     reader: asyncio.StreamReader,
     acceptor: _Acceptor,
     followers: Followers,
-    serve: Callable[[messages.Serve], None],
+    serve: Callable[[messages.Serve], Awaitable[None]],
     records: Records | None,
     send: messages.Send,
 ) -> None:
@@ -190,7 +191,7 @@ async def _obey(
             if isinstance(command, messages.Rotation):
                 followers.follow(command)
             elif isinstance(command, messages.Serve):
-                serve(command)
+                await serve(command)
             elif isinstance(command, messages.Accept):
                 await acceptor.accept(command.listeners)
                 if not ready:

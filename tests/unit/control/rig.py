@@ -85,7 +85,7 @@ class Process:
         with mock.patch.object(asyncio.get_running_loop(), "add_signal_handler", self.signals.__setitem__):
             shutdown = Shutdown()
         read = load_for_start({"backend": "swarm", **options}, world.file, {}, [])
-        self.directory = Directory(read.services, world.rng)
+        self.directory = Directory((), world.rng)
         self.common = common.Common(read, read.settings, self.directory, shutdown, world.rng)
         self.active = Active(self.common, self._backend)
 

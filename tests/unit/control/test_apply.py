@@ -149,6 +149,7 @@ async def test_a_renamed_service_that_does_not_start_takes_no_host(world: World,
         await world.rest()
         assert await world.ask("shop") == "shop"
         assert (await world.mistakes()).startswith("store: ")
+        assert world.events("options not applied")[-1]["reason"].startswith("store: ")
         assert [one["waiting"] for one in (await world.call("GET", ""))["services"]] == [True, False]
         assert (await world.answer("GET", "/rep"))[1]["replicas"] == ["shop-1"]
         await world.restart("reboot")
@@ -374,3 +375,30 @@ async def test_sigterm_ends_a_start_that_waits_for_a_migration(world: World) -> 
     await lb.do(lb.active.begin())
     await lb.do(lb.active.end())
     assert (now() < 7, world.running()) == (True, {})
+
+
+@scenario
+async def test_the_plan_of_a_later_release_opens_unless_a_value_is_impossible(world: World) -> None:
+    await world.start(SHOP)
+    store = world.engines["_plan"]
+    store.document = store.document.replace('"replicas":1', '"replicas":1,"later":1')
+    await world.restart("kill")
+    assert await world.ask("shop") == "shop"
+    store.document = store.document.replace('"replicas":1', '"policy":"later"')
+    with pytest.raises(BackendError, match=r"--policy of shop\): to begin anew, serve --fresh"):
+        await world.restart("kill")
+    await world.restart("kill", fresh=True)
+    assert await world.ask("shop") == "shop"
+
+
+@scenario
+async def test_of_two_files_at_once_the_later_one_counts(world: World) -> None:
+    await world.start(SHOP)
+    await world.call("POST", "/shop/deploy", {"image": "shop:2", "before": "5"})
+    first = asyncio.create_task(world.apply(table("shop", env=["A=1"], replicas=3, hsts=5)))
+    await pass_time(1)
+    await asyncio.gather(world.apply(SHOP), first)
+    await world.rest()
+    [replica] = world.engines["shop"].running.values()
+    assert (replica.version.image, replica.version.spec.env) == ("shop:2", ())
+    assert world.lb.directory.services["shop"].service.settings.hsts == 0

@@ -73,8 +73,8 @@ OPTIONS: dict[str, tuple[Any, dict[str, Any]]] = {
 }
 """For each option: its value, and what then holds in the parts that `parts` names."""
 
-APART = {"policy", "members_path", "env_file"}
-"""These exclude some of the others, and have tests of their own."""
+APART = {"policy", "members_path", "env_file", "folder"}
+"""These exclude some of the others, and have tests of their own: `folder` in `test_shipping`."""
 
 every_way = pytest.mark.parametrize("by", ["start", "apply", "SIGHUP", "restart", "apply and reboot"])
 
