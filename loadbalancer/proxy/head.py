@@ -15,18 +15,19 @@ _LENGTH: Final = re.compile(rb"\n[Cc](?i:ontent-length):[ \t]*+0*(\d+)").search
 
 
 @lru_cache(maxsize=256)
-def _lines_named(name: bytes) -> re.Pattern[bytes]:
+def lines_named(name: bytes) -> re.Pattern[bytes]:
+    """Return the pattern of the headers with a name. Its group is the value."""
     return re.compile(rb"\n(?i:%b):[ \t]*+([^\r]*[^ \t\r]|)" % re.escape(name))
 
 
 def values(head: bytes, name: bytes) -> list[bytes]:
     """Return the values of all headers with a name."""
-    return _lines_named(name).findall(head)
+    return lines_named(name).findall(head)
 
 
 def value(head: bytes, name: bytes) -> bytes:
     """Return the value of the first header with a name; empty: there is none."""
-    found = _lines_named(name).search(head)
+    found = lines_named(name).search(head)
     return b"" if found is None else found[1]
 
 

@@ -78,6 +78,8 @@ _ENDING: Final = HOP_BY_HOP | {b"expect", *VARIABLES}
 _SHADOWED: Final = _ENDING | PROTECTED
 """Names that other headers may not resemble: headers that the load balancer adds, and headers of framing."""
 
+_UNNAMED: Final = _SHADOWED | {b"close"}
+
 MEANT_NAMES: Final = (*FORWARDING_NAMES, *[spellings(name) for name in sorted(_SHADOWED)])
 """Regular expressions, to be used without regard to case: the names in requests that have a meaning, or
 resemble one that has. Other headers pass unchanged, unless `Connection` names them."""
@@ -97,13 +99,14 @@ def ends_here(name: bytes, trusted: bool) -> bool:
     return resembled in (_ENDING if resembled == name else _SHADOWED)
 
 
-def named_by(options: list[bytes]) -> tuple[bytes, ...]:
+def named_by(options: list[bytes]) -> list[bytes]:
     """Return the further headers that the words of `Connection` make hop-by-hop (RFC 9110, section 7.6.1).
 
     `PROTECTED` headers and forwarding headers are left out.
     """
-    named = [name for name in options if name not in _SHADOWED and name != b"close" and TOKEN.fullmatch(name)]
-    return tuple([name for name in named if not is_forwarding(name)])
+    return [
+        name for name in options if name not in _UNNAMED and TOKEN.fullmatch(name) and not is_forwarding(name)
+    ]
 
 
 def may_be_trailer(name: bytes) -> bool:

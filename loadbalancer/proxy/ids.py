@@ -12,13 +12,17 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import Final
 
-from loadbalancer.proxy.head import values, without
+from loadbalancer.proxy.head import values
 from loadbalancer.proxy.headers import IDS
 
 _IDS: Final = rb"-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}"
 
 TRACEPARENT: Final = re.compile(rb"00%b|(?!00|ff)[0-9a-f]{2}%b(?:-[\x21-\x7e]*)?" % (_IDS, _IDS))
 """A valid `traceparent`. Later versions may have more fields."""
+
+_REPLACED: Final = re.compile(rb"\n(?i:x-request-id|traceparent):[^\n]*+")
+_ALL: Final = re.compile(rb"\n(?i:%b):[^\n]*+" % b"|".join(IDS))
+"""The lines with ids. `tracestate` passes only if the client's trace continues."""
 
 RECORDED: Final = frozenset(b"13579bdf")
 """The last digits of FLAGS whose trace is recorded."""
@@ -33,6 +37,9 @@ MADE_AT_ONCE: Final = 256
 
 _END: Final = b"x-request-id: %b\r\ntraceparent: %b\r\n\r\n"
 """The end of each head for a replica."""
+
+
+_NEW_END: Final = _END % (b"%b", b"00-%b-%b-0%d")
 
 
 class Ids:
@@ -55,7 +62,7 @@ class Ids:
         made, end = next(self.new)
         request_id = next(filter(None, values(head, b"x-request-id")), made.encode())
         trace = given_trace(head)
-        head = without(head, (b"x-request-id", b"traceparent") if trace else IDS)
+        head = (_REPLACED if trace else _ALL).sub(b"", head)
         if trace and self._spans and trace[54] in RECORDED:
             trace = b"00-%b-%b-%02x" % (
                 trace[3:35],
@@ -76,19 +83,15 @@ def trace_in(head: bytes) -> bytes:
     return head.rpartition(b" ")[2][:-4]
 
 
-def _new(rng: random.Random, sample: float) -> Iterator[list[tuple[str, bytes]]]:
+def _new(rng: random.Random, sample: float) -> Iterator[Iterator[tuple[str, bytes]]]:
     """Make random ids, many at a time, so that one costs little.
 
     The trace id decides about the recording, by the rule of OpenTelemetry's `TraceIdRatioBased`.
     """
-    limit = f"{round(sample * (1 << 64)):016x}" if sample < 1 else "g"
+    limit = b"%016x" % round(sample * (1 << 64))
     while True:
-        digits = rng.randbytes(24 * MADE_AT_ONCE).hex()
-        yield [
-            (
-                made := digits[start : start + 32],
-                f"x-request-id: {made}\r\ntraceparent: 00-{made}-{digits[start + 32 : start + 48]}-"
-                f"{'01' if made[16:] < limit else '00'}\r\n\r\n".encode(),
-            )
-            for start in range(0, len(digits), 48)
-        ]
+        digits = rng.randbytes(16 * MADE_AT_ONCE).hex(" ", 16)
+        traces, spans = digits.encode().split(), rng.randbytes(8 * MADE_AT_ONCE).hex(" ", 8).encode().split()
+        recorded = [one[16:] < limit for one in traces] if sample < 1 else [True] * MADE_AT_ONCE
+        ends = map(_NEW_END.__mod__, zip(traces, traces, spans, recorded, strict=True))
+        yield zip(digits.split(), list(ends), strict=True)

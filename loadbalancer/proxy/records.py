@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from loadbalancer.proxy.fast.request_head import Request
-from loadbalancer.proxy.head import value
+from loadbalancer.proxy.head import lines_named
 from loadbalancer.proxy.ids import given_trace
 from loadbalancer.telemetry.access_log import AccessLog
 from loadbalancer.telemetry.record import RequestRecord, Timeline
@@ -15,6 +15,10 @@ if TYPE_CHECKING:
 
 CLIENT_GONE: Final = 499
 """nginx's status for a client that has gone before the answer began."""
+
+
+_AGENT: Final = lines_named(b"user-agent").search
+_REFERER: Final = lines_named(b"referer").search
 
 
 class Entry:
@@ -61,13 +65,14 @@ class Records:
     def ended(self, request: Request, entry: Entry, seconds: float) -> None:
         """Log a request that has ended after so many seconds, and send its trace if that is recorded."""
         head, terms, who = request.head, request.terms, request.identity
+        agent, referer = _AGENT(head), _REFERER(head)
         record = RequestRecord(
             request.method.decode(),
             request.target.decode("latin-1"),
             terms.version,
             terms.host,
-            value(head, b"user-agent"),
-            value(head, b"referer"),
+            b"" if agent is None else agent[1],
+            b"" if referer is None else referer[1],
             who.client,
             who.scheme,
             request.request_id,

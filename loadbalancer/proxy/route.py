@@ -17,6 +17,24 @@ class Route:
         client: The address of the client.
     """
 
+    __slots__ = (
+        "again_at",
+        "client",
+        "closed",
+        "cookies",
+        "failure",
+        "fresh",
+        "held",
+        "key",
+        "late",
+        "met_busy",
+        "patient_until",
+        "stale",
+        "timeline",
+        "tried",
+        "waits_until",
+    )
+
     def __init__(self, key: str, cookies: Sequence[bytes] = (), client: str = "") -> None:
         self.key = key
         self.cookies = cookies

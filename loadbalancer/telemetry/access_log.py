@@ -81,19 +81,18 @@ class AccessLog:
         return written
 
     def _json(self, record: RequestRecord, microseconds: int) -> str:
-        target = record.target
         seconds = f"{record.seconds:.6f}"
         timeline = record.timeline
         header = self._header
         return (
-            f'{{"timestamp": "{self._time}.{microseconds:06}Z", "event": "request", "level": "info", '
-            f'"method": "{record.method}", '
-            f'"target": {quoted(target) if _UNSAFE.search(target) else _plain(target)}, '
+            f'{{"timestamp": "{self._time}.{str(microseconds).zfill(6)}Z", "event": "request", '
+            f'"level": "info", "method": "{record.method}", '
+            f'"target": {quoted(record.target)}, '
             f'"protocol": "HTTP/{record.version}", "host": {header(record.host)}, '
             f'"status": {record.status}, "complete": {"true" if record.complete else "false"}, '
             f'"received": {record.received}, "sent": {record.sent}, "seconds": {seconds}, '
             f"{_ONE_ATTEMPT + seconds if timeline is None else _phases(timeline)}, "
-            f'"replica": {_plain(record.replica) if record.replica else "null"}, '
+            f'"replica": {quoted(record.replica) if record.replica else "null"}, '
             f"{_service(record.service)}"
             f'"client": "{record.client}", "user_agent": {header(record.agent)}, '
             f'"referer": {header(record.referer)}, "request_id": {quoted(record.request_id)}, '
@@ -132,10 +131,6 @@ def _phases(timeline: Timeline) -> str:
         f'"attempts": {len(timeline.attempts)}, "queue_seconds": {queued:.6f}, '
         f'"connect_seconds": {connecting:.6f}, "head_seconds": {head}'
     )
-
-
-def _plain(text: str) -> str:
-    return f'"{text}"'
 
 
 def _json_text(value: bytes) -> str:

@@ -90,6 +90,8 @@ class AnswerTerms:
         """Whether the replica's connection stays open."""
         self.upgrade = told.get(b"upgrade", [b""])[0]
         """The protocols of a 101 or a 426."""
+        self.plain = self.has_length and status >= 200 and not self.upgrade
+        """Whether a client with HTTP/1.1 needs no header about the framing or another protocol."""
         self.endless = self.has_body and b"content-type" in told
         """Whether the answer is a stream of events, which may be silent."""
         self.logs_in = not CHALLENGES.isdisjoint(told)

@@ -85,9 +85,8 @@ class BatchedTransport:
     def post(self, message: bytes) -> None:
         """Write a message at the latest at the end of the present turn of the loop."""
         batch = self._batch
-        messages = batch.messages
-        messages.append((self._transport, message))
-        if len(messages) == 1 or len(messages) >= BATCH:
+        batch.messages.append((self._transport, message))
+        if not 1 < len(batch.messages) < BATCH:
             batch.grown()
 
     def write(self, data: bytes) -> None:

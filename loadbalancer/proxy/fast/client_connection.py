@@ -56,6 +56,8 @@ class ClientConnection(Client):
         source: Address of the client from the PROXY header; empty if there is none.
     """
 
+    __slots__ = ("_ending", "_login", "_served", "_source", "_writer", "peer", "side", "transport")
+
     def __init__(self, lane: Common, source: str = "") -> None:
         super().__init__(lane)
         self.side: ClientSide

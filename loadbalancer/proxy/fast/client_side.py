@@ -73,6 +73,8 @@ class ClientSide(Http1Side):
         reader: Makes its requests.
     """
 
+    __slots__ = ("_limits", "_reader", "_received", "head_only", "state")
+
     def __init__(self, reader: RequestReader) -> None:
         super().__init__()
         self.state = IDLE

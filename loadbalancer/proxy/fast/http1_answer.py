@@ -27,24 +27,26 @@ class AnswerWriter:
         Raises:
             UpstreamGarbledError: The head switches to a protocol that the client has not asked for.
         """
-        head, out = answered.head, b""
-        if head is not None:
-            out, old = head.outgoing, request.terms.version == "1.0"
-            if head.terms.upgrade or head.terms.status == 101:
-                out += upgrade_lines(request.upgrade, head)
-            self._chunked = head.length == UNKNOWN and not old
-            self.until_close = head.length == UNKNOWN and old
-            if self._chunked:
-                out += CHUNKED_LINE
-            if head.terms.status == 101:
-                self.keeps = False
-            elif not self.keeps or not request.terms.keep_alive or self.until_close:
-                self.keeps = False
-                out += b"connection: close\r\n"
-            elif old:
-                out += b"connection: keep-alive\r\n"  # section 9.3
-            out += b"\r\n"
+        head = answered.head
+        if head is None:
+            return chunk(answered.body, answered.trailers) if self._chunked else answered.body
+        if head.terms.plain and request.terms.plain and self.keeps:
+            self._chunked = False
+            return b"\r\n".join((head.outgoing, answered.body))
+        out = head.outgoing + self._of_connection(request, head) + b"\r\n"
         return out + (chunk(answered.body, answered.trailers) if self._chunked else answered.body)
+
+    def _of_connection(self, request: Request, head: AnswerHead) -> bytes:
+        """Choose the framing of an answer, and return its hop-by-hop headers."""
+        old, told = request.terms.version == "1.0", upgrade_lines(request.upgrade, head)
+        self._chunked = head.length == UNKNOWN and not old
+        self.until_close = head.length == UNKNOWN and old
+        self.keeps &= request.terms.keep_alive and not self.until_close and head.terms.status != 101
+        if self._chunked:
+            told += CHUNKED_LINE
+        if not self.keeps and head.terms.status != 101:
+            return told + b"connection: close\r\n"
+        return told + b"connection: keep-alive\r\n" if old else told  # section 9.3
 
 
 def upgrade_lines(asked: bytes, head: AnswerHead) -> bytes:

@@ -65,6 +65,8 @@ class ReplicaSide(Http1Side):
         name: Name of the replica, for errors.
     """
 
+    __slots__ = ("_name", "_reusable", "_room", "_to_head", "_until_close", "state")
+
     def __init__(self, name: str) -> None:
         super().__init__()
         self.state = IDLE
@@ -88,8 +90,15 @@ class ReplicaSide(Http1Side):
                 if not whole:
                     return answered
                 self._room -= len(whole)
-                self._take(read_answer_head(whole, self._to_head), answered)
-                data = self.unread
+                head, data = read_answer_head(whole, self._to_head), self.unread
+                terms = head.terms
+                if not terms.final:
+                    answered.informational += (head,)
+                    continue
+                answered.head, answered.outcome = head, terms.status
+                self.state, self._left, self._reusable = ANSWER, head.length, terms.keep_alive
+                if not terms.plain:
+                    self._without_length(head)
             answered.body, answered.trailers = self._body(data)
         except GarbledError as garbled:
             answered.error = UpstreamGarbledError(f"{self._name} answered {garbled}")
@@ -97,13 +106,9 @@ class ReplicaSide(Http1Side):
             answered.error = UpstreamGarbledError(f"{self._name} answered with broken chunks: {broken}")
         return answered
 
-    def _take(self, head: AnswerHead, answered: Answered) -> None:
+    def _without_length(self, head: AnswerHead) -> None:
+        """Prepare for what follows a head, if its length does not tell the end."""
         terms = head.terms
-        if not terms.final:
-            answered.informational += (head,)
-            return
-        answered.head, answered.outcome = head, terms.status
-        self.state, self._left, self._reusable = ANSWER, head.length, terms.keep_alive
         if terms.status == 101:
             self.state, self._left = TUNNEL, _UNTIL_CLOSE
         elif head.length == UNKNOWN and terms.chunked:

@@ -84,6 +84,8 @@ class RequestTerms:
         """The host that the request is for, with its port."""
         self.keep_alive = b"close" not in options and (not old or b"keep-alive" in options)
         """Whether the client wants the connection to stay open."""
+        self.plain = self.keep_alive and not old
+        """Whether that goes without saying in the answer."""
         self.chunked = b"transfer-encoding" in told
         if self.chunked and words(told[b"transfer-encoding"]) != [b"chunked"]:
             raise NotImplementedByUsError("the only supported Transfer-Encoding is chunked")
@@ -129,6 +131,23 @@ class Request:
         BodyTooLargeError: The announced body exceeds the bound.
     """
 
+    __slots__ = (
+        "admin",
+        "body",
+        "chunked",
+        "head",
+        "here",
+        "idempotent",
+        "identity",
+        "length",
+        "method",
+        "outgoing",
+        "request_id",
+        "target",
+        "terms",
+        "upgrade",
+    )
+
     def __init__(
         self, head: bytes, method: bytes, target: bytes, terms: RequestTerms, reader: "RequestReader"
     ) -> None:
@@ -173,7 +192,7 @@ class Request:
             request_id, end = next(reader.ids.new)
         self.request_id: str = request_id
         """The value of `X-Request-Id`, or a random id."""
-        self.outgoing = head + terms.added + end
+        self.outgoing = b"".join((head, terms.added, end))
         """The head for the replica, with its empty line."""
 
     @property

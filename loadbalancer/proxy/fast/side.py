@@ -21,6 +21,8 @@ _END_OF_HEAD: Final = re.compile(rb"\n\r?\n").search
 class Http1Side(ABC):
     """One end of a connection."""
 
+    __slots__ = ("_left", "_probe", "begun", "chunks", "unread")
+
     def __init__(self) -> None:
         self.begun = b""
         """The beginning of a head."""
@@ -35,20 +37,21 @@ class Http1Side(ABC):
 
     def _head(self, data: bytes, most: int) -> bytes:
         """Take the next bytes, and return a head of at most so many bytes; empty: it is not whole."""
-        known = len(self.begun)
+        begun = self.begun
         # Empty lines in front of a message are skipped (RFC 9112, section 2.2).
-        data = self.begun + data if known else data.lstrip(b"\r\n")
-        found = _END_OF_HEAD(data, known - 2)
+        data = begun + data if begun else data.lstrip(b"\r\n")
+        found = _END_OF_HEAD(data, len(begun) - 2) if begun else _END_OF_HEAD(data)
         end: int = len(data) if found is None else found.end()
         if end > most:
             raise self._too_large(data)
         self.unread = data[end:]
         if found is not None:
-            self.begun, self._probe = b"", None
+            if begun:
+                self.begun, self._probe = b"", None
             return data[:end]
         self.begun, self._probe = data, self._probe or self._new_probe()
         try:
-            self._probe.feed_data(data[known:])
+            self._probe.feed_data(data[len(begun) :])
         except httptools.HttpParserError as error:
             self._rejected(error)
         return b""

@@ -30,6 +30,7 @@ Pure:
 - `frames`: reads and writes frames.
 - `blocks`: the blocks of headers in them.
 - `hpack`: their compression.
+- `huffman`: its codes.
 - `fields`: the fields in them.
 - `request`: a request, made of fields.
 - `stream`: the state and the windows of one stream.

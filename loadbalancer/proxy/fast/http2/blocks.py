@@ -50,18 +50,10 @@ class Blocks:
     def __init__(self, head: int, headers: int) -> None:
         self._reader = FieldReader(head, headers)
         self._most = 2 * head
-        self._block: Block | None = None
+        self.unfinished: Block | None = None
+        """The block that is not whole. The next frame has to continue it."""
         self._parts: list[bytes] = []
         self._size = 0
-
-    def interrupted_by(self, stream: int, *, continuation: bool) -> bool:
-        """Whether a block is not whole, and the next frame does not continue it.
-
-        Args:
-            stream: Number of the frame's stream.
-            continuation: Whether the frame is CONTINUATION.
-        """
-        return self._block is not None and not (continuation and stream == self._block.stream)
 
     def begin(self, flags: int, stream: int, payload: bytes) -> Block | None:
         """Read HEADERS, and return the block if it is whole."""
@@ -75,29 +67,23 @@ class Blocks:
             if read_number(part) == stream:
                 failed = ErrorCode.PROTOCOL_ERROR  # a stream depends on itself (RFC 7540, section 5.3.1)
             part = part[5:]
-        self._block = Block(stream, bool(flags & END_STREAM), failed, [])
-        self._parts = [part]
-        self._size = len(part)
-        return self._whole() if flags & END_HEADERS else None
+        if flags & END_HEADERS:
+            return Block(stream, flags & END_STREAM != 0, failed, self._reader.read(part))
+        self.unfinished = Block(stream, flags & END_STREAM != 0, failed, [])
+        self._parts, self._size = [part], len(part)
+        return None
 
     def go_on(self, flags: int, stream: int, payload: bytes) -> Block | None:
         """Read CONTINUATION, and return the block if it is whole."""
-        if self._block is None:
+        block = self.unfinished
+        if block is None:
             raise wrong(f"CONTINUATION without HEADERS on stream {stream}")
         self._parts.append(payload)
         self._size += len(payload)
         if len(self._parts) > MAX_CONTINUATIONS or self._size > self._most:
             raise ConnectionFailedError(ErrorCode.ENHANCE_YOUR_CALM, "the head is much too large")
-        return self._whole() if flags & END_HEADERS else None
-
-    def _whole(self) -> Block | None:
-        block, self._block = self._block, None
-        if block is not None:
-            block.fields = self._reader.read(b"".join(self._parts))
-            self._parts = []
+        if not flags & END_HEADERS:
+            return None
+        block.fields = self._reader.read(b"".join(self._parts))
+        self.unfinished, self._parts = None, []
         return block
-
-    @property
-    def unfinished(self) -> bool:
-        """Whether a block is not whole."""
-        return self._block is not None

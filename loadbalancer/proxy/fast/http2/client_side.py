@@ -9,7 +9,7 @@ from loadbalancer.proxy.fast.http2.fields import MalformedError
 from loadbalancer.proxy.fast.http2.frames import ErrorCode, Setting, StreamFailedError, wrong
 from loadbalancer.proxy.fast.http2.output import FIRST_WINDOW, Output
 from loadbalancer.proxy.fast.http2.request import Http2Reader
-from loadbalancer.proxy.fast.http2.side import Http2Side, SideState
+from loadbalancer.proxy.fast.http2.side import DRAINING, Http2Side, SideState
 from loadbalancer.proxy.fast.http2.stream import OPEN, RECEIVED, SENT, Stream
 from loadbalancer.proxy.fast.http2.streams import Streams
 from loadbalancer.proxy.fast.request_head import Request, RequestReader
@@ -17,6 +17,9 @@ from loadbalancer.proxy.head import Header
 
 MAX_STREAMS: Final = 128
 """Maximum number of streams at once, as nginx has it. More wait at the client."""
+
+
+_NO_ERROR: Final = ErrorCode.NO_ERROR
 
 
 class Received:
@@ -81,7 +84,7 @@ class Http2ClientSide(Http2Side):
             stream.state = SENT
             self.streams.drop(stream, ends=False)
         else:
-            self.streams.close(stream, ErrorCode.NO_ERROR)
+            self.streams.close(stream, _NO_ERROR)
 
     def _of(self, stream: Stream) -> Received:
         """Return what has come of a request just now."""
@@ -119,7 +122,7 @@ class Http2ClientSide(Http2Side):
     def _open(self, block: Block) -> None:
         """The client opens a stream."""
         self.streams.last = block.stream
-        if self.state is SideState.DRAINING or len(self.streams.open) >= MAX_STREAMS:
+        if self.state is DRAINING or len(self.streams.open) >= MAX_STREAMS:
             raise StreamFailedError(block.stream, ErrorCode.REFUSED_STREAM)
         if block.failed is not None:
             raise StreamFailedError(block.stream, block.failed)

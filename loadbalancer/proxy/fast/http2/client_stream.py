@@ -26,6 +26,8 @@ class ClientStream(Client):
         lane: The lane that owns the connection.
     """
 
+    __slots__ = ("_early", "is_tunnel")
+
     def __init__(self, lane: Common) -> None:
         super().__init__(lane)
         self.is_tunnel = False

@@ -87,7 +87,10 @@ class Http2Connection(Http2Shell):
             # The time begins anew, also if these requests are answered before `_watch` sees them.
             self._waiting, self._until = _Waiting.STREAMS, math.inf
         for stream, received in came.items():
-            self._guard(stream, received)
+            try:
+                self._handle(stream, received)
+            except Exception as fault:
+                (self._clients.get(stream) or self).defect(fault)
         self._drop_closed()
         self.flush_soon()
 
@@ -189,16 +192,6 @@ class Http2Connection(Http2Shell):
 
     # -- within ------------------------------------------------------------------------------------------
 
-    def _guard(self, stream: Stream, received: Received) -> None:
-        try:
-            self._handle(stream, received)
-        except Exception as error:
-            client = self._clients.get(stream)
-            if client is not None:
-                client.defect(error)
-            else:
-                self.defect(error)
-
     def _handle(self, stream: Stream, received: Received) -> None:
         client = self._clients.get(stream)
         if stream.state is CLOSED:
@@ -227,7 +220,9 @@ class Http2Connection(Http2Shell):
 
     def _moved(self, stream: Stream) -> None:
         client = self._clients.get(stream)
-        if client is not None:
+        if client is not None and stream.state is CLOSED:
+            self._clients.pop(stream).cancel()
+        elif client is not None:
             client.moved(stream.held)
 
     def _flushed(self) -> None:
@@ -287,6 +282,8 @@ class Http2Connection(Http2Shell):
 
 class _Client(ClientStream):
     """One request of a connection."""
+
+    __slots__ = ("_connection", "_stream")
 
     def __init__(self, connection: Http2Connection, stream: Stream) -> None:
         super().__init__(connection.lane)

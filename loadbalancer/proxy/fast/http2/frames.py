@@ -17,10 +17,13 @@ MAX_WINDOW: Final = 2**31 - 1
 FRAME_HEAD: Final = struct.Struct(">HBBBL")
 """Length (16 bits and 8 bits), type, flags, stream."""
 
+HEAD_SIZE: Final = 9
+
 _LONG: Final = struct.Struct(">L")
 _SETTING: Final = struct.Struct(">HL")
 
-END_STREAM = ACK = 0x1
+END_STREAM: Final = 0x1
+ACK: Final = 0x1
 END_HEADERS: Final = 0x4
 PADDED: Final = 0x8
 PRIORITY_FLAG: Final = 0x20
@@ -39,6 +42,11 @@ class FrameType(IntEnum):
     GOAWAY = 0x7
     WINDOW_UPDATE = 0x8
     CONTINUATION = 0x9
+
+
+# Members of an enumeration are slow to look up.
+DATA: Final = int(FrameType.DATA)
+HEADERS: Final = int(FrameType.HEADERS)
 
 
 class Setting(IntEnum):
@@ -94,7 +102,7 @@ class StreamFailedError(Exception):
         self.code = code
 
 
-def frame(kind: FrameType, flags: int, stream: int, payload: bytes = b"") -> bytes:
+def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
     """Write a frame.
 
     Args:
@@ -117,7 +125,7 @@ def field_block(stream: int, block: bytes, *, ends: bool) -> bytes:
     """
     end_stream = END_STREAM if ends else 0
     if len(block) <= MAX_FRAME:
-        return frame(FrameType.HEADERS, END_HEADERS | end_stream, stream, block)
+        return frame(HEADERS, END_HEADERS | end_stream, stream, block)
     parts = [block[start : start + MAX_FRAME] for start in range(0, len(block), MAX_FRAME)]
     frames = [frame(FrameType.HEADERS, end_stream, stream, parts[0])]
     frames += [frame(FrameType.CONTINUATION, 0, stream, part) for part in parts[1:-1]]

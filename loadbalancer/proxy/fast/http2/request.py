@@ -32,7 +32,7 @@ _USUAL_METHODS: Final = frozenset({b"GET", b"HEAD", b"POST", b"PUT", b"DELETE", 
 _PSEUDO: Final = frozenset({b":method", b":scheme", b":path", b":authority", b":protocol"})
 """The pseudo-header fields of requests (RFC 9113, section 8.3.1; RFC 8441, section 4)."""
 
-_APART: Final = _PSEUDO | {b"cookie", b"host", b"content-length"}
+_APART: Final = frozenset({b"cookie", b"host", b"content-length"})
 """The fields that do not simply become a line."""
 
 
@@ -48,7 +48,7 @@ class Http2Reader:
         self._checked = Memory()
         """The line of each field; empty for those in `_APART`."""
         self._certified = b""
-        """A host that the certificate of the connection is for."""
+        """A valid host that the certificate of the connection is for."""
 
     def read(self, fields: list[Header], whole: bool) -> Request:
         """Make a request of the fields of a block. `whole`: whether the stream ends with it.
@@ -68,6 +68,7 @@ class Http2Reader:
         if scheme not in (b"https", b"http") or not (_PATH(path) or (method, path) == (b"OPTIONS", b"*")):
             raise MalformedError("the scheme or the path is missing or malformed")
         if host != self._certified:
+            _line(b"host", host)
             check_certificate(reader.peer.hosts, host)
             self._certified = host
         websocket = method == b"CONNECT"
@@ -90,28 +91,27 @@ class Http2Reader:
         return reader.make(head, method, path, "2")
 
     def _sort(self, fields: list[Header]) -> tuple[dict[bytes, bytes], bytes]:
-        """Check each field. Return the values of those that come only once, and the lines of the others."""
+        """Return the values of the fields that come only once, and the lines of the others, checked."""
         single: dict[bytes, bytes] = {}
+        for name, value in fields:
+            if name not in _PSEUDO or name in single:
+                break  # One that is repeated or late has no valid name for `_line`.
+            single[name] = value
         lines: list[bytes] = []
         cookies: list[bytes] = []
         checked = self._checked.known
-        for field in fields:
-            name, value = field
-            line = b"" if name == b":path" else checked.get(field)  # Paths differ, and `read` checks them.
+        for field in fields[len(single) :]:
+            line = checked.get(field)
             if line is None:
-                line = self._checked.keep(field, _line(name, value), len(name) + len(value))
+                line = self._checked.keep(field, _line(field[0], field[1]), len(field[0]) + len(field[1]))
             if line:
                 lines.append(line)
-            elif name in single or (lines and name in _PSEUDO):
-                raise MalformedError("a field is repeated, or a pseudo-header field is late")
-            elif name in _PSEUDO:
-                single[name] = value
+            elif field[0] == b"cookie":
+                cookies.append(field[1])
+            elif field[0] in single:
+                raise MalformedError("host or content-length is repeated")
             else:
-                lines.append(b"")  # No pseudo-header field may follow.
-                if name == b"cookie":
-                    cookies.append(value)
-                else:
-                    single[name] = value
+                single[field[0]] = field[1]
         if cookies:
             lines.append(b"cookie: %b\r\n" % b"; ".join(cookies))  # section 8.2.3
         return single, b"".join(lines)
@@ -119,7 +119,7 @@ class Http2Reader:
 
 def _line(name: bytes, value: bytes) -> bytes:
     """Check a field, and return it as HTTP/1.1 has it; empty for those in `_APART`."""
-    if name not in _PSEUDO and (not NAME.fullmatch(name) or name in OF_A_CONNECTION):
+    if not NAME.fullmatch(name) or name in OF_A_CONNECTION:
         raise MalformedError("a name is malformed or forbidden")
     if name == b"content-length" and not DIGITS.fullmatch(value):
         raise MalformedError("content-length is no number")

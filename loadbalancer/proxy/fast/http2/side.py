@@ -12,6 +12,7 @@ together.
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from enum import Enum, auto
+from typing import Final
 
 from loadbalancer.proxy.fast.http2.abuse import Tokens
 from loadbalancer.proxy.fast.http2.blocks import Block, Blocks
@@ -20,6 +21,7 @@ from loadbalancer.proxy.fast.http2.frames import (
     ACK,
     END_STREAM,
     FRAME_HEAD,
+    HEAD_SIZE,
     MAX_FRAME,
     MAX_WINDOW,
     PADDED,
@@ -56,6 +58,10 @@ class SideState(Enum):
     """No new streams are opened. The open ones go on."""
     CLOSED = auto()
     """The connection ends. Nothing more is read."""
+
+
+_SETTINGS: Final = SideState.SETTINGS
+DRAINING: Final = SideState.DRAINING
 
 
 class Http2Side(ABC):
@@ -118,7 +124,7 @@ class Http2Side(ABC):
     @property
     def within_head(self) -> bool:
         """Whether the peer has begun something that it has to go on with: its first frames, or a head."""
-        return self.state in (SideState.PREFACE, SideState.SETTINGS) or self._blocks.unfinished
+        return self.state in (SideState.PREFACE, SideState.SETTINGS) or self._blocks.unfinished is not None
 
     def take_output(self, limit: int) -> tuple[bytes, list[Stream]]:
         """Take bytes to send.
@@ -184,6 +190,8 @@ class Http2Side(ABC):
 
     def _cut(self, data: bytes) -> None:
         """Cut bytes into frames."""
+        if self.closed:
+            return
         if self._unread:
             data = self._unread + data
         start, end = 0, len(data)
@@ -195,24 +203,25 @@ class Http2Side(ABC):
                 return
             self.state = SideState.SETTINGS
             start = len(PREFACE)
-        while end - start >= FRAME_HEAD.size and self.state is not SideState.CLOSED:
+        while end - start >= HEAD_SIZE:
             high, low, kind, flags, stream = FRAME_HEAD.unpack_from(data, start)
             size = high << 8 | low
             if size > MAX_FRAME:
                 raise ConnectionFailedError(
                     ErrorCode.FRAME_SIZE_ERROR, f"a frame is longer than {MAX_FRAME} bytes"
                 )
-            after = start + FRAME_HEAD.size + size
+            after = start + HEAD_SIZE + size
             if after > end:
                 break
-            self._frame(kind, flags, stream & MAX_WINDOW, data[start + FRAME_HEAD.size : after])
+            self._frame(kind, flags, stream & MAX_WINDOW, data[start + HEAD_SIZE : after])
             start = after
         self._unread = data[start:]
 
     def _frame(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
-        if self._blocks.interrupted_by(stream, continuation=kind == FrameType.CONTINUATION):
+        block = self._blocks.unfinished
+        if block is not None and (kind != FrameType.CONTINUATION or stream != block.stream):
             raise wrong("a block of fields is interrupted")
-        if self.state is SideState.SETTINGS:
+        if self.state is _SETTINGS:
             if kind != FrameType.SETTINGS or flags & ACK:
                 raise wrong("the first frame is not SETTINGS")
             self.state = SideState.OPEN
@@ -394,7 +403,7 @@ class Http2Side(ABC):
             self.output.enlarge_stream(stream, increment)
 
 
-_HANDLERS: dict[int, Callable[[Http2Side, int, int, bytes], None]] = {
+_HANDLERS: Final[dict[int, Callable[[Http2Side, int, int, bytes], None]]] = {
     FrameType.DATA: Http2Side._data,
     FrameType.HEADERS: Http2Side._headers,
     FrameType.PRIORITY: Http2Side._priority,

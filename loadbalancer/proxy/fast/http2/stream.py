@@ -7,16 +7,15 @@ These are the states of RFC 9113, section 5.1: RECEIVED is "half-closed (remote)
 and have no object.
 """
 
-from collections import deque
 from enum import Enum, auto
 from typing import Final
 
 from loadbalancer.proxy.fast.http2.fields import write_fields
 from loadbalancer.proxy.fast.http2.frames import (
+    DATA,
     END_STREAM,
     FRAME_HEAD,
     MAX_FRAME,
-    FrameType,
     field_block,
 )
 from loadbalancer.proxy.head import Header
@@ -105,7 +104,7 @@ class Stream:
         """Whether the stream carries another protocol."""
         self._ready = ready
         self._heads: list[bytes] = []
-        self._body: deque[bytes] = deque()
+        self._body: list[bytes] = []
         self._offset = 0
         """Bytes of the first part of the body that are sent already."""
         self._trailers = b""
@@ -167,34 +166,35 @@ class Stream:
         if self._heads:
             heads, self._heads = self._heads, []
             ends = last and not self.queued
-            out += [field_block(self.number, block, ends=False) for block in heads[:-1]]
+            while len(heads) > 1:
+                out.append(field_block(self.number, heads.pop(0), ends=False))
             out.append(field_block(self.number, heads[-1], ends=ends))
             if ends:
                 return 0
-        size = min(self.queued, MAX_FRAME, self.send_window, room)
+        size = self.queued
+        if size > MAX_FRAME or size > self.send_window or size > room:
+            size = max(0, min(MAX_FRAME, self.send_window, room))
         if size > 0:
             flags = END_STREAM if last and size == self.queued else 0
-            out.append(FRAME_HEAD.pack(size >> 8, size & 0xFF, FrameType.DATA, flags, self.number))
+            out.append(FRAME_HEAD.pack(size >> 8, size & 0xFF, DATA, flags, self.number))
             self._cut(out, size)
             self.send_window -= size
         elif last and not self.queued:
-            out.append(FRAME_HEAD.pack(0, 0, FrameType.DATA, END_STREAM, self.number))
+            out.append(FRAME_HEAD.pack(0, 0, DATA, END_STREAM, self.number))
         if self._trailers and not self.queued:
             out.append(field_block(self.number, self._trailers, ends=True))
-        return max(size, 0)
+        return size
 
     def _cut(self, out: list[bytes], size: int) -> None:
-        """Move the first bytes of the body to the output, without a copy of the rest."""
+        """Move the first bytes of the body to the output."""
         self.queued -= size
-        while size:
-            part, start = self._body[0], self._offset
-            left = len(part) - start
-            if left <= size:
-                self._body.popleft()
-                self._offset = 0
-                out.append(part[start:] if start else part)
-                size -= left
-            else:
-                out.append(part[start : start + size])
-                self._offset = start + size
-                size = 0
+        if not self.queued and not self._offset:
+            out += self._body
+            self._body = []
+            return
+        if len(self._body[0]) < self._offset + size:
+            self._body, self._offset = [b"".join([self._body[0][self._offset :], *self._body[1:]])], 0
+        out.append(self._body[0][self._offset : self._offset + size])
+        self._offset += size
+        if not self.queued:
+            self._body, self._offset = [], 0

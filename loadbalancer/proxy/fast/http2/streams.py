@@ -29,6 +29,9 @@ class _End(Enum):
     RESET_BY_US = auto()
 
 
+_WHOLE: Final = _End.WHOLE
+
+
 class Streams:
     """The streams of one connection.
 
@@ -121,7 +124,7 @@ class Streams:
             code: The reason that the peer is told, if the request is not whole.
         """
         if stream.state is RECEIVED and stream.over:
-            self._forget(stream, _End.WHOLE)
+            self._forget(stream, _WHOLE)
         else:
             self.reset(stream, code)
 
@@ -161,14 +164,16 @@ class Streams:
         stream.state = CLOSED
         del self.open[stream.number]
         self._output.forget(stream)
-        self.give_back(stream.unread)
-        stream.unread = 0
+        if stream.unread:
+            self.give_back(stream.unread)
+            stream.unread = 0
         self._remember(stream.number, end)
 
     def _remember(self, number: int, end: _End) -> None:
         self._ends[number] = end
-        if len(self._ends) > REMEMBERED:
-            del self._ends[next(iter(self._ends))]
+        if len(self._ends) > REMEMBERED + 128:  # many at a time, because a dict finds its oldest slowly
+            for old in list(self._ends)[:-REMEMBERED]:
+                del self._ends[old]
 
     def check_not_idle(self, number: int, kind: str) -> None:
         """Check that a frame is not for a stream that was never opened.

@@ -1,12 +1,16 @@
 """Our reader of HPACK (RFC 7541) against that of the library hpack."""
 
+from collections.abc import Callable
+
 import pytest
 from hpack import HPACKError, OversizedHeaderListError
 from hpack.hpack import Decoder, Encoder
+from hpack.huffman_table import decode_huffman
 from hypothesis import given
 from hypothesis import strategies as st
 
 from loadbalancer.proxy.fast.http2.hpack import Reader, TooLargeError
+from loadbalancer.proxy.fast.http2.huffman import decode
 from loadbalancer.proxy.head import Header
 
 MOST = 5000
@@ -67,3 +71,25 @@ def test_a_short_block_that_names_long_fields_is_refused() -> None:
         Decoder(MOST).decode(bomb)
     with pytest.raises(TooLargeError):
         Reader(MOST).read(bomb)
+
+
+def decoded(by: Callable[[bytes], bytes], coded: bytes) -> bytes | None:
+    try:
+        return by(coded)
+    except HPACKError:
+        return None
+
+
+def test_all_short_strings_of_huffman_codes_are_read_as_by_the_library() -> None:
+    for coded in [b"", *(number.to_bytes(size) for size in (1, 2) for number in range(256**size))]:
+        assert decoded(decode, coded) == decoded(decode_huffman, coded), coded
+
+
+@given(
+    st.one_of(st.binary(), st.text(st.characters(min_codepoint=32, max_codepoint=126)).map(str.encode)),
+    st.binary(max_size=3),
+)
+def test_and_so_are_long_ones(text: bytes, more: bytes) -> None:
+    coded = Encoder().huffman_coder.encode(text)
+    assert decode(coded) == text
+    assert decoded(decode, coded + more) == decoded(decode_huffman, coded + more)
