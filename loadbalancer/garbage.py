@@ -3,7 +3,7 @@
 Python goes by counts that fit hundreds of replicas badly. Heartbeats free as many objects as they make, so
 young ones pile up uncounted, until one collection takes 20 ms. And all objects are gone through whenever a
 quarter more have grown old, which takes 50 ms and more, and finds next to nothing. So young objects are
-collected by a timer, and all of them only when their number has doubled.
+collected by a timer, and all of them only when their number has doubled, or sooner while that pays.
 """
 
 import asyncio
@@ -15,11 +15,14 @@ from contextlib import contextmanager
 EVERY = 0.1
 """Seconds between two collections of young objects."""
 
-COUNTED_EVERY = 20
+COUNTED_EVERY = 10
 """Such collections between two counts of all objects."""
 
 GROWTH = 2
 """All objects are collected when there are so many times as many as after the last time."""
+
+MUCH, GROWTH_AFTER_MUCH = 10_000, 1.15
+"""The same after a collection that has found so many: connections of the ASGI lane leave their buffers."""
 
 YOUNG = 5000
 """New objects after which a collection does not wait for the timer."""
@@ -31,6 +34,7 @@ class _Collector:
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._fewest = sys.getallocatedblocks()
+        self._growth: float = GROWTH
         self.timer = self._loop.call_later(EVERY, self._collect, 1)
 
     def _collect(self, number: int) -> None:
@@ -39,8 +43,8 @@ class _Collector:
         if number % COUNTED_EVERY == 0:
             count = sys.getallocatedblocks()
             self._fewest = min(self._fewest, count)
-            if count >= GROWTH * self._fewest:
-                gc.collect()
+            if count >= self._growth * self._fewest:
+                self._growth = GROWTH_AFTER_MUCH if gc.collect() >= MUCH else GROWTH
                 self._fewest = sys.getallocatedblocks()
 
 

@@ -2,8 +2,6 @@
 
 import asyncio
 import gc
-import weakref
-from collections.abc import Callable
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
@@ -12,7 +10,6 @@ import pytest
 
 from loadbalancer import garbage, pacing
 from loadbalancer.tasks import Errands, gradually, start
-from tests.harness import until
 
 STEP = 0.001
 
@@ -110,26 +107,23 @@ async def test_errands_of_one_step_are_spread_and_done_before_it_goes_on(work: W
     await telling
 
 
-async def test_old_garbage_is_collected_when_the_objects_have_doubled(
-    monkeypatch: pytest.MonkeyPatch,
+@pytest.mark.parametrize(("found", "counts"), [(0, [200, 400]), (50_000, [200, 240])])
+async def test_all_objects_are_collected_when_they_have_doubled_and_sooner_while_that_pays(
+    monkeypatch: pytest.MonkeyPatch, found: int, counts: list[int]
 ) -> None:
-    counts, kept = [100], []
+    objects, collections = 100, asyncio.Queue[int]()
 
-    def count() -> int:
-        kept.append(old() is not None)
-        counts.append(counts[-1] + 25)
-        return counts[-1]
+    def collect(generation: int = 2) -> int:
+        nonlocal objects
+        if generation == 2:
+            collections.put_nowait(objects)
+        else:
+            objects += 2
+        return found
 
-    async def collected() -> bool:
-        return old() is None
-
-    old: Callable[[], object] = object
-    monkeypatch.setattr(garbage, "EVERY", 0.001)
-    monkeypatch.setattr(garbage, "sys", SimpleNamespace(getallocatedblocks=count))
+    monkeypatch.setattr(garbage, "EVERY", 0)
+    monkeypatch.setattr(garbage, "sys", SimpleNamespace(getallocatedblocks=lambda: objects))
+    monkeypatch.setattr(gc, "collect", collect)
+    monkeypatch.setattr(gc, "freeze", lambda: None)
     with garbage.collecting():
-        first, circle = counts[-1], Work()
-        vars(circle)["itself"], old = circle, weakref.ref(circle)
-        gc.collect(1)
-        del circle
-        await until(collected)
-    assert counts[kept.index(False)] == 2 * first
+        assert [await collections.get(), await collections.get()] == counts
