@@ -74,7 +74,11 @@ def _build() -> str:
     return "interpreted" if source else "compiled"
 
 
-_VERSION = f"loadbalancer, version {__version__} ({_build()})"
+_BUILDS = {
+    "compiled": "Requests are carried by machine code, which is the fastest form.",
+    "interpreted": "Requests are carried by plain Python. For speed, install with LOADBALANCER_COMPILE=1.",
+}
+_VERSION = f"loadbalancer, version {__version__} ({_build()})\n{_BUILDS[_build()]}"
 
 
 class _Commands(click.Group):
