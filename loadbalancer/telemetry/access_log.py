@@ -82,7 +82,7 @@ class AccessLog:
 
     def _json(self, record: RequestRecord, microseconds: int) -> str:
         seconds = f"{record.seconds:.6f}"
-        timeline = record.timeline
+        timeline = record.timeline if record.replica else record.timeline or Timeline(float)
         header = self._header
         return (
             f'{{"timestamp": "{self._time}.{str(microseconds).zfill(6)}Z", "event": "request", '

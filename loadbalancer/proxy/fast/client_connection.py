@@ -184,8 +184,7 @@ class ClientConnection(Client):
         elif self.replica is not None:  # a tunnel
             self.replica.send(data, None)
             self.tunnel_alive()
-        if side.unread:
-            self.regulate()
+        self.regulate()
 
     def _rest_received(self) -> None:
         """A part of the rest of an answered request has come, and is dropped."""

@@ -114,6 +114,7 @@ def test_the_phases_are_those_of_the_last_attempt() -> None:
     nobody = json.loads(line(replace(USUAL, replica="", timeline=Timeline(float))))
     assert [nobody[phase] for phase in phases] == [0, 0, None, None]
     assert nobody["replica"] is None
+    assert json.loads(line(replace(USUAL, replica=""))) == nobody
 
 
 @pytest.mark.parametrize("combined", [False, True])

@@ -5,7 +5,7 @@ from typing import Final
 from loadbalancer.errors import BodyTooLargeError, LoadBalancerError
 from loadbalancer.proxy.fast.http2.abuse import Tokens
 from loadbalancer.proxy.fast.http2.blocks import Block, Blocks
-from loadbalancer.proxy.fast.http2.fields import MalformedError
+from loadbalancer.proxy.fast.http2.fields import HeadWriter, MalformedError
 from loadbalancer.proxy.fast.http2.frames import ErrorCode, Setting, StreamFailedError, wrong
 from loadbalancer.proxy.fast.http2.output import FIRST_WINDOW, Output
 from loadbalancer.proxy.fast.http2.request import Http2Reader
@@ -57,6 +57,7 @@ class Http2ClientSide(Http2Side):
         super().__init__(
             SideState.PREFACE, output, ours, Streams(output, MAX_STREAMS, FIRST_WINDOW), Tokens(), blocks
         )
+        self.writer = HeadWriter()
         self._limits = limits
         self._reader = Http2Reader(reader)
         self._came: dict[Stream, Received] = {}

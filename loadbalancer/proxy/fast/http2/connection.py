@@ -48,9 +48,9 @@ class Http2Connection(Http2Shell):
     def __init__(self, lane: Common, peer: Peer, transport: Any) -> None:
         self.lane = lane
         self.peer = peer
-        self._requests = Http2ClientSide(lane.reader(peer))
+        self.requests = Http2ClientSide(lane.reader(peer))
         """The side of the connection, which finds the requests."""
-        super().__init__(self._requests, transport)
+        super().__init__(self.requests, transport)
         self._reading = BatchedTransport(transport, lane.batch)
         self._clients: dict[Stream, ClientStream] = {}
         self.deadline = -math.inf
@@ -79,7 +79,7 @@ class Http2Connection(Http2Shell):
         if self.side.state is SideState.CLOSED:
             return
         try:
-            came = self._requests.receive(data, self.lane.now)
+            came = self.requests.receive(data, self.lane.now)
         except Exception as error:
             self.defect(error)
             return
@@ -300,7 +300,7 @@ class _Client(ClientStream):
 
     def _write(self, head: bytes, body: bytes, trailers: list[Header] | None) -> None:
         connection, stream = self._connection, self._stream
-        stream.send(connection.side.writer.write(head) if head else b"", body, trailers)
+        stream.send(connection.requests.writer.write(head) if head else b"", body, trailers)
         connection.flush_soon()
         if trailers is None and stream.held and not self.write_held:
             self.hold(True)

@@ -139,21 +139,18 @@ def write_fields(fields: list[Header]) -> bytes:
 
 
 class HeadWriter(Memory):
-    """Writes the heads of one connection as blocks of fields."""
+    """Writes the heads of the answers to one client as blocks of fields."""
 
     __slots__ = ()
 
     def write(self, head: bytes) -> bytes:
-        """Write the lines of a head (see `proxy.head`): a status line, and headers that HTTP/2 allows."""
+        """Write a head without hop-by-hop headers: see `proxy.head`."""
         known = self.known
         return b"".join([known.get(line) or self._field(line) for line in head.splitlines()])
 
     def _field(self, line: bytes) -> bytes:
         name, _, value = (b":status", b"", line[9:12]) if line[:5] == b"HTTP/" else line.partition(b":")
-        name = name.lower()
-        if not name or name in OF_A_CONNECTION:
-            return b""
-        return self.keep(line, write_field(name, value.strip(b" \t")), len(line))
+        return self.keep(line, write_field(name.lower(), value.strip(b" \t")), len(line))
 
 
 def check_field(field: Header) -> None:

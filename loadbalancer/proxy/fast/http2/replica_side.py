@@ -90,18 +90,17 @@ class Http2ReplicaSide(Http2Side):
         """Whether streams may be opened, as far as their number allows."""
         return self.state is SideState.OPEN and self.streams.last < MAX_WINDOW - 2
 
-    def ask(self, control: list[Header], lines: bytes = b"") -> Stream:
+    def ask(self, fields: list[Header]) -> Stream:
         """Open a stream, and send the head of a request.
 
         Args:
-            control: The pseudo-header fields, beginning with `:method` (section 8.3.1).
-            lines: The lines of the other headers.
+            fields: The fields, beginning with `:method`; names in lower case.
         """
         streams = self.streams
         streams.last += 2 if streams.last else 1
         stream = streams.add(streams.last, headed=False)
-        self._methods[stream.number] = control[0][1]
-        stream.send(write_fields(control) + self.writer.write(lines), b"", None)
+        self._methods[stream.number] = fields[0][1]
+        stream.send(write_fields(fields), b"", None)
         return stream
 
     def close(self, stream: Stream) -> None:

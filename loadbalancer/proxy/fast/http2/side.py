@@ -16,7 +16,7 @@ from typing import Final
 
 from loadbalancer.proxy.fast.http2.abuse import Tokens
 from loadbalancer.proxy.fast.http2.blocks import Block, Blocks
-from loadbalancer.proxy.fast.http2.fields import HeadWriter, MalformedError, read_trailers
+from loadbalancer.proxy.fast.http2.fields import MalformedError, read_trailers
 from loadbalancer.proxy.fast.http2.frames import (
     ACK,
     END_STREAM,
@@ -88,7 +88,6 @@ class Http2Side(ABC):
         self.state = state
         self.output = output
         self.streams = streams
-        self.writer = HeadWriter()
         output.control.insert(0, settings(ours))
         self._tokens = tokens
         self._blocks = blocks

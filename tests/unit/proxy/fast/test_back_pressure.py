@@ -1,5 +1,6 @@
 """Back pressure: the lane reads from each side only as fast as the other side receives."""
 
+from tests.unit.proxy.fast.http2.frames import SETTINGS, frame
 from tests.unit.proxy.fast.rig import rig
 
 GET = b"GET /x HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -114,4 +115,18 @@ async def test_a_tunnel_holds_back_both_ways() -> None:
             assert there.paused
             here.protocol.resume_writing()
             assert not there.paused
+        client.lose()
+
+
+async def test_a_body_waits_for_the_window_of_a_replica_with_http_2() -> None:
+    async with rig(upstream_protocol="h2c") as fast:
+        fast.wire_http2()
+        client = fast.client()
+        client.send(UPLOAD.replace(b"100000", b"900000"))
+        await fast.settle()
+        fast.opened[0].send(frame(SETTINGS))
+        await fast.settle()
+        client.send(bytes(200_000))
+        await fast.settle()
+        assert client.paused
         client.lose()
