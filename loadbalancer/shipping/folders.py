@@ -101,6 +101,8 @@ class Folders:
             self._store.add((entry, source.contents_of(folder, entry)) for entry in lacking)
             return self._make(entries)
 
+        if self._kept is None:  # A first start whose `--before` fails is tried again and again.
+            await self._drop_waiting()
         async with self._changing:
             try:
                 name = await on_disk(self.root, work)
@@ -135,9 +137,16 @@ class Folders:
     async def close(self) -> None:
         """Remove the arrivals that no version has got, and return when all is tidy."""
         await self._tidying.finish()
-        if self._waiting and self._kept is not None:
-            self._waiting.clear()
-            await self._tidy(())
+        await self._drop_waiting()
+
+    async def _drop_waiting(self) -> None:
+        async with self._changing:
+            unused = {*self._waiting} - {*self._in_use()}
+            for name in unused:
+                self._waiting.remove(name)
+                await self._try(partial(self._store.remove, name))
+            if unused:
+                await self._try(self._store.sweep)
 
     def _make(self, entries: Sequence[Entry]) -> str:
         name = f"{date_of(wall_time()):%Y%m%d-%H%M%S}-{new_token(4)}"

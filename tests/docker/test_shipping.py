@@ -23,12 +23,15 @@ import pytest
 from loadbalancer.cli import transfer
 from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.fleet.backends import engine, image_loader
+from loadbalancer.fleet.backends.base import resolved
+from loadbalancer.fleet.backends.docker import DockerBackend
+from loadbalancer.service.version import ServiceSpec, Version
 from loadbalancer.shipping.image import BUILT, Image, ImageReceipt, Layer
 from loadbalancer.shipping.uploads import DamagedError, Uploads, blob_of, compress
 from tests.bad_line import BadLine
 from tests.docker.balancer import DockerBalancer
 from tests.docker.conftest import docker
-from tests.harness import eventually, loadbalancer
+from tests.harness import eventually, free_port, loadbalancer
 from tests.integration.test_shipping import noise, succeeds, url_of, versions
 from tests.integration.test_workers import loading
 from tests.unit.shipping.test_folders import write
@@ -106,6 +109,17 @@ def test_a_standby_passes_an_image_on(fleet: str, site: Path) -> None:
         assert active.call("GET", "/noise").body == data
 
 
+async def test_what_was_sent_is_deployed_whatever_its_name_means(fleet: str) -> None:
+    image_id = await asyncio.to_thread(docker, "image", "inspect", "--format", "{{.Id}}", BASE)
+    sent = Version(spec=ServiceSpec(image=f"127.0.0.1:{free_port()}/shop", pull="always"), image_id=image_id)
+    backend = DockerBackend(fleet=fleet, in_container=False)
+    await backend.open()
+    try:
+        assert await resolved(backend, sent) == sent
+    finally:
+        await backend.close()
+
+
 def layer(text: str) -> bytes:
     with tarfile.open(fileobj=(made := io.BytesIO()), mode="w") as archive:
         archive.addfile(tarfile.TarInfo(text))
@@ -164,8 +178,22 @@ def test_built_images_go_with_their_versions(fleet: str, tmp_path: Path) -> None
 
 
 @pytest.mark.long
+def test_a_changed_file_is_deployed_within_fifteen_seconds(fleet: str, site: Path) -> None:
+    """It needs a calm machine. The pace is the default one, so ten of the seconds are those of `--bake`."""
+    with DockerBalancer(fleet, *FILES, replicas=3) as lb:
+        docker("build", "--tag", fleet, "-", stdin=f"FROM {BASE}\nRUN echo {fleet} > /srv/home\n")
+        began = time.monotonic()
+        succeeds(loadbalancer("deploy", fleet, "--push", "--url", url_of(lb)))
+        print(f"{(seconds := time.monotonic() - began):.1f} s")
+        assert seconds < 15
+
+
+@pytest.mark.long
 @pytest.mark.timeout(1800)
-def test_an_image_of_two_gigabytes_takes_little_memory(fleet: str, site: Path) -> None:
+def test_an_image_of_two_gigabytes_takes_little_memory(
+    fleet: str, site: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("DOCKER_BUILDKIT", "0")  # Its cache would keep the layer.
     with DockerBalancer(fleet, "--image", BASE, replicas=1) as lb:
         steps = f"FROM {BASE}\nRUN head -c 2000000000 /dev/urandom > /{fleet}\n"
         docker("build", "--tag", fleet, "-", stdin=steps, timeout=900)

@@ -188,6 +188,16 @@ async def test_what_runs_or_waits_stays_and_all_else_goes(tmp_path: Path) -> Non
     assert not folders.root.exists()
 
 
+async def test_starts_that_fail_leave_no_folders_and_remove_no_others(tmp_path: Path) -> None:
+    (earlier,) = await versions(tmp_path, Folders(tmp_path / "root", set), 1)
+    folders = Folders(tmp_path / "root", set)
+    for _ in range(3):
+        last = await folders.copy(tmp_path / "source")
+    assert {*Store(folders.root).names()} == {earlier.name, last}
+    await folders.close()
+    assert Store(folders.root).names() == [earlier.name]
+
+
 async def test_data_that_a_program_has_linked_in_is_left_alone(tmp_path: Path) -> None:
     (folder,) = await versions(tmp_path, Folders(tmp_path / "root", set), 1)
     shutil.move(folder / "same", tmp_path / "data")
@@ -199,7 +209,7 @@ async def test_data_that_a_program_has_linked_in_is_left_alone(tmp_path: Path) -
 
 async def test_damaged_contents_are_never_used(tmp_path: Path) -> None:
     folders, source = Folders(tmp_path / "root", set), write(tmp_path / "source", {"a": "a", "b": "b"})
-    first = await folders.copy(source)
+    folders.keep({first := await folders.copy(source)})
     for content in folders.root.glob("contents/*"):
         content.write_text("")
     with pytest.raises(BackendError, match="was damaged"):
