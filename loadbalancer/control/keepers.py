@@ -204,8 +204,8 @@ class Keepers:
         """Take the step that the plan asks of a service now."""
         shutdown = self._common.shutdown
         async with self._locks[name]:
-            if (keeper := self.by_name.get(name)) is None or shutdown.asked.is_set():
-                return
+            if (keeper := self.by_name.get(name)) is None or (self._begun and shutdown.asked.is_set()):
+                return  # A term that begins while the load balancer ends still has replicas to stop.
             if not self._leaves(name):
                 bringing = keeper.bring(self._wanted.get(name) or self._present[name])
                 # A cancelled start may leave something behind, so it gets time to end by itself first.

@@ -73,10 +73,9 @@ def test_a_replica_that_is_paused_while_options_are_applied_goes_on_afterwards(f
         before, (first, _) = lb.ids(), lb.names
         docker("pause", first)
         lb.wait_for("replica load", replica=first)
-        mark = lb.mark()
         applied = lb.call("PUT", "/lb/services", {"response-timeout": 50})
         assert (applied.status, applied.json["message"]["changes"]) == (200, ["default: response-timeout"])
-        lb.wait_for("replica load", after=mark, replica=first)
+        assert lb.state()[first]["state"] == "down"
         assert {lb.ask() for _ in range(20)} == {200}
         docker("unpause", first)
         eventually(lambda: lb.state()[first]["state"] == "up", "it serves again")

@@ -402,3 +402,13 @@ async def test_of_two_files_at_once_the_later_one_counts(world: World) -> None:
     [replica] = world.engines["shop"].running.values()
     assert (replica.version.image, replica.version.spec.env) == ("shop:2", ())
     assert world.lb.directory.services["shop"].service.settings.hsts == 0
+
+
+@scenario
+async def test_who_takes_over_after_its_sigterm_still_stops_the_replicas(world: World) -> None:
+    await world.start(SHOP + BLOG)
+    last = await world.stand_by()
+    last.signal(signal.SIGTERM)
+    await world.take_over(last)
+    await last.do(last.active.end())
+    assert world.running() == {}
