@@ -6,7 +6,6 @@ The modules, in reading order:
 - `settings`: every option, once: type, default, limits, help.
 - `option_types`: the types of options.
 - `configuration`: its own options, and its services with their addresses. Pure.
-- `directory`: the services as this process serves them, in every role: their snapshots, and their counts.
 - `publication`: the current snapshot, the news of the next, and pauses, from the fleet or a follower.
 - `listening`: the port for clients, opened first: during the start their connections wait in the kernel.
 - `serving`: serves clients on the port, by one lane or the other, until told to stop.

@@ -23,9 +23,8 @@ from loadbalancer.admin.exposure import REMEDY, exposure
 from loadbalancer.certificates.parts import certificates_of, proofs_by_http, renewing
 from loadbalancer.configuration import Configuration, ServiceSettings
 from loadbalancer.control.active import Active
-from loadbalancer.control.common import Common
+from loadbalancer.control.basis import Basis
 from loadbalancer.control.plan import Given
-from loadbalancer.directory import Directory
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.backends.base import Backend
 from loadbalancer.fleet.backends.docker import DockerBackend
@@ -41,6 +40,7 @@ from loadbalancer.inner_server import inner_server
 from loadbalancer.listening import CannotListenError, Port, listen_for_peers, open_admin, open_port
 from loadbalancer.option_types import listen_url, parse_listen
 from loadbalancer.pacing import pacing
+from loadbalancer.proxy.directory import Directory
 from loadbalancer.proxy.forwarding import TrustedProxies
 from loadbalancer.proxy.recording import LogFileError, recording
 from loadbalancer.routing.upstream import authority
@@ -113,15 +113,15 @@ async def _run(configuration: Configuration, port: Port, shutdown: Shutdown) -> 
         BackendError: No replica can be started, or some could not be stopped.
     """
     settings, rng = configuration.settings, new_rng()
-    common = Common(configuration, settings, Directory((), rng), shutdown, rng)
+    basis = Basis(configuration, settings, Directory((), rng), shutdown, rng)
     # Signals that came during the start are obeyed as soon as this function waits.
     async with AsyncExitStack() as stack:
-        await common.open()
-        stack.push_async_callback(common.close)
-        certificates = common.certificates = await stack.enter_async_context(
-            certificates_of(settings, lambda: common.directory.hosts)
+        await basis.open()
+        stack.push_async_callback(basis.close)
+        certificates = basis.certificates = await stack.enter_async_context(
+            certificates_of(settings, lambda: basis.directory.hosts)
         )
-        common.directory.metrics.registry.register(certificates)
+        basis.directory.metrics.registry.register(certificates)
         if settings.https:
             shutdown.on_hangup = certificates.retry
         await stack.enter_async_context(_plain_port(settings))
@@ -129,7 +129,7 @@ async def _run(configuration: Configuration, port: Port, shutdown: Shutdown) -> 
         if settings.admin_listen:
             apart = stack.enter_context(open_admin(*parse_listen(settings.admin_listen)))
         with _queueing(port):
-            front = await stack.enter_async_context(_build(common, certificates.in_use))
+            front = await stack.enter_async_context(_build(basis, certificates.in_use))
         if not shutdown.asked.is_set():
             _remember(configuration)
             _tell_serving(settings)
@@ -223,16 +223,16 @@ def _fail(reason: str) -> int:
 
 
 @asynccontextmanager
-async def _build(common: Common, certificate: Certificate | None) -> AsyncIterator[Front]:
+async def _build(basis: Basis, certificate: Certificate | None) -> AsyncIterator[Front]:
     """Make all parts and connect them. At the end, stop the replicas and close the parts."""
-    settings = common.settings
+    settings = basis.settings
     async with recording(settings) as records:
-        common.directory.records = records
+        basis.directory.records = records
         if records is not None:
-            common.shutdown.on_reopen = records.reopen
+            basis.shutdown.on_reopen = records.reopen
         run = _run_among_others if settings.effective_backend() in _SHARED else _run_alone
-        async with run(common) as (admin, stopping):
-            yield Front(settings, common.directory, records, admin, stopping, certificate)
+        async with run(basis) as (admin, stopping):
+            yield Front(settings, basis.directory, records, admin, stopping, certificate)
 
 
 _SHARED = ("docker", "swarm")
@@ -243,14 +243,14 @@ _Role = tuple[ASGIFramework, Callable[[], None]]
 
 
 @asynccontextmanager
-async def _run_alone(common: Common) -> AsyncIterator[_Role]:
+async def _run_alone(basis: Basis) -> AsyncIterator[_Role]:
     """Be the active load balancer of replicas that no other can reach."""
-    machine = Machine(common.rng)
+    machine = Machine(basis.rng)
     inherited = without_own(os.environ)
 
     def cannot_start(reason: str) -> None:
-        if len(common.directory.services) == 1:
-            common.shutdown.end(reason)
+        if len(basis.directory.services) == 1:
+            basis.shutdown.end(reason)
         else:
             log.error("a service cannot start", reason=reason)
 
@@ -261,7 +261,7 @@ async def _run_alone(common: Common) -> AsyncIterator[_Role]:
         )
 
     await machine.open()
-    active = Active(common, make_backend)
+    active = Active(basis, make_backend)
     try:
         await active.begin()
         yield active.admin, active.stopping
@@ -273,35 +273,35 @@ async def _run_alone(common: Common) -> AsyncIterator[_Role]:
 
 
 @asynccontextmanager
-async def _run_among_others(common: Common) -> AsyncIterator[_Role]:
+async def _run_among_others(basis: Basis) -> AsyncIterator[_Role]:
     """Be the active load balancer of a fleet, or stand by."""
-    directory, settings = common.directory, common.settings
+    directory, settings = basis.directory, basis.settings
     in_container = os.environ.get(IN_IMAGE) == "1"
     swarm = settings.effective_backend() == "swarm"
     if in_container and not swarm:
         fleet = await find_fleet(settings.fleet)
-        settings = common.settings = settings.model_copy(update={"fleet": fleet})
+        settings = basis.settings = settings.model_copy(update={"fleet": fleet})
         directory.follow([served.service.within(settings) for served in directory.services.values()])
     with listen_for_peers(in_container=in_container) as listener:
         port, key = listener.getsockname()[1], new_token()
         open_claim = open_swarm_claim if swarm else open_volume_claim
         fleet_claim, ours = await open_claim(settings.fleet, in_container=in_container, port=port, key=key)
         election = Election(ours)
-        link = Link(directory, election, lambda: common.settings)
+        link = Link(directory, election, lambda: basis.settings)
         proxies = TrustedProxies(settings.trusted_proxies)
         own_admin = create_own_admin(directory, settings.admin_token, proxies.identify_for_admin)
-        new_term = partial(_new_term, common, in_container=in_container)
+        new_term = partial(_new_term, basis, in_container=in_container)
         roles = Roles(settings.fleet, fleet_claim, election, new_term, link, directory, own_admin)
         peers = Peers(key, roles, directory)
-        common.others = peers.demand
-        link.given = lambda: common.offer
-        peers.on_given = lambda given: common.on_given(Given.model_validate_json(given))
+        basis.others = peers.demand
+        link.given = lambda: basis.offer
+        peers.on_given = lambda given: basis.on_given(Given.model_validate_json(given))
         closed = asyncio.Event()
         server = inner_server(settings, peers, listener, closed.wait, "server for standbys")
         server.start()
         try:
             await roles.open(waits=settings.standby)
-            common.takes_over = True
+            basis.takes_over = True
             yield roles, roles.stopping
         finally:
             try:
@@ -311,11 +311,11 @@ async def _run_among_others(common: Common) -> AsyncIterator[_Role]:
                 await server.stop()
 
 
-def _new_term(common: Common, fence: Fence, *, in_container: bool) -> Active:
+def _new_term(basis: Basis, fence: Fence, *, in_container: bool) -> Active:
     """Make the parts of an active load balancer whose replicas others can reach.
 
     Args:
-        common: What it has in every role.
+        basis: What it has in every role.
         fence: Is called before each change of the replicas.
         in_container: Whether this load balancer runs in a container of the engine.
     """
@@ -333,10 +333,10 @@ def _new_term(common: Common, fence: Fence, *, in_container: bool) -> Active:
             fleet=settings.fleet,
             in_container=in_container,
             fence=fence,
-            end=common.shutdown.end,
+            end=basis.shutdown.end,
         )
 
-    return Active(common, make_backend, Role.ACTIVE.value)
+    return Active(basis, make_backend, Role.ACTIVE.value)
 
 
 def _state_file(settings: Settings) -> Path:

@@ -15,11 +15,11 @@ from pathlib import Path
 import structlog
 from hypercorn.typing import ASGIFramework
 
-from loadbalancer.directory import Directory
 from loadbalancer.inner_server import inner_server
 from loadbalancer.listening import BACKLOG
 from loadbalancer.proxy.accounting import Accounting
 from loadbalancer.proxy.asgi.connection import HypercornConnection
+from loadbalancer.proxy.directory import Directory
 from loadbalancer.proxy.fast.client_connection import ClientConnection
 from loadbalancer.proxy.fast.lane import FastLane
 from loadbalancer.proxy.records import Records

@@ -7,5 +7,5 @@ The modules, in reading order:
 - `active`: from one takeover to the next: brings files into the plan, and answers the admin paths.
 - `keepers`: one loop gives each service of the plan a keeper, and each address its service.
 - `keeper`: one service: its fleet, its admin application, and the way of its options to both.
-- `common`: what a load balancer has in every role.
+- `basis`: what a load balancer has in every role.
 """

@@ -21,10 +21,10 @@ from loadbalancer.admin.services import split
 from loadbalancer.certificates import by_hand
 from loadbalancer.certificates.standing import CertificateState
 from loadbalancer.configuration import DEFAULT, ServiceSettings, after_restart
-from loadbalancer.control.common import Common, given_by, read_again
+from loadbalancer.control.basis import Basis, given_by, read_again
 from loadbalancer.control.keeper import Keeper, Start
 from loadbalancer.control.keepers import Keepers, named
-from loadbalancer.control.plan import Entry, Given, Plan
+from loadbalancer.control.plan import Given, Plan, ServiceEntry
 from loadbalancer.errors import BackendError, ClosingError, LoadBalancerError
 from loadbalancer.fleet.backends.base import Backend
 from loadbalancer.pacing import give_way
@@ -49,16 +49,16 @@ class Active:
     """The active load balancer. `begin` comes first, and `end` last, whether `begin` has succeeded or not.
 
     Args:
-        common: What it has in every role.
+        basis: What it has in every role.
         make_backend: Makes what runs the replicas of a service.
         role: The role that `/lb/health` shows; empty: there are no others that could have it.
     """
 
     def __init__(
-        self, common: Common, make_backend: Callable[[ServiceSettings], Backend], role: str = ""
+        self, basis: Basis, make_backend: Callable[[ServiceSettings], Backend], role: str = ""
     ) -> None:
-        settings, directory = common.settings, common.directory
-        self._common = common
+        settings, directory = basis.settings, basis.directory
+        self._basis = basis
         self._make_backend = make_backend
         self._stack = AsyncExitStack()
         self._applying = asyncio.Lock()
@@ -68,7 +68,7 @@ class Active:
         if settings.webhook is not None:
             self._webhook = Webhook(settings.webhook.get_secret_value(), new_token(4), wall_time)
         self._store = make_backend(ServiceSettings(PLAN, settings).within(settings))
-        self._keepers = Keepers(common, self._store, self._keeper)
+        self._keepers = Keepers(basis, self._store, self._keeper)
         identify = TrustedProxies(settings.trusted_proxies).identify_for_admin
         guard = Guard(settings.admin_token, identify)
         whole = Whole(
@@ -77,9 +77,9 @@ class Active:
             lambda table, check: self._complete(self._apply(table, check)),
             lambda name: self._complete(self._keepers.forget(name)),
             directory.collected,
-            common.certificates,
+            basis.certificates,
             strays=directory.metrics.tallies.strays,
-            mistakes=lambda: [*filter(None, [common.mistake]), *self._keepers.mistakes],
+            mistakes=lambda: [*filter(None, [basis.mistake]), *self._keepers.mistakes],
             retired=lambda: self._plan.retired,
         )
         self._admin = create_admin(whole, role, needs_token=bool(settings.admin_token))
@@ -104,19 +104,19 @@ class Active:
         Raises:
             BadRequestError: The file has a mistake. Nothing was changed.
         """
-        common = self._common
+        basis = self._basis
         async with self._applying:
-            configuration = await read_again(common.configuration, table)
+            configuration = await read_again(basis.configuration, table)
             file = await given_by(configuration)
             changes = self._changes(file.services)
-            later = after_restart(common.configuration.settings, configuration.settings)
+            later = after_restart(basis.configuration.settings, configuration.settings)
             unusable = by_hand.mistakes(configuration.settings) if configuration.settings.tls_cert else []
             if check:
                 return Applied(changes, later, unusable)
             await give_way()
             log.info("options applied", changes=changes, after_restart=later or None)
             # If it is the file of --config, that has been brought in now, and a later start compares with it.
-            own = await common.read_file() if common.configuration.file else None
+            own = await basis.read_file() if basis.configuration.file else None
             is_own = own is not None and (await given_by(own)).services == file.services
             await self._keepers.edit(
                 lambda plan: (plan.brought_in(file) if is_own else plan).applied(file.services)
@@ -128,7 +128,7 @@ class Active:
     async def _bring_in(self, given: Given) -> None:
         """Bring in what has changed in the options of this load balancer, or in newer ones of another."""
         async with self._applying:
-            plan, own = self._plan, given is self._common.given
+            plan, own = self._plan, given is self._basis.given
             if not own and given.read_at <= plan.given.read_at:
                 return
             if news := own or given.services != plan.given.services:
@@ -140,12 +140,12 @@ class Active:
     def _given(self, given: Given) -> None:
         self._commands.start(self._bring_in(given), "change of the services")
 
-    def _changes(self, services: Sequence[Entry]) -> list[str]:
+    def _changes(self, services: Sequence[ServiceEntry]) -> list[str]:
         return self._plan.changes(services, {name: one.undone for name, one in self._keepers.by_name.items()})
 
     async def _settle(self) -> list[str]:
         """Wait until the plan has come about, and return what keeps services from it."""
-        shutdown = self._common.shutdown
+        shutdown = self._basis.shutdown
         await shutdown.unless_out_of_time(self._keepers.settle(), 0)
         if not shutdown.asked.is_set():
             return self._keepers.mistakes
@@ -155,19 +155,19 @@ class Active:
 
     async def _go_on(self, serving: Collection[str]) -> None:
         """Go on with the plan that is written down, and with what has changed in the options since."""
-        common, given = self._common, self._common.given
-        fresh = common.settings.fresh and not common.takes_over
+        basis, given = self._basis, self._basis.given
+        fresh = basis.settings.fresh and not basis.takes_over
         await self._store.open()
         plan = await self._erase() if fresh else await Plan.read(self._store)
-        if plan is None and common.takes_over:  # The load balancer before was of an earlier release.
-            served = (one.service for one in common.directory.services.values())
-            services = tuple(Entry.of(service) for service in served if service.described)
+        if plan is None and basis.takes_over:  # The load balancer before was of an earlier release.
+            served = (one.service for one in basis.directory.services.values())
+            services = tuple(ServiceEntry.of(service) for service in served if service.described)
             plan = Plan(given=Given(services=services), wanted=services, services=services)
         if plan is None and given is None:
-            raise BackendError(common.mistake)
+            raise BackendError(basis.mistake)
         plan = plan or Plan()
         # Whoever has stood by since before the last change must not undo it.
-        if given and (not common.takes_over or (common.offer and given.read_at > plan.given.read_at)):
+        if given and (not basis.takes_over or (basis.offer and given.read_at > plan.given.read_at)):
             plan = plan.brought_in(given)
         if given and plan.wanted != given.services:
             log.warning(
@@ -176,16 +176,16 @@ class Active:
                 remedy="loadbalancer apply FILE brings other services; to begin anew: serve --fresh",
             )
         await self._keepers.begin(plan, Start(serving, fresh))
-        common.on_given = self._given
-        if common.given is not None and common.given is not given:  # A SIGHUP has come meanwhile.
-            self._given(common.given)
+        basis.on_given = self._given
+        if basis.given is not None and basis.given is not given:  # A SIGHUP has come meanwhile.
+            self._given(basis.given)
 
     async def _erase(self) -> Plan:
         """Remove all of the services that the options do not have, and return an empty plan."""
         former = Plan()
         with suppress(BackendError):  # One that is damaged is a reason to begin anew.
             former = await Plan.read(self._store) or former
-        stay = {service.name for service in self._common.configuration.services if service.described}
+        stay = {service.name for service in self._basis.configuration.services if service.described}
         for name in (*former.retired, *(service.name for service in former.services)):
             if name not in stay:
                 await self._keepers.erase(name)
@@ -201,7 +201,7 @@ class Active:
     async def admin(self, scope: Scope, receive: ASGIReceiveCallable, send: ASGISendCallable) -> None:
         """Answer a request for an admin path. `/lb/services/NAME/…` are the paths `/lb/…` of a service."""
         name, scope = split(scope, self._keepers.by_name)
-        keeper = self._keepers.by_name[name or self._common.directory.first.service.name]
+        keeper = self._keepers.by_name[name or self._basis.directory.first.service.name]
         with named(keeper.service.name), meaning(keeper):
             await self._admin(scope, receive, send)
 
@@ -214,26 +214,26 @@ class Active:
         Raises:
             BackendError: No service can begin.
         """
-        common = self._common
-        common.shutdown.on_hurry = self._hurry
+        basis = self._basis
+        basis.shutdown.on_hurry = self._hurry
         if (webhook := self._webhook) is not None:
             sender = Service(webhook.run, "webhook")
             sender.start()
             self._stack.push_async_callback(sender.stop)
             self._stack.push_async_callback(webhook.flush, WEBHOOK_PATIENCE)
-        self._stack.enter_context(common.certificates.telling(self._tell_of))
+        self._stack.enter_context(basis.certificates.telling(self._tell_of))
         recording = Service(
             lambda: record_without_end(
                 lambda: [keeper.recorder for keeper in self._keepers.by_name.values()],
-                common.directory.metrics.tallies,
+                basis.directory.metrics.tallies,
             ),
             "recorder",
         )
         recording.start()
         self._stack.push_async_callback(recording.stop)
         self._stack.push_async_callback(self._store.close)
-        await common.shutdown.unless_out_of_time(
-            self._complete(self._go_on(known)), common.settings.stop_timeout
+        await basis.shutdown.unless_out_of_time(
+            self._complete(self._go_on(known)), basis.settings.stop_timeout
         )
 
     def stopping(self) -> None:
@@ -250,17 +250,17 @@ class Active:
         Raises:
             BackendError: Replicas could not be stopped.
         """
-        self._common.on_given = lambda given: None
+        self._basis.on_given = lambda given: None
         await self._commands.cancel()
         if deposed:
             self.stopping()
         try:
-            await self._keepers.end(keep=self._common.settings.on_exit == "keep", deposed=deposed)
+            await self._keepers.end(keep=self._basis.settings.on_exit == "keep", deposed=deposed)
         finally:
             await self._stack.aclose()
 
-    def _keeper(self, entry: Entry) -> Keeper:
-        keeper = Keeper(entry, self._common, self._make_backend)
+    def _keeper(self, entry: ServiceEntry) -> Keeper:
+        keeper = Keeper(entry, self._basis, self._make_backend)
         if (webhook := self._webhook) is not None:
             service = {} if entry.name == DEFAULT else {"service": entry.name}
             keeper.events.sinks.append(lambda event: webhook.publish({**service, **event}))
@@ -268,7 +268,7 @@ class Active:
 
     def _tell_of(self, certificate: CertificateState) -> None:
         """Publish an event of a certificate: in `/lb/events`, and so to the webhook."""
-        if keeper := self._keepers.by_name.get(self._common.directory.first.service.name):
+        if keeper := self._keepers.by_name.get(self._basis.directory.first.service.name):
             keeper.events.publish({"event": "certificate", **asdict(certificate)})
 
     def _hurry(self) -> None:

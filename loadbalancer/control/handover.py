@@ -14,7 +14,7 @@ from itertools import chain
 from typing import Any
 
 from loadbalancer.configuration import Place, places
-from loadbalancer.control.plan import Entry, Plan, by_name
+from loadbalancer.control.plan import Plan, ServiceEntry, by_name
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +79,7 @@ def handed_over(plan: Plan, attained: Callable[[str], Attained | None]) -> Gener
     return plan.model_copy(update={"services": tuple(services)})
 
 
-def _at(entry: Entry, addresses: Sequence[Place]) -> Entry:
+def _at(entry: ServiceEntry, addresses: Sequence[Place]) -> ServiceEntry:
     """Return a service at just these addresses."""
     if set(entry.addresses) == set(addresses):
         return entry

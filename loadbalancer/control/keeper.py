@@ -10,10 +10,9 @@ from dataclasses import dataclass, replace
 from loadbalancer.admin.recorder import Recorder
 from loadbalancer.backoff import doublings
 from loadbalancer.configuration import DEFAULT, ServiceSettings
-from loadbalancer.control.common import Common
+from loadbalancer.control.basis import Basis
 from loadbalancer.control.handover import Attained
-from loadbalancer.control.plan import Entry
-from loadbalancer.directory import snapshots
+from loadbalancer.control.plan import ServiceEntry
 from loadbalancer.errors import EngineAwayError, LoadBalancerError
 from loadbalancer.fleet.announcer import Announcer, MembersClient
 from loadbalancer.fleet.backends.base import Backend
@@ -28,6 +27,7 @@ from loadbalancer.fleet.scaling import Rules
 from loadbalancer.fleet.timing import Timing
 from loadbalancer.fleet.token import FleetToken
 from loadbalancer.option_types import parse_statuses, parse_weights
+from loadbalancer.proxy.directory import snapshots
 from loadbalancer.routing.ring import capacity
 from loadbalancer.settings import Settings
 from loadbalancer.surroundings import wall_time
@@ -50,18 +50,18 @@ class Keeper:
 
     Args:
         entry: The service, with the options that were in force last.
-        common: What the load balancer has in every role.
+        basis: What the load balancer has in every role.
         make_backend: Makes what runs the replicas.
     """
 
     def __init__(
-        self, entry: Entry, common: Common, make_backend: Callable[[ServiceSettings], Backend]
+        self, entry: ServiceEntry, basis: Basis, make_backend: Callable[[ServiceSettings], Backend]
     ) -> None:
-        settings, rng = entry.settings(common.settings), common.rng
+        settings, rng = entry.settings(basis.settings), basis.rng
         self.service = service = entry.service(settings)
         """The options and the addresses in force."""
         self.options = entry.options
-        self._served = common.directory.make(service)
+        self._served = basis.directory.make(service)
         metrics = self._served.metrics
         self._backend = backend = make_backend(service)
         self.error: LoadBalancerError | None = None
@@ -76,7 +76,7 @@ class Keeper:
         self._announcing = AsyncExitStack()
         self._announced = "", 0.0
         """The path and the time-out with which replicas are told of each other."""
-        self._rng, self._whole = rng, common.settings
+        self._rng, self._whole = rng, basis.settings
         self.events = EventStream()
         """What happens to the replicas."""
         self._prober = VersionProber(_check(settings))
@@ -86,7 +86,7 @@ class Keeper:
             Journal(self.events, metrics),
             fleet_options(settings, rng),
             rng=rng,
-            demand=lambda: _sum(common.others(entry.name), Demand(metrics.in_flight, metrics.answered)),
+            demand=lambda: _sum(basis.others(entry.name), Demand(metrics.in_flight, metrics.answered)),
             name="" if service.name == DEFAULT else service.name,
         )
         self._has_served = False
@@ -124,7 +124,7 @@ class Keeper:
             return ["comes"]
         return [] if self.fleet.deployer.running else self.fleet.deployer.pending
 
-    def rests_with(self, entry: Entry) -> bool:
+    def rests_with(self, entry: ServiceEntry) -> bool:
         """Whether nothing is left to try for these options."""
         return self.options == entry.options and not (self.error or self.undone or self._is_new)
 
@@ -182,7 +182,7 @@ class Keeper:
         """Take note that the service is there from the start of the term."""
         self._start = start
 
-    async def bring(self, entry: Entry) -> None:
+    async def bring(self, entry: ServiceEntry) -> None:
         """Begin with options, or come to them. If that is not possible, the former ones stay."""
         fleet, deployer = self.fleet, self.fleet.deployer
         settings = entry.settings(self._whole)
@@ -211,7 +211,7 @@ class Keeper:
         if error is not None and again:
             self._again = asyncio.get_running_loop().time() + next(self._pauses)
 
-    def at(self, entry: Entry) -> ServiceSettings:
+    def at(self, entry: ServiceEntry) -> ServiceSettings:
         """Be at the addresses of an entry from now on, and return the service."""
         self.service = entry.service(self.service.settings)
         return self.service

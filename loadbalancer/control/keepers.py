@@ -13,10 +13,10 @@ from typing import Any
 import structlog
 
 from loadbalancer.configuration import DEFAULT, ServiceSettings
-from loadbalancer.control.common import Common
+from loadbalancer.control.basis import Basis
 from loadbalancer.control.handover import handed_over
 from loadbalancer.control.keeper import Keeper, Start
-from loadbalancer.control.plan import Entry, Plan, by_name
+from loadbalancer.control.plan import Plan, ServiceEntry, by_name
 from loadbalancer.errors import BackendError, DeposedError, EngineAwayError
 from loadbalancer.fleet.backends.base import Backend
 from loadbalancer.fleet.ledger import Ledger
@@ -36,19 +36,19 @@ class Keepers:
     """The keepers of all services.
 
     Args:
-        common: What the load balancer has in every role.
+        basis: What the load balancer has in every role.
         store: Keeps the plan.
         make: Makes the keeper of a service.
     """
 
-    def __init__(self, common: Common, store: Backend, make: Callable[[Entry], Keeper]) -> None:
-        self._common = common
+    def __init__(self, basis: Basis, store: Backend, make: Callable[[ServiceEntry], Keeper]) -> None:
+        self._basis = basis
         self._make = make
         self.by_name: dict[str, Keeper] = {}
         """The keepers of the services in the plan, in its order."""
         self.ledger = Ledger(Plan(), store, self._obey)
-        self._present: dict[str, Entry] = {}
-        self._wanted: dict[str, Entry] = {}
+        self._present: dict[str, ServiceEntry] = {}
+        self._wanted: dict[str, ServiceEntry] = {}
         self._waiting: set[str] = set()
         """The services that lack an address that they should have."""
         self._gone: dict[str, bool] = {}
@@ -81,7 +81,7 @@ class Keepers:
         for name in names:
             self.by_name[name].begins_with(start)
         await self._each(names, self._tend)
-        if self._common.shutdown.asked.is_set():
+        if self._basis.shutdown.asked.is_set():
             return
         failed = {name: self.by_name[name].error for name in names if not self.by_name[name].is_open}
         for name, error in failed.items():
@@ -131,12 +131,12 @@ class Keepers:
 
     async def erase(self, name: str) -> None:
         """Remove all that is left of a service without a keeper."""
-        await self._make(Entry(name=name)).retire(forget=True)
+        await self._make(ServiceEntry(name=name)).retire(forget=True)
 
     async def end(self, *, keep: bool, deposed: bool) -> None:
         """End all keepers; see `Fleet.close`."""
         await self._loop.stop()
-        patient = self._common.shutdown.asked.is_set() and not deposed
+        patient = self._basis.shutdown.asked.is_set() and not deposed
         await (self._jobs.finish() if patient else self._jobs.cancel())
         await self.ledger.close(deposed=deposed)
         await self._each([*self.by_name], lambda name: self.by_name[name].end(keep=keep, deposed=deposed))
@@ -168,9 +168,9 @@ class Keepers:
 
     async def _obey(self) -> None:
         """Give each service of the plan a keeper, and lead requests to them."""
-        plan, common = self.ledger.plan, self._common
+        plan, basis = self.ledger.plan, self._basis
         present, wanted = by_name(plan.services), by_name(plan.wanted)
-        services = {DEFAULT: ServiceSettings(DEFAULT, common.settings, described=False)}
+        services = {DEFAULT: ServiceSettings(DEFAULT, basis.settings, described=False)}
         new, waiting = {}, set()
         for name, entry in present.items():
             await give_way()
@@ -179,7 +179,7 @@ class Keepers:
             services[name] = (new.get(name) or self.by_name[name]).at(entry)
             if name in wanted and not entry.is_at(wanted[name]):
                 waiting.add(name)
-        await common.directory.follow_gradually(services.values())
+        await basis.directory.follow_gradually(services.values())
         keepers = {**self.by_name, **new}
         self.by_name.clear()
         self.by_name.update((name, keepers[name]) for name in present)
@@ -202,14 +202,14 @@ class Keepers:
 
     async def _tend(self, name: str) -> None:
         """Take the step that the plan asks of a service now."""
-        shutdown = self._common.shutdown
+        shutdown = self._basis.shutdown
         async with self._locks[name]:
             if (keeper := self.by_name.get(name)) is None or (self._begun and shutdown.asked.is_set()):
                 return  # A term that begins while the load balancer ends still has replicas to stop.
             if not self._leaves(name):
                 bringing = keeper.bring(self._wanted.get(name) or self._present[name])
                 # A cancelled start may leave something behind, so it gets time to end by itself first.
-                await shutdown.unless_out_of_time(bringing, self._common.settings.stop_timeout)
+                await shutdown.unless_out_of_time(bringing, self._basis.settings.stop_timeout)
                 if self._begun:
                     keeper.show()
                 return

@@ -21,7 +21,7 @@ _WHERE = {"hosts": "host", "paths": "path", "strip_path": "strip-path"}
 """The fields that say where a service is, with their names in a file."""
 
 
-class Entry(BaseModel):
+class ServiceEntry(BaseModel):
     """One service: a `ServiceSettings` that has only those options which differ from their defaults."""
 
     model_config = ConfigDict(frozen=True)
@@ -44,7 +44,7 @@ class Entry(BaseModel):
         """Where requests reach it."""
         return places(self.hosts, self.paths, self.without)
 
-    def is_at(self, other: "Entry") -> bool:
+    def is_at(self, other: "ServiceEntry") -> bool:
         """Whether it has all addresses of another one."""
         return self.strip_path == other.strip_path and {*other.addresses} <= {*self.addresses}
 
@@ -71,14 +71,14 @@ class Entry(BaseModel):
             self.name, settings, self.hosts, self.paths, self.strip_path, without=self.without
         )
 
-    def differing(self, other: "Entry") -> list[str]:
+    def differing(self, other: "ServiceEntry") -> list[str]:
         """Name what differs in another one, as it is written in a file."""
         moved = [key for name, key in _WHERE.items() if getattr(self, name) != getattr(other, name)]
         if not moved and self.without != other.without:
             moved = ["host" if self.hosts else "path"]
         return [*moved, *(name.replace("_", "-") for name in _changed(self, other))]
 
-    def edited(self, before: "Entry", after: "Entry") -> Self:
+    def edited(self, before: "ServiceEntry", after: "ServiceEntry") -> Self:
         """Return it with what has changed from one entry to another."""
         changed = _changed(before, after)
         options = {name: value for name, value in self.options.items() if name not in changed}
@@ -89,7 +89,7 @@ class Entry(BaseModel):
         return self.model_copy(update={"options": options, **moved})
 
 
-def _changed(before: Entry, after: Entry) -> list[str]:
+def _changed(before: ServiceEntry, after: ServiceEntry) -> list[str]:
     """Return the options that differ, in the order of `Settings`."""
     old, new = before.options, after.options
     return sorted(
@@ -107,7 +107,7 @@ class Given(BaseModel):
 
     model_config = ConfigDict(frozen=True)
 
-    services: tuple[Entry, ...] = ()
+    services: tuple[ServiceEntry, ...] = ()
     read_at: float = 0.0
 
 
@@ -122,11 +122,11 @@ class Plan(Storable):
     """
 
     given: Given = Given()
-    wanted: tuple[Entry, ...] = ()
-    services: tuple[Entry, ...] = ()
+    wanted: tuple[ServiceEntry, ...] = ()
+    services: tuple[ServiceEntry, ...] = ()
     retired: tuple[str, ...] = ()
 
-    def applied(self, services: Sequence[Entry]) -> Self:
+    def applied(self, services: Sequence[ServiceEntry]) -> Self:
         """Ask for these services, and no others."""
         names = by_name(services)
         retired = tuple(name for name in self.retired if name not in names)
@@ -169,7 +169,7 @@ class Plan(Storable):
             kept = ", ".join(self.retired) or "none"
             raise BadRequestError(f"no versions of a service '{name}' are kept; these have left: {kept}")
 
-    def changes(self, services: Sequence[Entry], again: Mapping[str, Sequence[str]]) -> list[str]:
+    def changes(self, services: Sequence[ServiceEntry], again: Mapping[str, Sequence[str]]) -> list[str]:
         """Tell in words what other services would change, a line for each.
 
         Args:
@@ -185,6 +185,6 @@ class Plan(Storable):
         return lines
 
 
-def by_name(services: Iterable[Entry]) -> dict[str, Entry]:
+def by_name(services: Iterable[ServiceEntry]) -> dict[str, ServiceEntry]:
     """Return services by their names."""
     return {one.name: one for one in services}

@@ -32,7 +32,7 @@ from loadbalancer.fleet.names import command
 from loadbalancer.fleet.plan import ASKED, FleetPlan, Progress
 from loadbalancer.fleet.replica import Replica, State
 from loadbalancer.fleet.state import DeploymentState, KnownVersion, VersionState, written
-from loadbalancer.fleet.traffic import Traffic
+from loadbalancer.fleet.traffic import VersionTraffic
 from loadbalancer.fleet.waiting import first_of
 from loadbalancer.service.version import ServiceSpec, Version
 from loadbalancer.surroundings import WallClock, date_of
@@ -67,7 +67,7 @@ class Deployment:
         self.id, self.old, self.new = begin.id, old, new
         rollout = Rollout(begin.old, begin.new, begin.batch, begin.canary, begin.bake)
         self.decider = Decider(rollout, begin.stage, begin.reason)
-        self.traffic = Traffic(old.number, new.number)
+        self.traffic = VersionTraffic(old.number, new.number)
         self._seen = begin
         self.announced = Stage.IDLE
         """The last stage that was announced."""
@@ -459,7 +459,7 @@ class Deployer:
         """Have a replica made of a version. One that is down starts at once."""
         replica.target, replica.setback, replica.not_before = version, None, 0.0
         if replica.serving is not None and replica.serving.version.number == version.number:
-            replica.turn = replica.serving.turn  # It keeps the instance that it has.
+            replica.generation = replica.serving.generation  # It keeps the instance that it has.
         self._board.wake()
 
     def _announce(self, deployment: Deployment) -> None:

@@ -184,7 +184,7 @@ class Reconciler:
         upstream.fall_silent()
 
     def _start(self, replica: Replica) -> None:
-        one = Instance(replica.spec, replica.target, replica.turn)
+        one = Instance(replica.spec, replica.target, replica.generation)
         one.named = not replica.instances  # Another one may still have the hostname.
         beside = replica.serving is not None
         self._runner.begin(replica, one)
@@ -239,7 +239,7 @@ class Reconciler:
             return
         replica.setback = one.error or BackendError(one.fault)
         if serving is not None and serving is not one:  # Its living instance goes on.
-            replica.target, replica.turn = serving.version, serving.turn
+            replica.target, replica.generation = serving.version, serving.generation
             self._attempt_failed(replica, one)
             return
         if one is serving and self._clock() - one.began_at >= self._board.options.timing.stable:

@@ -59,7 +59,7 @@ class Replica:
     backoff: Backoff = field(default_factory=Backoff, repr=False)
     standing: Standing = Standing.MEMBER
     wall: WallClock = field(default=wall_time, repr=False)
-    turn: int = 0
+    generation: int = 0
     """The number of restarts that users have asked for."""
     instances: list[Instance] = field(default_factory=list)
     not_before: float = 0.0
@@ -100,7 +100,7 @@ class Replica:
     @property
     def make(self) -> tuple[int, int]:
         """Of what its instance should be made: see `Instance.make`."""
-        return self.target.number, self.turn
+        return self.target.number, self.generation
 
     @property
     def alive(self) -> list[Instance]:
@@ -155,7 +155,7 @@ class Replica:
         return (
             one.phase is Phase.SERVING
             and not (one.fault or one.missed)
-            and one.turn == self.turn
+            and one.generation == self.generation
             and one.version.number == self.target.number
         )
 

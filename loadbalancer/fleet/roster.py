@@ -189,23 +189,23 @@ class Roster:
             raise ConflictError("a deployment is running, which replaces the replicas itself")
         if replica.coming is not None:
             raise ConflictError(f"{hostname} is being replaced already")
-        downs, turn = replica.downs, replica.turn + 1
-        replica.turn, replica.setback, replica.not_before = turn, None, 0.0
+        downs, generation = replica.downs, replica.generation + 1
+        replica.generation, replica.setback, replica.not_before = generation, None, 0.0
         self._board.wake()
         await self._board.until(
             lambda: (
                 not replica.is_wanted
                 or replica.setback is not None
                 or replica.downs > downs
-                or replica.turn < turn
-                or (replica.serving is not None and replica.serving.turn >= turn)
+                or replica.generation < generation
+                or (replica.serving is not None and replica.serving.generation >= generation)
             )
         )
         if not replica.is_wanted:
             raise ClosingError(f"{hostname} was told to leave")
         if replica.setback is not None:
             raise replica.setback
-        if replica.turn < turn:
+        if replica.generation < generation:
             raise ConflictError("a deployment has begun meanwhile, which replaces the replicas itself")
 
     # -- changes by the load, and by options ---------------------------------------------------------

@@ -109,9 +109,9 @@ class Runner:
             Phase.ENDING: self._end,
         }
         while one in replica.instances:
-            turned = one.turned
+            phase_changed = one.phase_changed
             if one.fault and one.phase is not Phase.ENDING:
-                await first_of(turned)  # The fleet ends it.
+                await first_of(phase_changed)  # The fleet ends it.
             else:
                 await steps[one.phase](replica, one)
 
@@ -125,17 +125,17 @@ class Runner:
 
     async def _start(self, replica: Replica, one: Instance) -> None:
         """Start the instance, unless it runs, and wait for its first good heartbeat."""
-        turned = one.turned
+        phase_changed = one.phase_changed
         try:
             if not one.id:
-                await first_of(turned, work=self._start_in_time(one))
-            if turned.done():
+                await first_of(phase_changed, work=self._start_in_time(one))
+            if phase_changed.done():
                 return
             # A start may take longer than the limit if earlier ones did, and if it is not the first attempt.
             limit = max(self._timing.start_of(one.version), ROOM * max(self._needed, default=0.0))
             within, began = limit * 2 ** min(replica.downs, MOST_DOUBLINGS), self._clock()
-            if not await first_of(one.lost, turned, work=self._until_good_heartbeat(one, within)):
-                if turned.done():
+            if not await first_of(one.lost, phase_changed, work=self._until_good_heartbeat(one, within)):
+                if phase_changed.done():
                     return
                 why = await one.why_lost(LAST_WORDS_WITHIN)
                 hint = PORT_TAKEN if one.host == LOOPBACK and _IN_USE.search(why) else ""
@@ -208,9 +208,9 @@ class Runner:
 
     async def _stand_by(self, replica: Replica, one: Instance) -> None:
         """Wait until the instance enters the rotation, or has ended."""
-        turned = one.turned
-        await first_of(one.lost, turned)
-        if not turned.done():
+        phase_changed = one.phase_changed
+        await first_of(one.lost, phase_changed)
+        if not phase_changed.done():
             why = await one.why_lost(LAST_WORDS_WITHIN)
             reason = f"{replica.hostname} ended before it was up: {why}"
             self._fail(one, reason, BackendError(reason))
@@ -220,15 +220,15 @@ class Runner:
     async def _serve(self, replica: Replica, one: Instance) -> None:
         """Follow the instance until it has ended, is told to end, or has another fault."""
         health = Health(replica, one, self._probe, self._board)
-        turned = one.turned
+        phase_changed = one.phase_changed
         verdict = ""
 
         async def watch() -> None:
             nonlocal verdict
             verdict = await health.watch(self._take_name(one))
 
-        await first_of(one.lost, one.dismissed, turned, work=watch())
-        if turned.done():
+        await first_of(one.lost, one.dismissed, phase_changed, work=watch())
+        if phase_changed.done():
             return
         if one.dismissed.done():  # It may have ended since.
             one.finishes = True
@@ -268,7 +268,7 @@ class Runner:
             await first_of(one.lost, self.hurry, timeout=grace)
             grace = 0.0
             if one.lost.done() and replica.is_wanted:
-                await first_of(one.turned, self.hurry, timeout=RESTARTED_WITHIN)
+                await first_of(one.phase_changed, self.hurry, timeout=RESTARTED_WITHIN)
         if one.id:
             await self._stop(replica, one, grace)
         replica.instances.remove(one)
@@ -307,7 +307,7 @@ class Runner:
     async def _stop(self, replica: Replica, one: Instance, grace: float) -> None:
         pauses, attempts = doublings(self._timing.backoff, self._timing.backoff_max), 0
         while True:
-            turned = one.turned
+            phase_changed = one.phase_changed
             try:
                 if not await first_of(self.hurry, work=self._backend.stop(one, grace)):
                     await self._backend.stop(one, 0)
@@ -318,8 +318,8 @@ class Runner:
                 if attempts >= STOP_ATTEMPTS and not one.stuck:
                     one.stuck = str(error)
                     self._board.note()
-            await first_of(turned, timeout=next(pauses))
-            if turned.done():  # Somebody asks for it again.
+            await first_of(phase_changed, timeout=next(pauses))
+            if phase_changed.done():  # Somebody asks for it again.
                 attempts = 0
 
 

@@ -15,7 +15,7 @@ from typing import Protocol
 
 from loadbalancer.fleet.board import Board
 from loadbalancer.fleet.roster import Roster
-from loadbalancer.fleet.scaling import Decider, Decision, Sample
+from loadbalancer.fleet.scaling import Decision, Sample, Sizer
 from loadbalancer.fleet.state import ScalingState
 from loadbalancer.surroundings import WallClock, date_of
 
@@ -75,7 +75,7 @@ class Scaler:
         self._observer = observer
         self._wall = wall
         self._clock = asyncio.get_running_loop().time
-        self._decider: Decider | None = None
+        self._decider: Sizer | None = None
         self._answered = 0
         self._last: Decision | None = None
         self._reason: str | None = None
@@ -114,11 +114,11 @@ class Scaler:
             self._decider = self._last = None
             return math.inf
         if self._decider is None or self._decider.rules != rules:
-            self._decider = Decider(rules, self._clock())
+            self._decider = Sizer(rules, self._clock())
         await self._decide(self._decider)
         return TICK if self._board.size else ASLEEP_TICK
 
-    async def _decide(self, decider: Decider) -> None:
+    async def _decide(self, decider: Sizer) -> None:
         if self._board.publication.snapshot.paused:
             decider.skip(self._clock())
             return

@@ -172,7 +172,7 @@ class Window:
         return total / max(covered, self._seconds)
 
 
-class Decider:
+class Sizer:
     """Decides N. Call `decide` at regular intervals, and at once when a request waits for a sleeping service.
 
     Args:

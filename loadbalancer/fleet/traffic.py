@@ -21,7 +21,7 @@ class _Seen:
     before: Tally
 
 
-class Traffic:
+class VersionTraffic:
     """The requests of two versions since both serve, including those of upstreams that have left.
 
     Earlier requests of the old version would hide what has changed for both, such as a database that is away.

@@ -12,6 +12,7 @@ The modules, in reading order:
 - `hosts`: which host a request with HTTP/2 may be for.
 - `admin_paths`: the paths that the load balancer answers itself.
 - `service`: what belongs to one service, and the table that finds it.
+- `directory`: the services as this process serves them, in every role: their snapshots, and their counts.
 - `private_paths`: paths that no client reaches.
 - `error_page`: failures as a page for browsers.
 - `max_forwards`: requests that end here.

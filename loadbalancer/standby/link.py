@@ -11,8 +11,8 @@ from contextlib import AsyncExitStack
 
 import aiohttp
 
-from loadbalancer.directory import Directory
 from loadbalancer.fleet.backends.claim import Holder
+from loadbalancer.proxy.directory import Directory
 from loadbalancer.settings import Settings
 from loadbalancer.standby.election import Election
 from loadbalancer.standby.messages import BEAT, KEY, PATH, Bulletin, Candidacy, shifted

@@ -9,13 +9,13 @@ import asyncio
 import itertools
 from collections.abc import Container, Mapping
 
-from loadbalancer.directory import Served
 from loadbalancer.fleet.backends.base import Instance
 from loadbalancer.fleet.backends.claim import Claim
 from loadbalancer.fleet.heartbeat import Check, Heartbeat, Miss, Unsent
 from loadbalancer.fleet.http2_heartbeat import VersionProber
 from loadbalancer.fleet.load import Load
 from loadbalancer.option_types import parse_weights
+from loadbalancer.proxy.directory import Served
 from loadbalancer.workers.messages import Member, Rotation
 
 

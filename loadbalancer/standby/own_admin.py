@@ -6,7 +6,7 @@ from quart import Quart
 from loadbalancer.admin.application import add_metrics, answer_errors
 from loadbalancer.admin.guard import Guard, Identify, add_guard
 from loadbalancer.admin.health import Health, add_health, health_of
-from loadbalancer.directory import Directory
+from loadbalancer.proxy.directory import Directory
 from loadbalancer.standby.election import Role
 
 

@@ -12,8 +12,8 @@ from collections.abc import Callable
 import structlog
 from hypercorn.typing import ASGIReceiveCallable, ASGISendCallable, Scope, WebsocketScope
 
-from loadbalancer.directory import Directory
 from loadbalancer.fleet.scaler import Demand
+from loadbalancer.proxy.directory import Directory
 from loadbalancer.standby.messages import BEAT, KEY, NOT_ACTIVE, PATH, Bulletin, Candidacy, shifted, words
 from loadbalancer.standby.relay import Leader
 from loadbalancer.tasks import with_helpers

@@ -12,11 +12,11 @@ from typing import Protocol
 import structlog
 from hypercorn.typing import ASGIFramework, ASGIReceiveCallable, ASGISendCallable, Scope
 
-from loadbalancer.directory import Directory, Served
 from loadbalancer.errors import BackendError, DeposedError, EngineAwayError
 from loadbalancer.fleet.backends.claim import Claim, Holder
 from loadbalancer.fleet.backends.engine import Fence, engine_call
 from loadbalancer.fleet.waiting import Interruption, first_of
+from loadbalancer.proxy.directory import Directory, Served
 from loadbalancer.publication import Publication
 from loadbalancer.standby.election import Election, Role
 from loadbalancer.standby.link import Link

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import structlog
 
-from loadbalancer.directory import Directory
+from loadbalancer.proxy.directory import Directory
 from loadbalancer.settings import Settings
 from loadbalancer.tls import Certificate
 from loadbalancer.workers import messages

@@ -23,8 +23,8 @@ import uvloop
 
 from loadbalancer.certificates.parts import certificate_with, following
 from loadbalancer.configuration import ServiceSettings
-from loadbalancer.directory import Directory
 from loadbalancer.proxy.accounting import Accounting
+from loadbalancer.proxy.directory import Directory
 from loadbalancer.proxy.fast.lane import FastLane
 from loadbalancer.proxy.recording import recording
 from loadbalancer.proxy.records import Records

@@ -7,7 +7,7 @@ import pytest
 
 from loadbalancer.cli.sources import SettingsError, load_all
 from loadbalancer.configuration import Configuration
-from loadbalancer.control.common import read_again
+from loadbalancer.control.basis import read_again
 
 TWO = """
 port = 443

@@ -27,9 +27,8 @@ from analysis.simulation.product.engine import Container, Engine, Request
 from analysis.simulation.product.exchange import Lane, SimulatedClient, WatchedRouter
 from loadbalancer.cli.last_good import load_for_start
 from loadbalancer.configuration import ServiceSettings
-from loadbalancer.control import common, keeper
+from loadbalancer.control import basis, keeper
 from loadbalancer.control.active import Active
-from loadbalancer.directory import Directory
 from loadbalancer.fleet.backends.base import BEFORE, Instance
 from loadbalancer.fleet.backends.reasons import exited
 from loadbalancer.fleet.fleet import Fleet
@@ -37,6 +36,7 @@ from loadbalancer.fleet.heartbeat import Heartbeat
 from loadbalancer.fleet.http2_heartbeat import VersionProber
 from loadbalancer.fleet.token import FleetToken
 from loadbalancer.proxy.accounting import Accounting
+from loadbalancer.proxy.directory import Directory
 from loadbalancer.shutdown import Shutdown
 from tests.unit.fleet.fakes import FakeBackend, now, pass_time, run
 
@@ -86,8 +86,8 @@ class Process:
             shutdown = Shutdown()
         read = load_for_start({"backend": "swarm", **options}, world.file, {}, [])
         self.directory = Directory((), world.rng)
-        self.common = common.Common(read, read.settings, self.directory, shutdown, world.rng)
-        self.active = Active(self.common, self._backend)
+        self.basis = basis.Basis(read, read.settings, self.directory, shutdown, world.rng)
+        self.active = Active(self.basis, self._backend)
 
     def _backend(self, service: ServiceSettings) -> Backend:
         made = self.backends[service.name] = Backend(self._world, service.name)
@@ -132,21 +132,21 @@ class World:
             self.file.write_text(text)
         process = Process(self, options)
         self.processes.append(process)
-        await process.do(process.common.open())
+        await process.do(process.basis.open())
         return process
 
     async def start(self, text: str | None = None, **options: Any) -> None:
         """Start a load balancer, and give its replicas the time to come up."""
         self.lb = await self.stand_by(text, **options)
         await self.lb.do(self.lb.active.begin())
-        self.lb.common.configuration.remember()
+        self.lb.basis.configuration.remember()
         await pass_time(2)
 
     async def take_over(self, successor: Process) -> None:
         serving = self.lb.directory.addresses()
         successor.directory.follow(one.service for one in self.lb.directory.services.values())
         await self.lb.kill()
-        self.lb, successor.common.takes_over = successor, True
+        self.lb, successor.basis.takes_over = successor, True
         await successor.do(successor.active.begin(serving))
 
     async def restart(self, how: str, text: str | None = None, **options: Any) -> None:
@@ -277,7 +277,7 @@ def play(body: Callable[[World], Coroutine[Any, Any, None]], seed: int = 1) -> l
         world = World(Path(folder), stack.enter_context(capture_logs()), seed)
         stack.enter_context(mock.patch.dict("os.environ", XDG_STATE_HOME=folder))
         stack.enter_context(mock.patch.object(VersionProber, "probe", world.probe))
-        stack.enter_context(mock.patch.object(common, "wall_time", wall))
+        stack.enter_context(mock.patch.object(basis, "wall_time", wall))
         stack.enter_context(mock.patch.object(keeper, "Fleet", partial(Fleet, wall=wall)))
         return run(main())
 

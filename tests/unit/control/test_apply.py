@@ -84,10 +84,10 @@ async def test_the_newest_options_come_out_whoever_is_active(world: World) -> No
     bare = await world.stand_by("", fresh=True)
 
     async def offer(given: Any) -> None:
-        world.lb.common.on_given(given)
+        world.lb.basis.on_given(given)
 
     for process in (new, old):
-        await world.lb.do(offer(process.common.given))
+        await world.lb.do(offer(process.basis.given))
         await world.rest()
         assert world.running() == {"shop": ["shop:2"]}
     for process in (old, bare):
@@ -296,7 +296,7 @@ async def test_after_a_reboot_with_a_mistake_in_the_file_runs_what_ran_last(worl
     assert await world.mistakes()
     for _ in range(2):
         await world.restart("reboot")
-        assert [await world.ask("shop"), await world.ask("blog"), world.lb.common.settings.port] == [
+        assert [await world.ask("shop"), await world.ask("blog"), world.lb.basis.settings.port] == [
             "shop",
             "blog",
             81,

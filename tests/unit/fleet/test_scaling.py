@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loadbalancer.fleet.scaling import Decider, Mode, Rules, Sample, Window
+from loadbalancer.fleet.scaling import Mode, Rules, Sample, Sizer, Window
 
 TICK = 0.1
 
@@ -28,7 +28,7 @@ class Fleet:
     reasons: list[str | None] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        self.decider = Decider(self.rules, 0.0)
+        self.decider = Sizer(self.rules, 0.0)
         self.ready = self.begun_with = self.n
         self.time = 0.0
         self.replica_seconds = 0.0
@@ -188,7 +188,7 @@ def test_no_replica_is_added_while_most_of_them_are_down() -> None:
 
 
 def test_replicas_that_leave_take_room() -> None:
-    decider = Decider(Rules(5.0, most=10), 0.0)
+    decider = Sizer(Rules(5.0, most=10), 0.0)
     for tick in range(30):
         decision = decider.decide(Sample(100, 3, 3, room=2), tick * TICK)
     assert decision.wanted == 5

@@ -3,7 +3,7 @@
 from loadbalancer.fleet.backends.base import Instance, Phase, ReplicaSpec
 from loadbalancer.fleet.replica import Replica
 from loadbalancer.fleet.tally import Tally
-from loadbalancer.fleet.traffic import Traffic
+from loadbalancer.fleet.traffic import VersionTraffic
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.service.version import Version
 from tests.unit.fleet.fakes import scenario
@@ -21,7 +21,7 @@ def up(version: int) -> tuple[Replica, Upstream]:
 async def test_requests_count_from_the_moment_when_both_versions_serve() -> None:
     (old, to_old), (new, to_new) = up(4), up(5)
     to_old.successes, to_old.failures = 500, 500
-    traffic = Traffic(4, 5)
+    traffic = VersionTraffic(4, 5)
     traffic.look([old])
     to_old.successes += 100
     traffic.look([old, new])
@@ -36,7 +36,7 @@ async def test_requests_count_from_the_moment_when_both_versions_serve() -> None
 async def test_requests_before_count_when_the_old_version_has_few_since() -> None:
     old, to_old = up(4)
     to_old.successes, to_old.failures = 50, 50
-    traffic = Traffic(4, 5)
+    traffic = VersionTraffic(4, 5)
     traffic.look([old])
     to_old.failures += 1
     traffic.look([])

@@ -22,7 +22,7 @@ from loadbalancer.fleet.ledger import Ledger
 from loadbalancer.fleet.replica import Replica, Standing
 from loadbalancer.fleet.roster import Roster
 from loadbalancer.fleet.runner import Runner
-from loadbalancer.fleet.scaling import Decider
+from loadbalancer.fleet.scaling import Sizer
 from loadbalancer.fleet.timing import Backoff
 from loadbalancer.proxy.fast import serve
 from loadbalancer.publication import Publication
@@ -124,7 +124,7 @@ def never_shrink(patch: Patch) -> None:
 
 
 def grow_without_bounds(patch: Patch) -> None:
-    patch.setattr(Decider, "_within_bounds", lambda self, sample, wanted, reason: (wanted + 9, reason))
+    patch.setattr(Sizer, "_within_bounds", lambda self, sample, wanted, reason: (wanted + 9, reason))
 
 
 def write_nothing_down(patch: Patch) -> None:

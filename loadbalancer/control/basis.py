@@ -10,11 +10,11 @@ import structlog
 
 from loadbalancer.certificates.overview import Certificates
 from loadbalancer.configuration import Configuration, after_restart
-from loadbalancer.control.plan import Entry, Given
-from loadbalancer.directory import Directory
+from loadbalancer.control.plan import Given, ServiceEntry
 from loadbalancer.errors import BadRequestError
 from loadbalancer.fleet.scaler import Demand
 from loadbalancer.pacing import give_way, stepwise
+from loadbalancer.proxy.directory import Directory
 from loadbalancer.settings import Settings
 from loadbalancer.shutdown import Shutdown
 from loadbalancer.surroundings import wall_time
@@ -26,7 +26,7 @@ log = structlog.get_logger("loadbalancer")
 
 
 @dataclass
-class Common:
+class Basis:
     """What a load balancer has in every role.
 
     Args:
@@ -112,6 +112,6 @@ async def given_by(configuration: Configuration) -> Given:
     services = []
     for service in configuration.services:
         if service.described:
-            services.append(Entry.of(service))
+            services.append(ServiceEntry.of(service))
             await give_way()
     return Given(services=tuple(services), read_at=wall_time())
