@@ -1,6 +1,6 @@
 """`/lb/certificates` says how each certificate is doing, and `/lb/certificates/retry` tries them again."""
 
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from typing import Literal
 
 from quart import Quart, Response
@@ -34,7 +34,7 @@ def add_certificate_routes(app: Quart, certificates: Certificates) -> None:
     @document_response(CertificatesAnswer)
     async def every_certificate() -> Response:
         """List the certificates, with their ends and what is wrong with them."""
-        return success(asdict(CertificateList(certificates.states())))
+        return success(CertificateList(certificates.states()))
 
     @app.post("/lb/certificates/retry")
     @document_response(CertificatesAnswer)
@@ -43,4 +43,4 @@ def add_certificate_routes(app: Quart, certificates: Certificates) -> None:
         """Read the files again, and repeat failed orders now. The answer waits up to 20 s for them."""
         certificates.retry()
         await certificates.settle()
-        return success(asdict(CertificateList(certificates.states())))
+        return success(CertificateList(certificates.states()))

@@ -29,6 +29,7 @@ from loadbalancer.certificates.schedule import (
     next_order,
 )
 from loadbalancer.certificates.standing import MEND, Source, Standing
+from loadbalancer.pacing import give_way
 from loadbalancer.surroundings import WallClock, date_of
 from loadbalancer.tasks import Jobs
 from loadbalancer.tls import CertificateError, KeyPair
@@ -150,6 +151,7 @@ class Renewal:
                 self._busy.add(name)
                 self._jobs.start(self._look_after(subject), f"certificate of {name}")
                 await asyncio.sleep(0)
+            await give_way()
 
     def hurry(self) -> None:
         """End the pauses after failed orders, and ask the issuer for its advice, at the next `look`."""

@@ -5,6 +5,7 @@ import json
 import os
 import shutil
 import signal
+import socket
 import ssl
 import subprocess
 from contextlib import closing
@@ -46,7 +47,15 @@ def test_the_end_is_in_the_list_the_metrics_the_events_and_the_log(tmp_path: Pat
     file = str(tmp_path / "old.pem")
     old = trustme.CA().issue_cert("old.example", not_after=datetime.fromtimestamp(1e9, UTC))
     old.private_key_and_cert_chain_pem.write_to_path(file)
-    with LoadBalancer("--tls-cert", file, "--tls-key", file, replicas=0) as lb:
+    hook = socket.create_server(("127.0.0.1", 0))
+    hook.settimeout(PATIENCE)
+    webhook = ("--webhook", f"http://127.0.0.1:{hook.getsockname()[1]}")
+    with hook, LoadBalancer("--tls-cert", file, "--tls-key", file, *webhook, replicas=0) as lb:
+        with hook.accept()[0] as sender, sender.makefile("rb") as sent:
+            sent.readline()
+            event = json.loads(sent.read(int(http.client.parse_headers(sent)["Content-Length"])))
+            sender.sendall(b"HTTP/1.1 204 No Content\r\n\r\n")
+        assert (event["event"], event["state"]) == ("certificate", "expired")
         lb.wait_for("certificate expired", cert=file)
         (shown,) = listed(lb)
         assert (shown["hosts"], shown["state"]) == (["old.example"], "expired")

@@ -41,6 +41,7 @@ from loadbalancer.fleet.backends.engine import (
     remove_container,
     unless_missing,
 )
+from loadbalancer.fleet.backends.facts import check_size
 from loadbalancer.fleet.backends.health_checks import HEALTHY, UNHEALTHY, health_of
 from loadbalancer.fleet.backends.image_loader import ImageLoader
 from loadbalancer.fleet.backends.images import find_image, image_is_gone, keep_images
@@ -168,6 +169,7 @@ class DockerBackend(Backend):
 
     async def resolve(self, spec: ServiceSpec) -> str | None:
         """Find the networks and volumes, and the id of the image, which is pulled if that is wanted."""
+        check_size(dict(spec.env))
         async with engine_call("use Docker"):
             await self._network(spec)
             for name in spec.networks[1:]:

@@ -18,6 +18,7 @@ from loadbalancer.fleet.backends import engine, legacy, reasons
 from loadbalancer.fleet.backends.base import Backend, Instance, ReplicaSpec
 from loadbalancer.fleet.backends.container import LABEL, labels_for
 from loadbalancer.fleet.backends.deaths import LAST_WORDS_WITHIN, report_last_words
+from loadbalancer.fleet.backends.facts import check_size
 from loadbalancer.fleet.backends.leftovers import LABEL_START, Leftovers
 from loadbalancer.fleet.backends.memory import LABEL_DOCUMENT, Memory
 from loadbalancer.fleet.backends.network import ReplicaNetwork, find_ourselves
@@ -183,6 +184,7 @@ class SwarmBackend(Backend):
 
     async def resolve(self, spec: ServiceSpec) -> str | None:
         """Find the networks, secrets and configs, and the digest of the image, which is pulled if wanted."""
+        check_size(dict(spec.env))
         async with swarm_call("use Docker Swarm"):
             await self._networks(spec)
             await find_objects(self._docker, spec)
