@@ -155,7 +155,8 @@ class Active:
 
     async def _go_on(self, serving: Collection[str]) -> None:
         """Go on with the plan that is written down, and with what has changed in the options since."""
-        basis, given = self._basis, self._basis.given
+        basis = self._basis
+        given = basis.given if basis.takes_over else basis.given_at_start
         fresh = basis.settings.fresh and not basis.takes_over
         await self._store.open()
         plan = await self._erase() if fresh else await Plan.read(self._store)

@@ -50,6 +50,7 @@ class Basis:
     def __post_init__(self) -> None:
         self.given: Given | None = None
         """What its options said when they were read last; None: they never could be."""
+        self.given_at_start: Given | None = None
         self.offer = ""
         """The same as JSON, for another load balancer; empty: they describe no service."""
         self.mistake = self.configuration.mistake
@@ -71,6 +72,7 @@ class Basis:
                 log.error("options not applied", reason=self.mistake, remedy=REMEDY)
             else:
                 self._note(await start(given_by(self.configuration)), self.configuration)
+                self.given_at_start = self.given
 
     async def close(self) -> None:
         """Read nothing any more."""

@@ -203,9 +203,11 @@ class Keepers:
     async def _tend(self, name: str) -> None:
         """Take the step that the plan asks of a service now."""
         shutdown = self._basis.shutdown
+        # A term that begins while the load balancer ends may still have containers to stop.
+        adopts = not self._begun and self._basis.settings.effective_backend() != "process"
         async with self._locks[name]:
-            if (keeper := self.by_name.get(name)) is None or (self._begun and shutdown.asked.is_set()):
-                return  # A term that begins while the load balancer ends still has replicas to stop.
+            if (keeper := self.by_name.get(name)) is None or (shutdown.asked.is_set() and not adopts):
+                return
             if not self._leaves(name):
                 bringing = keeper.bring(self._wanted.get(name) or self._present[name])
                 # A cancelled start may leave something behind, so it gets time to end by itself first.

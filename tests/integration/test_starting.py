@@ -9,6 +9,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import pytest
+
+from loadbalancer.configuration import MOST_SERVICES
 from tests.harness import PATIENCE, free_port
 
 SLOW = """\
@@ -68,3 +71,16 @@ def test_sighup_applies_what_has_changed_and_connections_wait_and_are_served(tmp
         connection.close()
         assert process.stderr is not None
         assert any('"changes": ["api: comes"]' in line for line in process.stderr)
+
+
+@pytest.mark.long
+def test_sigterm_is_obeyed_while_the_largest_number_of_services_begins(tmp_path: Path) -> None:
+    file = tmp_path / "lb.toml"
+    table = "[service.s{0}]\nhost = 's{0}'\ncommand = 'sleep 60'\nreplicas = {1}\n"
+    file.write_text("".join(table.format(number, int(number < 3)) for number in range(MOST_SERVICES)))
+    with starting(tmp_path, free_port(), "--config", str(file)) as process:
+        finish_imports(process)
+        assert process.stderr is not None
+        assert any("replica starting" in line for line in process.stderr)
+        process.terminate()
+        assert not any('"event": "serving"' in line for line in process.stderr)

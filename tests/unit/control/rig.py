@@ -290,7 +290,7 @@ def scenario(body: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., No
         play(partial(body, **parameters))
 
     whole = signature(body)
-    test.__signature__ = whole.replace(parameters=[*whole.parameters.values()][1:])  # type: ignore[attr-defined]
+    vars(test)["__signature__"] = whole.replace(parameters=[*whole.parameters.values()][1:])
     del test.__wrapped__
     return test
 
