@@ -10,11 +10,13 @@ import os
 import subprocess
 import sys
 import tempfile
+import threading
+import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, NoReturn
 
 import click
 
@@ -24,6 +26,10 @@ from analysis.simulation import exercises, replay, run, trials
 from analysis.simulation.alarm import STANDS_STILL, OverdueError, sentence, within
 from analysis.simulation.declaring import option
 
+IDLE, LOOKS = 10, 10
+"""A process hangs if it stands at one instruction for so many seconds and looks, without computing."""
+SLOWEST = 30
+"""How many times its processor time a process may last. A busy machine must not change a grade."""
 LONGEST_FILE = 200 * 2**20
 """Maximum bytes of a file that a student's process writes."""
 
@@ -49,7 +55,7 @@ class Row(NamedTuple):
 )
 @click.option("--csv", "table", type=click.Path(dir_okay=False), help="Write the table to this file too.")
 @option("--replays", click.Path(file_okay=False, path_type=Path), None, "By default FOLDER/replays.")
-@option("--seconds", click.IntRange(1, 86_400), 120, "Time for each file.")
+@option("--seconds", click.IntRange(1, 86_400), 120, "Processor time for each file.")
 @option("--memory", click.IntRange(256, 2**20), 1024, "MiB for each file, on Linux.")
 def grade(
     folder: Path, exercise: str | None, table: str | None, replays: Path | None, seconds: int, memory: int
@@ -105,10 +111,10 @@ def _in_a_process(path: Path, page: Path, exercise: str, seconds: int, memory: i
                 stderr=subprocess.DEVNULL,
                 cwd=folder,
                 env={**os.environ, "PYTHONPATH": os.pathsep.join(packages), "PYTHONHASHSEED": "0"},
-                timeout=seconds,
+                timeout=SLOWEST * (seconds + IDLE),
             )
         except subprocess.TimeoutExpired:
-            return Row("", "fails", exercise, f"no verdict after {seconds} s (--seconds)")
+            return Row("", "fails", exercise, "no verdict: it hangs, or the machine is very busy")
         try:
             return Row(*json.loads(result.read_bytes()))
         except (FileNotFoundError, ValueError):
@@ -144,21 +150,41 @@ def _main(path: str, page: str, exercise: str, seconds: str, memory: str, result
 
         for kind, most in (
             (resource.RLIMIT_AS, int(memory) * 2**20),
-            (resource.RLIMIT_CPU, int(seconds) + 1),  # in case that `grade` itself is killed
+            (resource.RLIMIT_CPU, int(seconds) + 2 * IDLE),  # for one computation that stops all threads
             (resource.RLIMIT_FSIZE, LONGEST_FILE),
             (resource.RLIMIT_CORE, 0),
         ):
             with suppress(ValueError):  # The limit is lower already.
                 resource.setrlimit(kind, (most, most))
+
+    def end(row: Row) -> NoReturn:
+        row = row._replace(reason=row.reason.replace(path, Path(path).name))
+        Path(result).write_text(json.dumps(row), encoding="utf-8")
+        os._exit(0)  # A thread of the file must not keep the process.
+
+    threading.Thread(
+        target=lambda: end(Row("", "fails", exercise, _overdue(int(seconds)))), daemon=True
+    ).start()
     try:
-        row = _check(path, Path(page), exercise)
+        end(_check(path, Path(page), exercise))
     except OverdueError as error:
-        row = Row("", "fails", exercise, sentence(error, path))
+        end(Row("", "fails", exercise, sentence(error, path)))
     except Exception as error:
-        row = Row("", "fails", exercise, str(error) or type(error).__name__)
-    row = row._replace(reason=row.reason.replace(path, Path(path).name))
-    Path(result).write_text(json.dumps(row), encoding="utf-8")
-    os._exit(0)  # A thread of the file must not keep the process.
+        end(Row("", "fails", exercise, str(error) or type(error).__name__))
+
+
+def _overdue(seconds: int) -> str:
+    """Wait until this process has used up its processor time, or uses none, and say which."""
+    ends = time.process_time() + seconds
+    while (before := time.process_time()) < ends:
+        places, idle = set(), min(IDLE, seconds)
+        for _ in range(LOOKS):
+            time.sleep(idle / LOOKS)
+            frame = sys._current_frames()[threading.main_thread().ident or 0]
+            places.add((frame.f_code, frame.f_lasti))
+        if len(places) == 1 and time.process_time() < before + idle / SLOWEST:
+            return f"it stands still in {frame.f_code.co_filename}, line {frame.f_lineno}"
+    return f"no verdict after {seconds} s of processor time (--seconds)"
 
 
 if __name__ == "__main__":

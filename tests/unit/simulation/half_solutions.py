@@ -178,6 +178,7 @@ MISTAKES = [
         "at one node",
     ),
     ("atomic", "number + 1, self.id", "self.now(), self.id", "newest version"),
+    ("atomic", "return found[1]", "return self.mine()[1]", "changes while a read waits"),
     ("unique-ids", "self.id, count", "count", "which node"),
     ("unique-ids", "self.id, count", "self.id, self.now()", "clock"),
     ("unique-ids", "self.id, count", "f'{self.id}{count}'", "n11"),

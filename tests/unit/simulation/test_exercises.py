@@ -109,8 +109,14 @@ def test_a_class_gets_one_table(tmp_path: Path) -> None:
 
 
 def test_a_file_that_hangs_is_ended(tmp_path: Path) -> None:
-    rows = graded(tmp_path, {"sleeps.py": "import time; time.sleep(600)"}, "--seconds", "1")
-    assert "no verdict after 1 s" in rows["sleeps.py"]["reason"]
+    rows = graded(
+        tmp_path,
+        {"sleeps.py": "import time; time.sleep(600)", "spins.py": "while True: pass"},
+        "--seconds",
+        "2",
+    )
+    assert rows["sleeps.py"]["reason"] == "it stands still in sleeps.py, line 1"
+    assert rows["spins.py"]["grade"] == "fails"
 
 
 def test_the_base_class_names_the_exercise(tmp_path: Path) -> None:
