@@ -11,7 +11,7 @@ from typing import cast
 
 import click
 
-from analysis import experiments
+from analysis import CLONE_ONLY, TESTS, experiments
 
 PLACES = {
     "bookings-rate": "analysis.scenarios.rates:bookings_a_second",
@@ -19,14 +19,16 @@ PLACES = {
     "fleet-simulation": "analysis.simulation.fleet_command:fleet_simulation",
     "grade": "analysis.simulation.grade:grade",
     "likes-rate": "analysis.scenarios.rates:likes_a_second",
-    "product-simulation": "analysis.simulation.product.command:product_simulation",
+    "product-simulation": "tests.product.command:product_simulation",
     "replay": "analysis.simulation.command:replay_of",
     "simulate": "analysis.simulation.command:simulate",
 }
 """Module and function of each subcommand that is no experiment."""
 
-EXPERIMENTS = {*(module.name for module in iter_modules(experiments.__path__)), "report"}
+EXPERIMENTS = {*(module.name for module in iter_modules(experiments.__path__)), "peers", "report"}
 """The subcommands that `analysis.commands` makes of the experiments."""
+
+ABSENT = set() if TESTS.is_dir() else {"peers", "product-simulation"}
 
 
 class Subcommands(click.Group):
@@ -34,13 +36,15 @@ class Subcommands(click.Group):
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the names of all subcommands."""
-        return sorted([*PLACES, *EXPERIMENTS])
+        return sorted({*PLACES, *EXPERIMENTS} - ABSENT)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Find the subcommand of a name."""
         name = cmd_name.lower()
         if name not in PLACES and name not in EXPERIMENTS:
             name = name.replace("-", "")
+        if name in ABSENT:
+            raise click.ClickException(f"{name} {CLONE_ONLY}")
         try:
             if name in EXPERIMENTS:
                 return cast(click.Command, import_module("analysis.commands").experiments[name])

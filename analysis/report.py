@@ -5,6 +5,8 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
+from analysis import TESTS
+
 NAMES = (
     "load",
     "a1",
@@ -20,7 +22,11 @@ NAMES = (
     "simulated",
 )
 
-EXPERIMENTS: dict[str, Any] = {name: import_module(f"analysis.experiments.{name}") for name in NAMES}
+EXPERIMENTS: dict[str, Any] = {
+    name: import_module("tests.bench.experiment" if name == "peers" else f"analysis.experiments.{name}")
+    for name in NAMES
+    if name != "peers" or TESTS.is_dir()
+}
 """The experiments of the report by name, in its order."""
 
 ALL = {**EXPERIMENTS, "scaling": import_module("analysis.experiments.scaling")}

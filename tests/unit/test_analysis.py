@@ -16,7 +16,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from analysis import published, report
-from analysis.bench import http2_layers, lane, scale, traffic, world
 from analysis.context import Context
 from analysis.experiments import a1, bounded, disruption
 from analysis.experiments.a4 import noise
@@ -25,6 +24,7 @@ from analysis.load.record import Record, percentile
 from analysis.spread import chi_square_bound, figures
 from loadbalancer.cli.distribution import draw, draw_ids
 from loadbalancer.routing.ring import Ring
+from tests.bench import http2_layers, lane, scale, traffic, world
 
 
 @given(
@@ -163,7 +163,7 @@ def test_without_extras_all_commands_are_listed_and_one_line_names_the_missing_p
 import sys
 sys.modules |= dict.fromkeys({extras})
 from analysis.__main__ import commands, main
-from analysis.bench import __main__, http2_layers, lane, scale, soak, world
+from tests.bench import __main__, http2_layers, lane, scale, soak, world
 commands(["--help"], standalone_mode=False)
 sys.argv[1:] = ["load", "--help"]
 main()

@@ -22,9 +22,6 @@ from unittest import mock
 
 from structlog.testing import capture_logs
 
-from analysis.simulation.product.balancer import EPOCH, ROUNDS, current, make_task
-from analysis.simulation.product.engine import Container, Engine, Request
-from analysis.simulation.product.exchange import Lane, SimulatedClient, WatchedRouter
 from loadbalancer.cli.last_good import load_for_start
 from loadbalancer.configuration import ServiceSettings
 from loadbalancer.control import basis, keeper
@@ -38,6 +35,9 @@ from loadbalancer.fleet.token import FleetToken
 from loadbalancer.proxy.accounting import Accounting
 from loadbalancer.proxy.directory import Directory
 from loadbalancer.shutdown import Shutdown
+from tests.product.balancer import EPOCH, ROUNDS, current, make_task
+from tests.product.engine import Container, Engine, Request
+from tests.product.exchange import Lane, SimulatedClient, WatchedRouter
 from tests.unit.fleet.fakes import FakeBackend, now, pass_time, run
 
 T = TypeVar("T")

@@ -1,4 +1,4 @@
-"""Runs a fleet on the simulated engine of `analysis.simulation.product`, in virtual time."""
+"""Runs a fleet on the simulated engine of `tests.product`, in virtual time."""
 
 import asyncio
 import random
@@ -8,8 +8,6 @@ from dataclasses import replace
 from typing import Any, TypeVar
 
 from analysis.simulation.loop import VirtualLoop
-from analysis.simulation.product.backend import SimulatedBackend
-from analysis.simulation.product.engine import Container, Engine
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.backends.base import Instance
 from loadbalancer.fleet.fleet import Fleet
@@ -23,6 +21,8 @@ from loadbalancer.routing.policies import RoundRobin
 from loadbalancer.routing.snapshot import Snapshot
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.service.version import ServiceSpec
+from tests.product.backend import SimulatedBackend
+from tests.product.engine import Container, Engine
 
 T = TypeVar("T")
 

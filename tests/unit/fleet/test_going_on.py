@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from analysis.simulation.product.engine import Engine
 from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.fleet.backends.base import ReplicaSpec
 from loadbalancer.fleet.backends.legacy import Old, document_of
@@ -18,6 +17,7 @@ from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.heartbeat import Heartbeat, Miss
 from loadbalancer.fleet.plan import FleetPlan
 from loadbalancer.service.version import ServiceSpec, Version
+from tests.product.engine import Engine
 from tests.unit.fleet.fakes import (
     MISSING,
     FakeBackend,

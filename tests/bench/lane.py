@@ -22,7 +22,6 @@ from typing import Any
 import uvloop
 from hpack.hpack import Encoder
 
-from analysis.bench import http2_layers, traffic
 from loadbalancer.proxy.accounting import Accounting
 from loadbalancer.proxy.fast.http2.frames import PREFACE, field_block, settings, window_update
 from loadbalancer.proxy.fast.lane import FastLane
@@ -34,6 +33,7 @@ from loadbalancer.routing.snapshot import snapshot_maker
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.settings import Settings
 from loadbalancer.telemetry.metrics import Metrics
+from tests.bench import http2_layers, traffic
 
 HOST = "127.0.0.1:8301"
 

@@ -7,7 +7,6 @@ leaves what a real one would leave.
 import asyncio
 from collections.abc import Collection, Sequence
 
-from analysis.simulation.product.engine import HOST, Container, Engine
 from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.fleet.backends.base import BEFORE, Backend, Instance
 from loadbalancer.fleet.backends.container_names import FORMER, NEXT, rank
@@ -15,6 +14,7 @@ from loadbalancer.fleet.backends.reasons import exited
 from loadbalancer.fleet.heartbeat import Heartbeat
 from loadbalancer.fleet.lock import FleetLock
 from loadbalancer.service.version import ServiceSpec
+from tests.product.engine import HOST, Container, Engine
 
 MAX_HOSTNAME = 63
 

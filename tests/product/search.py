@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from itertools import islice
 
 from analysis.simulation.parallel import in_order
-from analysis.simulation.product.run import Outcome, simulate
-from analysis.simulation.product.schedule import Schedule, draw
+from tests.product.run import Outcome, simulate
+from tests.product.schedule import Schedule, draw
 
 CHUNK = 25
 """Seeds that a process gets at a time."""

@@ -7,9 +7,9 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from analysis.bench.traffic import request
 from analysis.load.generator import Load, Target, run
 from analysis.system import System, running
+from tests.bench.traffic import request
 
 CLIENTS = 16
 """Clients of a closed loop: each sends its next request after the answer to the last."""

@@ -18,7 +18,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from analysis.bench.replicas import replicas
+from tests.bench.replicas import replicas
 
 CORE, LOAD_CORE = 0, 1
 """The core of the peers, and the core of the replicas and the load generator."""
@@ -329,8 +329,8 @@ def _connections() -> int:
 
 
 def _get(peer: Peer, path: str) -> bytes:
-    context = ssl._create_unverified_context() if peer.tls else None  # noqa: S323 - the load is a measurement
-    with urllib.request.urlopen(peer.url(path), timeout=5, context=context) as answer:  # noqa: S310 - HTTP(S)
+    context = ssl._create_unverified_context() if peer.tls else None
+    with urllib.request.urlopen(peer.url(path), timeout=5, context=context) as answer:
         body: bytes = answer.read()
         return body
 

@@ -11,8 +11,8 @@ from statistics import median
 
 import uvloop
 
-from analysis.bench import comparison, crowd, extremes, kills, traffic
-from analysis.bench.peers import ALL_PEERS, COMPILED, HAPROXY_NAME, NGINX_NAME, OURS, Setup, running_peers
+from tests.bench import comparison, crowd, extremes, kills, traffic
+from tests.bench.peers import ALL_PEERS, COMPILED, HAPROXY_NAME, NGINX_NAME, OURS, Setup, running_peers
 
 PLAIN = Setup()
 BY_COOKIE = Setup(cookie=traffic.COOKIE)
@@ -229,7 +229,7 @@ def _http2_bodies(effort: Effort) -> list[str]:
 def _large(effort: Effort, title: str, setup: Setup) -> list[str]:
     if shutil.which("curl") is None:
         return [f"{title} Not measured: curl is not installed.", ""]
-    bulk = (sys.executable, "-m", "analysis.bench.bulk_replica")
+    bulk = (sys.executable, "-m", "tests.bench.bulk_replica")
     with (
         tempfile.TemporaryDirectory() as home,
         running_peers(Path(home), BALANCERS, setup, bulk) as peers,

@@ -13,8 +13,8 @@ import socket
 import time
 from dataclasses import dataclass
 
-from analysis.bench.peers import Peer, on_load_core
-from analysis.bench.traffic import request
+from tests.bench.peers import Peer, on_load_core
+from tests.bench.traffic import request
 
 PATIENCE = 10.0
 """Seconds until a client without an answer gives up."""

@@ -13,9 +13,9 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from analysis.bench.comparison import ComparisonError, check
-from analysis.bench.peers import OURS, Peer, running_peers
-from analysis.bench.traffic import Traffic, short, varied
+from tests.bench.comparison import ComparisonError, check
+from tests.bench.peers import OURS, Peer, running_peers
+from tests.bench.traffic import Traffic, short, varied
 
 ROUNDS: tuple[tuple[Traffic, int], ...] = ((varied, 64), (varied, 500), (short, 64))
 """The traffic and the number of connections of each round, in turn."""

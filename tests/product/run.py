@@ -16,12 +16,6 @@ from typing import Any
 import structlog
 
 from analysis.simulation.loop import VirtualLoop
-from analysis.simulation.product import checks
-from analysis.simulation.product.balancer import PATIENCE, Run, Setup, current, make_task
-from analysis.simulation.product.checks import ViolationError, need
-from analysis.simulation.product.clients import Clients
-from analysis.simulation.product.engine import Container, Engine
-from analysis.simulation.product.schedule import CAPACITY, Schedule
 from loadbalancer.errors import BackendError, BadRequestError, ClosingError, LoadBalancerError
 from loadbalancer.fleet.deployment_request import DeploymentRequest
 from loadbalancer.fleet.heartbeat import NotReady
@@ -29,6 +23,12 @@ from loadbalancer.fleet.load import Load
 from loadbalancer.fleet.plan import FleetPlan
 from loadbalancer.fleet.timing import Timing
 from loadbalancer.service.version import ServiceSpec
+from tests.product import checks
+from tests.product.balancer import PATIENCE, Run, Setup, current, make_task
+from tests.product.checks import ViolationError, need
+from tests.product.clients import Clients
+from tests.product.engine import Container, Engine
+from tests.product.schedule import CAPACITY, Schedule
 
 TIMING = Timing(start=5.0, drain=12.0, stop=2.0, eject=2.0, eject_max=30.0)
 

@@ -10,8 +10,8 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from analysis.bench import comparison
-from analysis.bench.rows import PIECES, ROWS, Effort
+from tests.bench import comparison
+from tests.bench.rows import PIECES, ROWS, Effort
 
 BEGIN, END = "<!-- bench -->", "<!-- /bench -->"
 """Marks in a page: the tables replace the text between them."""

@@ -6,9 +6,9 @@ from typing import Any
 from matplotlib.figure import Figure
 
 from analysis import plots
-from analysis.bench import comparison
-from analysis.bench.peers import ALL_PEERS
 from analysis.context import Context
+from tests.bench import comparison
+from tests.bench.peers import ALL_PEERS
 
 TITLE = "Peers: comparison with nginx and HAProxy"
 

@@ -5,7 +5,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from analysis.simulation.product.engine import Engine, Request
 from loadbalancer.answers import Answer
 from loadbalancer.errors import UpstreamClosedError, UpstreamError
 from loadbalancer.proxy.accounting import Accounting
@@ -22,6 +21,7 @@ from loadbalancer.proxy.router import Router
 from loadbalancer.proxy.service import Service, Services
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.settings import Settings
+from tests.product.engine import Engine, Request
 
 RESPONSE_TIMEOUT = 4.0
 """Seconds after which a silent replica is given up."""

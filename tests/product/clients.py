@@ -6,12 +6,12 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
-from analysis.simulation.product import checks
-from analysis.simulation.product.balancer import Run
-from analysis.simulation.product.checks import need
-from analysis.simulation.product.engine import Engine, Request
 from loadbalancer.proxy.route import Route
 from loadbalancer.routing.upstream import Upstream
+from tests.product import checks
+from tests.product.balancer import Run
+from tests.product.checks import need
+from tests.product.engine import Engine, Request
 
 ANSWERED_WITHIN = 60.0
 """Seconds until a client must have an answer of some kind."""

@@ -10,8 +10,8 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from analysis.bench.peers import ALL_PEERS, NGINX_NAME, Peer, Setup, running_peers
-from analysis.bench.traffic import Traffic, identical
+from tests.bench.peers import ALL_PEERS, NGINX_NAME, Peer, Setup, running_peers
+from tests.bench.traffic import Traffic, identical
 
 REQUIRED = {"wrk": "wrk", "nginx": "nginx-light", "taskset": "util-linux"}
 """Programs that every row needs, with their Debian packages."""

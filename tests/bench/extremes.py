@@ -10,11 +10,11 @@ from typing import Any
 
 import uvloop
 
-from analysis.bench.comparison import Result, measure
-from analysis.bench.peers import LOAD_CORE, Peer, on_load_core
-from analysis.bench.traffic import request, varied
 from analysis.load.generator import Load, Target, run
 from analysis.load.record import Record
+from tests.bench.comparison import Result, measure
+from tests.bench.peers import LOAD_CORE, Peer, on_load_core
+from tests.bench.traffic import request, varied
 
 PEAK = 64
 """Number of connections at which a peer reaches its peak rate."""

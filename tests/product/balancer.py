@@ -11,9 +11,6 @@ from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
-from analysis.simulation.product.backend import SimulatedBackend
-from analysis.simulation.product.engine import Engine, Request
-from analysis.simulation.product.exchange import Lane, SimulatedClient, WatchedRouter
 from loadbalancer.errors import LoadBalancerError
 from loadbalancer.fleet.announcer import Announcer
 from loadbalancer.fleet.fleet import Fleet
@@ -31,6 +28,9 @@ from loadbalancer.routing.snapshot import snapshot_maker
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.service.version import ServiceSpec
 from loadbalancer.telemetry.metrics import Metrics
+from tests.product.backend import SimulatedBackend
+from tests.product.engine import Engine, Request
+from tests.product.exchange import Lane, SimulatedClient, WatchedRouter
 
 PATIENCE = (5.0, 20)
 """Longest wait of a request for a replica, in seconds, and the largest number of requests that wait."""

@@ -9,9 +9,9 @@ from pathlib import Path
 import click
 
 from analysis.simulation.declaring import option
-from analysis.simulation.product.run import Outcome, simulate
-from analysis.simulation.product.schedule import draw, parse, write
-from analysis.simulation.product.search import search, shrink
+from tests.product.run import Outcome, simulate
+from tests.product.schedule import draw, parse, write
+from tests.product.search import search, shrink
 
 
 @click.command("product-simulation", short_help="Run the load balancer in virtual time, with random faults.")

@@ -11,7 +11,7 @@ from typing import Any
 
 import uvloop
 
-from analysis.bench.traffic import BODY
+from tests.bench.traffic import BODY
 
 LATER = 0.003
 """Seconds between the head of a request and its body."""

@@ -3,12 +3,12 @@
 import math
 from collections import Counter
 
-from analysis.simulation.product.balancer import LOAD_FACTOR, Run
-from analysis.simulation.product.engine import Engine, Request
 from loadbalancer.fleet.plan import FleetPlan
 from loadbalancer.fleet.replica import Replica
 from loadbalancer.proxy.route import Route
 from loadbalancer.routing.upstream import Upstream
+from tests.product.balancer import LOAD_FACTOR, Run
+from tests.product.engine import Engine, Request
 
 ENDED = ("idle", "done", "rolled-back", "failed")
 """Stages in which a deployment is over."""

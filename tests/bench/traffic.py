@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from analysis.bench.peers import LOAD_CORE, Peer
+from tests.bench.peers import LOAD_CORE, Peer
 
 SCRIPT = Path(__file__).with_name("varied.lua")
 """Lua script that makes the varied requests for wrk."""
@@ -93,7 +93,7 @@ def http2_bodies(peer: Peer, connections: int, seconds: int) -> Outcome:
 
 def posts(peer: Peer, connections: int, seconds: int) -> Outcome:
     """POST requests whose short body comes in a packet of its own, on kept connections."""
-    program = ["-m", "analysis.bench.posts", str(peer.port), str(connections), str(seconds)]
+    program = ["-m", "tests.bench.posts", str(peer.port), str(connections), str(seconds)]
     done, failed = map(int, _run(sys.executable, *program).split())
     return Outcome(done, done / seconds, math.nan, failed)
 

@@ -1,0 +1,1 @@
+"""The benchmark: both lanes beside nginx, HAProxy and a replica without load balancer (`make bench`)."""
