@@ -23,6 +23,7 @@ from loadbalancer.fleet.plan import FleetPlan
 from loadbalancer.fleet.reconciler import Reconciler
 from loadbalancer.fleet.replica import Replica, Standing, State
 from loadbalancer.fleet.timing import Backoff
+from loadbalancer.pacing import give_way
 from loadbalancer.service.version import Version
 from loadbalancer.surroundings import WallClock
 from loadbalancer.tasks import Jobs, result_of
@@ -150,11 +151,14 @@ class Roster:
             return plan.joined({one.spec: one.target for one in newcomers})
 
         try:
-            async with self._ledger.editing, board.lock.write():
+            async with self._ledger.editing:  # Nobody else takes names or numbers meanwhile.
                 board.check_open()
                 for spec in self._numbered(self._choose_names(n, hostnames)):
-                    newcomers.append(self._make(spec, self._deployer.version, Standing.JOINING))
-                    self._enter(newcomers[-1], "starting")
+                    async with board.lock.write():
+                        board.check_open()
+                        newcomers.append(self._make(spec, self._deployer.version, Standing.JOINING))
+                        self._enter(newcomers[-1], "starting")
+                    await give_way()
             await until_all(lambda replica: any(one.phase is Phase.READY for one in replica.instances))
             await self._ledger.edit(join)
             await until_all(lambda replica: replica.serving)
