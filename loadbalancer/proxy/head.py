@@ -78,6 +78,26 @@ def meant_lines(beginnings: Iterable[bytes]) -> re.Pattern[bytes]:
     return re.compile(rb"\n(?:%b)" % b"|".join(choices))
 
 
+def usual_head(first: bytes, beginnings: list[bytes], frequent: bytes, *taken: bytes) -> re.Pattern[bytes]:
+    """Make a shortcut: the pattern of a whole head whose meant lines are all among the usual ones.
+
+    One match finds the end of the head, and its groups tell whether those lines are the same as last time.
+    No line matches in two ways, so the time is proportional to the size of the head.
+
+    Args:
+        first: Regular expression of the first line.
+        beginnings: See `meant_lines`.
+        frequent: How frequent lines begin that have the same initials but no meaning, with `|` between them.
+        taken: Regular expressions of the usual meant lines.
+    """
+    initials = bytes(sorted({beginning[0] for beginning in beginnings}))
+    initials += initials.upper()
+    meant = meant_lines(beginnings).pattern.removeprefix(rb"\n")
+    choices = [rb"[^\r%b][^\r]*+" % initials, *[one + rb"[^\r]*+" for one in frequent.split(b"|")], *taken]
+    choices.append(rb"(?=[%b])(?!%b|%b)[^\r]*+" % (initials, frequent, meant))
+    return re.compile(rb"%b\r\n(?:%b)*\r\n" % (first, b"|".join([choice + rb"\r\n" for choice in choices])))
+
+
 def name_of(beginning: bytes) -> bytes:
     """Return the name in what `meant_lines` has found, in lower case."""
     return beginning[1:].partition(b":")[0].lower()

@@ -26,6 +26,7 @@ from loadbalancer.proxy.head import (
     lines,
     meant_lines,
     name_of,
+    usual_head,
     values,
     without,
     words,
@@ -39,14 +40,24 @@ REASONS: Final = {status.value: status.phrase.encode() for status in HTTPStatus}
 UNKNOWN: Final = -1
 """The length of a body that ends with its last chunk, its stream or its connection."""
 
-_MEANT: Final = meant_lines(
-    [
-        *(b"content-length:", b"date:", rb"content-type:[ \t]*+(?:text/event-stream|application/grpc-web)"),
-        *[name + rb":[^\r]*+\r" for name in (b"connection", b"transfer-encoding", b"upgrade")],
-        *[name + b":" for name in sorted(HOP_BY_HOP)],
-        *[name + b":" + STEP for name in CHALLENGES],
-    ]
-).findall
+_BEGINNINGS: Final = [
+    *(b"content-length:", b"date:", rb"content-type:[ \t]*+(?:text/event-stream|application/grpc-web)"),
+    *[name + rb":[^\r]*+\r" for name in (b"connection", b"transfer-encoding", b"upgrade")],
+    *[name + b":" for name in sorted(HOP_BY_HOP)],
+    *[name + b":" + STEP for name in CHALLENGES],
+]
+_MEANT: Final = meant_lines(_BEGINNINGS).findall
+
+_USUAL: Final = usual_head(
+    rb"(HTTP/1\.1 [2-5]\d\d [^\r]*+)",
+    _BEGINNINGS,
+    rb"[Cc]ontent-[Tt]ype: application/j|[Cc]ontent-[Tt]ype: text/h",
+    rb"[Cc]ontent-[Ll]ength: (\d{1,9})",
+    rb"[Dd]ate(:)[^\r]*+",
+    # `(?(4)(?!))` refuses a second line for the same group.
+    rb"(?(4)(?!))([Cc]onnection:[^\r]*+)",
+    rb"(?(5)(?!))([Kk]eep-[Aa]live):[^\r]*+",
+).match
 
 _PARSER: Final = httptools.HttpResponseParser
 _BARE: Final = re.compile(rb"(?<!\r)\n")
@@ -122,6 +133,8 @@ class AnswerHead:
     Args:
         head: Its bytes from the replica, which are valid: see `proxy.head`.
         to_head: Whether the method of the request is HEAD.
+        terms: What its lines mean, if that is known already.
+        length: The length of its body, which is known then, too.
 
     Raises:
         GarbledError: It is ambiguous.
@@ -129,16 +142,20 @@ class AnswerHead:
 
     __slots__ = ("length", "line_feeds", "outgoing", "terms")
 
-    def __init__(self, head: bytes, to_head: bool = False) -> None:
-        line, _, rest = head.partition(b"\r\n")
-        terms: AnswerTerms = _terms(to_head, line, *_MEANT(head))
+    def __init__(
+        self, head: bytes, to_head: bool = False, terms: AnswerTerms | None = None, length: int = 0
+    ) -> None:
+        if terms is None:
+            terms = _terms(to_head, head.partition(b"\r")[0], *_MEANT(head))
+            if terms.has_body:
+                length = content_length(head) if terms.has_length else UNKNOWN
         self.terms = terms
-        self.length = 0 if not terms.has_body else content_length(head) if terms.has_length else UNKNOWN
+        self.length = length
         """Bytes of the body that follows."""
         self.line_feeds = False
         """Whether the replica ends lines with LF alone."""
         if terms.line:
-            head = terms.line + rest
+            head = terms.line + head.partition(b"\n")[2]
         if terms.dropped:
             head = cut(head, terms.dropped)
         if terms.named:
@@ -201,7 +218,7 @@ class Answered:
         self.body = body
         self.trailers = trailers
         self.error = error
-        self.outcome = 0
+        self.outcome = 0 if head is None else head.terms.status
         """The status by which the replica is judged; 0: these parts do not tell."""
         self.declined = False
         """Whether the replica has done nothing, and another one may do it."""
@@ -210,6 +227,37 @@ class Answered:
     def whole(self) -> bool:
         """Whether the answer is whole now."""
         return self.trailers is not None
+
+
+class UsualAnswers:
+    """A shortcut for the answers of one connection that are whole in one packet, and have usual heads."""
+
+    __slots__ = ("_meant", "terms")
+
+    def __init__(self) -> None:
+        self._meant: object = None
+        """The meant lines of the last one."""
+        self.terms: AnswerTerms
+        """What follows from them."""
+
+    def read(self, packet: bytes, most: int) -> Answered | None:
+        """Read an answer with a body, and a head of at most so many bytes; None: the packet is none."""
+        found = _USUAL(packet)
+        if found is None or found[2] is None:
+            return None
+        end: int = found.end()
+        length, meant = int(found[2]), found.group(1, 3, 4, 5)
+        if end > most or end + length != len(packet):
+            return None
+        try:
+            _PARSER(None).feed_data(packet[:end])
+        except httptools.HttpParserError:
+            return None
+        head = packet[: end - 2]
+        if meant != self._meant:
+            self.terms, self._meant = AnswerHead(head).terms, meant
+        terms = self.terms
+        return Answered(AnswerHead(head, False, terms, length), packet[end:], []) if terms.has_body else None
 
 
 def as_answered(ours: Answer, to_head: bool) -> Answered:

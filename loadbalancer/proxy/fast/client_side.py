@@ -93,11 +93,14 @@ class ClientSide(Http1Side):
         """
         before = self.begun
         try:
-            head = self._head(data, self._limits.head)
-            if not head:
+            request = None if before else self._reader.read_usual(data)
+            if request is not None:
+                self.unread = data[len(request.head) + 2 :]
+            elif head := self._head(data, self._limits.head):
+                request = self._reader.read(head)
+            else:
                 self.state = HEAD if self.begun else IDLE
                 return None
-            request = self._reader.read(head)
             self.state = ANSWER
             if request.body is not None:
                 self.state, self._left, self._received = BODY, request.length, 0

@@ -17,6 +17,7 @@ from loadbalancer.proxy.fast.answer_head import (
     Answered,
     AnswerHead,
     GarbledError,
+    UsualAnswers,
     read_answer_head,
 )
 from loadbalancer.proxy.fast.bodies import (
@@ -65,12 +66,13 @@ class ReplicaSide(Http1Side):
         name: Name of the replica, for errors.
     """
 
-    __slots__ = ("_name", "_reusable", "_room", "_to_head", "_until_close", "state")
+    __slots__ = ("_name", "_reusable", "_room", "_to_head", "_until_close", "_usual", "state")
 
     def __init__(self, name: str) -> None:
         super().__init__()
         self.state = IDLE
         self._name = name
+        self._usual = UsualAnswers()
         self._to_head = False
         self._room = MAX_HEAD
         """Bytes that further heads of the answer may have."""
@@ -83,6 +85,11 @@ class ReplicaSide(Http1Side):
 
     def receive(self, data: bytes) -> Answered:
         """Take the next bytes, in the state ASKED, ANSWER or TUNNEL."""
+        if self.state is ASKED and not self.begun and not self._to_head:
+            usual = self._usual.read(data, self._room)
+            if usual is not None:
+                self.state, self._room, self._reusable = ANSWER, 0, self._usual.terms.keep_alive
+                return usual
         answered = Answered()
         try:
             while self.state is ASKED:

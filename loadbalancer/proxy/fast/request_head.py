@@ -23,7 +23,17 @@ from loadbalancer.proxy.admin_paths import INITIALS, is_admin_target
 from loadbalancer.proxy.fast.peer import Peer
 from loadbalancer.proxy.fast.request_body import RequestBody
 from loadbalancer.proxy.forwarding import Identity, is_forwarding
-from loadbalancer.proxy.head import by_name, content_length, cut, meant_lines, name_of, values, without, words
+from loadbalancer.proxy.head import (
+    by_name,
+    content_length,
+    cut,
+    meant_lines,
+    name_of,
+    usual_head,
+    values,
+    without,
+    words,
+)
 from loadbalancer.proxy.headers import IDS, MEANT_NAMES, TOKEN, ends_here, named_by
 from loadbalancer.proxy.ids import Ids, trace_in
 from loadbalancer.proxy.limits import Limits
@@ -48,15 +58,24 @@ LONGEST_REMEMBERED: Final = 512
 _PLAIN_LINE: Final = re.compile(rb"(?!CONNECT)([^ ]++) (/[^ ]*+) HTTP/1\.1\r").match
 """A request line that a replica gets as it is."""
 
-_MEANT: Final = meant_lines(
-    [
-        # The values of these count. Of all others, which differ from request to request, the names do.
-        *[name + rb":[^\r]*+\r" for name in b"host connection te upgrade expect transfer-encoding".split()],
-        *[name + b":" for name in (*MEANT_NAMES, MAX_FORWARDS)],
-        *[name + b":" + STEP for name in CREDENTIALS],
-        IDEMPOTENCY_KEY + rb":(?=[ \t]*+[^\r])",
-    ]
-).findall
+_BEGINNINGS: Final = [
+    # The values of these count. Of all others, which differ from request to request, the names do.
+    *[name + rb":[^\r]*+\r" for name in b"host connection te upgrade expect transfer-encoding".split()],
+    *[name + b":" for name in (*MEANT_NAMES, MAX_FORWARDS)],
+    *[name + b":" + STEP for name in CREDENTIALS],
+    IDEMPOTENCY_KEY + rb":(?=[ \t]*+[^\r])",
+]
+_MEANT: Final = meant_lines(_BEGINNINGS).findall
+
+_USUAL: Final = usual_head(
+    rb"(?!CONNECT)([A-Z]++) (/[^ #]*+) HTTP/1\.1",
+    _BEGINNINGS,
+    rb"Accept|User-Agent|Cookie|[Ss]ec-",
+    # `(?(3)(?!))` refuses a second line for the same group.
+    rb"[Hh]ost:(?(3)(?!))([^\r]{1,255})",
+    rb"(?(4)(?!))([Cc]onnection:[^\r]{1,32})",
+    rb"[Cc]ontent-[Ll]ength(:)[^\r]*+",
+).match
 
 _PARSER: Final = httptools.HttpRequestParser
 _FRAGMENT: Final = ord("#")
@@ -224,13 +243,35 @@ class RequestReader:
         ids: Gives requests their ids.
     """
 
-    __slots__ = ("_terms", "ids", "limits", "peer")
+    __slots__ = ("_terms", "_usual", "_usual_terms", "ids", "limits", "peer")
 
     def __init__(self, peer: Peer, limits: Limits, ids: Ids) -> None:
         self.peer = peer
         self.limits = limits
         self.ids = ids
         self._terms: list[RequestTerms] = []
+        self._usual: object = None
+        """The meant lines of the last usual head."""
+        self._usual_terms: RequestTerms
+
+    def read_usual(self, packet: bytes) -> Request | None:
+        """Read the head that a packet begins with by a shortcut of `read`; None: it is not usual."""
+        found, limits = _USUAL(packet), self.limits
+        if found is None:
+            return None
+        end: int = found.end()
+        if end > limits.head or end > limits.target:
+            return None
+        if end > 4 * limits.headers and packet.count(b"\n", 0, end) > limits.headers:
+            return None
+        try:
+            _PARSER(None).feed_data(packet[:end])
+        except httptools.HttpParserError:
+            return None
+        head, meant = packet[: end - 2], found.group(3, 4, 5)
+        if meant != self._usual:
+            self._usual_terms, self._usual = self._terms_of(head, "1.1"), meant
+        return Request(head, found[1], found[2], self._usual_terms, self)
 
     def read(self, data: bytes) -> Request:
         """Read a head of HTTP/1.1 or 1.0: all bytes from the request line to the empty line.
@@ -256,14 +297,17 @@ class RequestReader:
             raise target_too_long(self.limits)
         if _FRAGMENT in target:
             raise BadRequestError("the request target has a fragment")
+        return Request(head, method, target, self._terms_of(head, version), self)
+
+    def _terms_of(self, head: bytes, version: str) -> RequestTerms:
         meant: list[bytes] = _MEANT(head)
         for terms in self._terms:
             if terms.meant == meant and terms.version == version:
-                return Request(head, method, target, terms, self)
+                return terms
         terms = RequestTerms(version, meant, self.peer)
         if sum(map(len, meant)) <= LONGEST_REMEMBERED:
             self._terms = [terms, *self._terms[: REMEMBERED - 1]]
-        return Request(head, method, target, terms, self)
+        return terms
 
     def _with_plain_line(self, head: bytes) -> Request:
         """Make a request of a head that has to get the version 1.1, a target in origin form, or a host."""

@@ -1,10 +1,13 @@
 """The replica's side of a connection: sequences of requests and of received bytes."""
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from loadbalancer.errors import UpstreamGarbledError
-from loadbalancer.proxy.fast.answer_head import UNKNOWN, Answered
+from loadbalancer.proxy.fast.answer_head import UNKNOWN, Answered, UsualAnswers
 from loadbalancer.proxy.fast.replica_side import MAX_HEAD, ReplicaSide, ReplicaState
+from tests.unit.proxy.fast.messages import answers
 
 IDLE, ASKED, ANSWER, TUNNEL, CLOSED = ReplicaState
 
@@ -197,3 +200,24 @@ def test_event_streams_are_known_whatever_the_case(name: str, media_type: str) -
     answered = asked().receive(head.encode())
     assert answered.head is not None
     assert answered.head.terms.endless
+
+
+@given(st.lists(answers(), max_size=8))
+def test_the_shortcut_reads_as_the_long_way_whatever_came_before(packets: list[bytes]) -> None:
+    shortcut = UsualAnswers()
+    assert shortcut.read(OK + b"ok", MAX_HEAD) is not None
+    for packet in packets:
+        if (usual := shortcut.read(packet, MAX_HEAD)) is not None:
+            side = asked()
+            side.receive(packet[:1])
+            one, other = (
+                (
+                    came.head.outgoing.partition(b"date: ")[0],
+                    came.head.terms.keep_alive,
+                    came.body,
+                    came.whole,
+                )
+                for came in (usual, side.receive(packet[1:]))
+                if came.head is not None
+            )
+            assert one == other

@@ -1,6 +1,7 @@
 """A request is read alike whatever its connection has carried before, and in a time that its size bounds."""
 
 import time
+from collections.abc import Callable
 from contextlib import suppress
 
 import pytest
@@ -8,10 +9,11 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from loadbalancer.errors import LoadBalancerError
-from loadbalancer.proxy.fast.request_head import RequestReader
+from loadbalancer.proxy.fast.answer_head import UsualAnswers
+from loadbalancer.proxy.fast.request_head import Request, RequestReader
 from loadbalancer.proxy.head import fields
 from loadbalancer.routing.keys import KeyRule, key_finder
-from tests.unit.proxy.fast.messages import heads
+from tests.unit.proxy.fast.messages import BROWSERS, heads
 from tests.unit.proxy.fast.rig import CLIENT, IDS, LIMITS, make_peer, read
 
 GET = b"GET /x HTTP/1.1\r\nHost: x\r\n%b\r\n\r\n"
@@ -19,11 +21,13 @@ GET = b"GET /x HTTP/1.1\r\nHost: x\r\n%b\r\n\r\n"
 any_head = heads().map(lambda data: data.partition(b"\r\n\r\n")[0] + b"\r\n\r\n")
 
 
-def result(reader: RequestReader, head: bytes) -> object:
+def result(by: Callable[[bytes], Request | None], head: bytes) -> object:
     try:
-        request = reader.read(head)
+        request = by(head)
     except LoadBalancerError as error:
         return str(error)
+    if request is None:
+        return None
     return request.outgoing, request.length, request.identity, request.idempotent, request.terms.keep_alive
 
 
@@ -32,11 +36,15 @@ def result(reader: RequestReader, head: bytes) -> object:
 @example([GET % b"X-Forwarded-For: 10.0.0.1", GET % b"X-Forwarded-For: 10.0.0.2"], True)
 @example([GET % b"X-Request-Id: 1", GET % b"X-Request-Id: 2"], False)
 @example([GET % b"A: 1", GET.replace(b"1.1", b"1.0") % b"A: 1"], False)
+@example([GET % b"Connection: a\r\nA: 1", GET % b"Connection: b\r\nConnection: a\r\nB: 1"], False)
+@example([GET % b"A: 1", GET % b"Host: x", GET % b"A: 1\nHost: y", GET % b"Content-Length: 1"], False)
 def test_no_request_has_anything_of_an_earlier_one(sent: list[bytes], trusted: bool) -> None:
     peer = make_peer(*[CLIENT] * trusted)
     used = RequestReader(peer, LIMITS, IDS)
     for head in sent * 2:
-        assert result(used, head) == result(RequestReader(peer, LIMITS, IDS), head)
+        alone = result(RequestReader(peer, LIMITS, IDS).read, head)
+        assert result(used.read, head) == alone
+        assert result(used.read_usual, head) in (alone, None)
 
 
 def test_requests_of_a_connection_share_their_terms() -> None:
@@ -72,3 +80,18 @@ def test_a_long_line_is_read_at_once(name: bytes, unit: bytes) -> None:
     with suppress(LoadBalancerError):
         read(GET % (name + b": 0" + unit * 30_000))
     assert time.thread_time() - began < 0.2
+
+
+@pytest.mark.parametrize("packet", [*BROWSERS[:2], *BROWSERS[3:]], ids=["chrome", "curl", "post", "delete"])
+def test_usual_heads_take_the_shortcut(packet: bytes) -> None:
+    assert RequestReader(make_peer(), LIMITS, IDS).read_usual(packet) is not None
+
+
+@pytest.mark.timeout(60)
+@pytest.mark.parametrize("name", [b"Accept", b"Cookie", b"Content-Type", b"Content-Length", b"Date", b"B"])
+def test_a_long_head_leaves_the_shortcuts_soon(name: bytes) -> None:
+    """That takes for ever if a line matches in two ways."""
+    for value in (b"1", b"text/html"):
+        lines = b"%b: %b\r\n" % (name, value) * 90 + b"Upgrade: x"
+        assert RequestReader(make_peer(), LIMITS, IDS).read_usual(GET % lines) is None
+        assert UsualAnswers().read(b"HTTP/1.1 200 OK\r\n%b\r\n\r\n" % lines, LIMITS.head) is None
