@@ -6,8 +6,8 @@ stands in for it while that one cannot be reached.
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping
-from typing import Protocol
+from collections.abc import Callable, Collection, Coroutine, Mapping
+from typing import Any, Protocol
 
 import structlog
 from hypercorn.typing import ASGIFramework, ASGIReceiveCallable, ASGISendCallable, Scope
@@ -261,13 +261,22 @@ class Roles:
             before = self._election.role, self._election.holder
             take = self._election.step(self._clock())
             if take is not None:
-                sent = self._clock()
-                won = await self._claim.take(take.former)
-                self._election.took(sent, self._clock(), won=won)
-                if won and take.former is not None:
-                    log.warning("taking over", former=str(take.former))
-                self._news.set()
+                await self._complete(self._take(take.former), "capture of the claim")
             self._notice(before)
+
+    async def _take(self, former: Holder | None) -> None:
+        sent = self._clock()
+        won = await self._claim.take(former)
+        self._election.took(sent, self._clock(), won=won)
+        if won and former is not None:
+            log.warning("taking over", former=str(former))
+        self._news.set()
+
+    async def _complete(self, work: Coroutine[Any, Any, None], name: str) -> None:
+        """Do a step of a takeover even if the caller is cancelled: replicas must belong to somebody."""
+        step = self._beginnings.start(work, name)
+        await asyncio.wait({step})
+        result_of(step)
 
     def _notice(self, before: tuple[Role, Holder | None]) -> None:
         if before != (self._election.role, self._election.holder):
@@ -303,14 +312,12 @@ class Roles:
         await self._endings.finish()
 
     async def _begin(self) -> None:
-        """Begin a term. It begins even if the caller is cancelled, so that its replicas belong to somebody.
+        """Begin a term.
 
         Raises:
             BackendError: The replicas can be neither adopted nor started.
         """
-        beginning = self._beginnings.start(self._begin_term(), "begin of the term")
-        await asyncio.wait({beginning})
-        result_of(beginning)
+        await self._complete(self._begin_term(), "begin of the term")
 
     async def _begin_term(self) -> None:
         known = self._directory.addresses()

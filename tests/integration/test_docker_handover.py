@@ -1,0 +1,33 @@
+"""Two load balancers end shortly after each other, as at `docker compose down`."""
+
+from pathlib import Path
+
+from tests.harness import eventually
+from tests.integration.fake_engine import FakeEngine
+
+TOLD_WHILE_IT_TAKES = """
+import asyncio, os, runpy, signal
+from loadbalancer.fleet.backends.ownership import VolumeClaim
+
+async def take(self, former, take=VolumeClaim.take):
+    won = await take(self, former)
+    os.kill(os.getpid(), signal.SIGTERM)
+    await asyncio.sleep(2)
+    return won
+
+VolumeClaim.take = take
+runpy.run_module("loadbalancer", run_name="__main__")
+"""
+"""A load balancer that gets SIGTERM when the claim is its own, and a slow engine has not said so yet."""
+
+
+def test_one_that_is_told_to_end_while_it_takes_over_removes_the_replicas(tmp_path: Path) -> None:
+    with FakeEngine(tmp_path) as engine:
+        second = engine.load_balancer("--standby", replicas=0)
+        second.replace_program("-c", TOLD_WHILE_IT_TAKES)
+        with engine.load_balancer("--standby", replicas=0) as first, second:
+            assert first.call("POST", "/add", {"n": 1}).status == 200
+            eventually(lambda: second.call("GET", "/home").status == 200, "it follows")
+            assert first.stop() == 0
+            assert second.process.wait(second.patience) == 0
+        assert engine.names() == []
