@@ -5,6 +5,7 @@ load balancer finds the base image there, and nothing else of what is sent.
 """
 
 import asyncio
+import gzip
 import io
 import json
 import os
@@ -135,8 +136,12 @@ def take(
         async with engine.connect() as client:
             loader = image_loader.ImageLoader(client, fleet)
             platform = dict(zip(("os", "architecture"), (await loader.platform()).split("/"), strict=True))
-            listed = tuple(Layer(**blob_of([one]).model_dump()) for one in layers)
-            rootfs = {"type": "layers", "diff_ids": [one.digest for one in listed]}
+            plain = [gzip.decompress(one) if one.startswith(b"\x1f\x8b") else one for one in layers]
+            listed = tuple(
+                Layer(**blob_of([one]).model_dump(), format="tar" if one in plain else "tar+gzip")
+                for one in layers
+            )
+            rootfs = {"type": "layers", "diff_ids": [blob_of([one]).digest for one in plain]}
             text = json.dumps({**platform, "config": {}, "rootfs": rootfs, **config}).encode()
             for data in (text, *sent):
                 uploads.add(blob_of([data]), 0, compress(data))
@@ -154,6 +159,16 @@ def test_an_engine_that_refuses_a_part_gets_the_whole(
     assert not names(f"{BUILT}:{fleet}-*")
     assert [take(fleet, Uploads(tmp_path), layers, [lower]).image] == names(f"{BUILT}:{fleet}-*")
     assert not os.listdir(tmp_path)
+
+
+def test_a_layer_that_is_there_in_another_compression_hides_no_image(fleet: str, tmp_path: Path) -> None:
+    uploads, lower, upper, next_one = Uploads(tmp_path), layer(fleet), layer("upper"), layer("next")
+    take(fleet, uploads, packed := [gzip.compress(lower)], packed)
+    receipt = take(fleet, uploads, [lower, upper], [upper])
+    if receipt.missing:  # It depends on the store of the engine.
+        receipt = take(fleet, uploads, [lower, upper], [lower])
+    assert receipt.image in names(f"{BUILT}:{fleet}-*")
+    assert take(fleet, uploads, [lower, upper, next_one], [next_one]).image
 
 
 def test_an_image_that_is_not_right_gets_no_name(fleet: str, tmp_path: Path) -> None:

@@ -54,7 +54,7 @@ class ImageLoader:
         async with self._loading:
             with await on_disk(uploads.folder, partial(uploads.open, image.config)) as file:
                 diff_ids = read_config(image, file, await self.platform()).diff_ids
-            shared = shared_layers(diff_ids, await self._all_layers())
+            shared = shared_layers(diff_ids, [await self._layers_of(one) for one in await self._listed()])
             absent = [layer for layer in dict.fromkeys(image.layers) if not uploads.has(layer)]
             if needed := [layer for layer in absent if layer in image.layers[shared:]]:
                 return ImageReceipt([layer.digest for layer in needed])
@@ -75,10 +75,9 @@ class ImageLoader:
         log.info("image loaded", image=name, id=image_id, layers=f"{len(blobs) - 1}/{len(diff_ids)}")
         return ImageReceipt([], name, image_id)
 
-    async def _all_layers(self) -> list[list[str]]:
+    async def _listed(self, **which: bool) -> list[str]:
         async with engine_call("list the images"):
-            listed = await self._docker.images.list()
-        return [await self._layers_of(one["Id"]) for one in listed]
+            return [one["Id"] for one in await self._docker.images.list(**which)]
 
     async def _layers_of(self, image_id: str) -> list[str]:
         async with engine_call("look at an image"):
@@ -101,10 +100,12 @@ class ImageLoader:
                         "and deploy again"
                     ) from None
                 raise
-        for image_id in ids_of(image):
+        # containerd's store may have an absent layer in another compression. Engine 26 then runs the image,
+        # but does not list it, so that nobody would ever remove it, or find its layers.
+        for image_id in {*ids_of(image)} & {*await self._listed(all=True)}:
             if image_id in said and await self._layers_of(image_id) == diff_ids:
                 return image_id
-        raise BackendError(f"the Docker Engine has not loaded the image that was sent: {said}")
+        raise BackendError(f"the Docker Engine does not list the image as it was sent; it said: {said}")
 
     async def _send(self, archive: Iterator[bytes], size: int) -> str:
         """Return what the engine says of an archive, unless that is an error."""
