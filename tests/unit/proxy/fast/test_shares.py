@@ -1,6 +1,7 @@
 """What one connection may take: of a turn of the loop, of memory when it is idle, and of time."""
 
 import asyncio
+import gc
 import tracemalloc
 
 import pytest
@@ -56,6 +57,7 @@ async def test_a_replica_that_sends_at_full_speed_is_read_once_in_a_turn() -> No
 
 async def held_after(lane: Rig, request: bytes, clients: int = 20) -> float:
     """Return the bytes that an idle connection holds after a request."""
+    gc.collect()
     before = tracemalloc.get_traced_memory()[0]
     for _ in range(clients):
         client = lane.client()
@@ -65,6 +67,7 @@ async def held_after(lane: Rig, request: bytes, clients: int = 20) -> float:
         await pass_time(0.2)
         assert b"ok" in client.written
         lane.opened[-1].written = b""
+    gc.collect()
     return (tracemalloc.get_traced_memory()[0] - before) / clients
 
 
