@@ -20,8 +20,6 @@ class BadLine(socketserver.ThreadingTCPServer):
         unanswered: Beginnings of requests that arrive once without their answer coming back.
     """
 
-    daemon_threads = True
-
     def __init__(
         self, port: int, cuts: Iterable[int] = (), flips: Iterable[int] = (), unanswered: Iterable[bytes] = ()
     ) -> None:

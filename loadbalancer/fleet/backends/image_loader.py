@@ -75,9 +75,9 @@ class ImageLoader:
         log.info("image loaded", image=name, id=image_id, layers=f"{len(blobs) - 1}/{len(diff_ids)}")
         return ImageReceipt([], name, image_id)
 
-    async def _listed(self, **which: bool) -> list[str]:
+    async def _listed(self, *, intermediate: bool = False) -> list[str]:
         async with engine_call("list the images"):
-            return [one["Id"] for one in await self._docker.images.list(**which)]
+            return [one["Id"] for one in await self._docker.images.list(all=intermediate)]
 
     async def _layers_of(self, image_id: str) -> list[str]:
         async with engine_call("look at an image"):
@@ -102,7 +102,7 @@ class ImageLoader:
                 raise
         # containerd's store may have an absent layer in another compression. Engine 26 then runs the image,
         # but does not list it, so that nobody would ever remove it, or find its layers.
-        for image_id in {*ids_of(image)} & {*await self._listed(all=True)}:
+        for image_id in {*ids_of(image)} & {*await self._listed(intermediate=True)}:
             if image_id in said and await self._layers_of(image_id) == diff_ids:
                 return image_id
         raise BackendError(f"the Docker Engine does not list the image as it was sent; it said: {said}")
