@@ -9,6 +9,10 @@ The modules, in reading order:
 - `plain_port`: sends clients to `https://`, and shows authorities their proofs.
 - `limits`: the bounds on clients and their requests.
 - `head`: the one form of the head of every message.
+- `request_head`: what that of a request means, and what replicas get.
+- `request_body`: what is kept for another attempt.
+- `answer_head`: what that of an answer means, and what clients get.
+- `peer`: who is at the other end.
 - `hosts`: which host a request with HTTP/2 may be for.
 - `admin_paths`: the paths that the load balancer answers itself.
 - `service`: what belongs to one service, and the table that finds it.

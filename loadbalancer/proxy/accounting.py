@@ -2,8 +2,8 @@
 
 from collections.abc import Callable
 
-from loadbalancer.proxy.fast.request_head import Request
 from loadbalancer.proxy.records import Entry, Records
+from loadbalancer.proxy.request_head import Request
 from loadbalancer.surroundings import precise_time
 from loadbalancer.telemetry.metrics import Metrics
 

@@ -3,9 +3,9 @@
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from loadbalancer.proxy.fast.request_head import Request
 from loadbalancer.proxy.head import lines_named
 from loadbalancer.proxy.ids import given_trace
+from loadbalancer.proxy.request_head import Request
 from loadbalancer.telemetry.access_log import AccessLog
 from loadbalancer.telemetry.record import RequestRecord, Timeline
 

@@ -14,10 +14,10 @@ from loadbalancer.answers import Answer, answer
 from loadbalancer.configuration import DEFAULT
 from loadbalancer.hostnames import named_in
 from loadbalancer.proxy.accounting import Accounting
-from loadbalancer.proxy.fast.request_head import Request
 from loadbalancer.proxy.limits import Limits
 from loadbalancer.proxy.prefix import Prefix
 from loadbalancer.proxy.private_paths import PrivatePaths
+from loadbalancer.proxy.request_head import Request
 from loadbalancer.proxy.route import Route
 from loadbalancer.proxy.router import Router
 from loadbalancer.proxy.sticky import StickyHeader

@@ -16,12 +16,12 @@ from loadbalancer.proxy.fast.http2.client_side import Http2ClientSide
 from loadbalancer.proxy.fast.http2.fields import FieldReader
 from loadbalancer.proxy.fast.http2.frames import PREFACE, field_block, settings, window_update
 from loadbalancer.proxy.fast.http2.request import Http2Reader
-from loadbalancer.proxy.fast.peer import Peer
-from loadbalancer.proxy.fast.request_head import RequestReader
 from loadbalancer.proxy.forwarding import TrustedProxies
 from loadbalancer.proxy.head import Header
 from loadbalancer.proxy.ids import Ids
 from loadbalancer.proxy.limits import Limits
+from loadbalancer.proxy.peer import Peer
+from loadbalancer.proxy.request_head import RequestReader
 from loadbalancer.settings import Settings
 
 LIMITS = Limits.of(Settings.model_validate({}))

@@ -8,14 +8,14 @@ from typing import Any
 from loadbalancer.answers import Answer
 from loadbalancer.errors import UpstreamClosedError, UpstreamError
 from loadbalancer.proxy.accounting import Accounting
-from loadbalancer.proxy.fast.answer_head import Answered, AnswerHead, status_line
+from loadbalancer.proxy.answer_head import Answered, AnswerHead, status_line
 from loadbalancer.proxy.fast.client import Client, ClientGoneError
 from loadbalancer.proxy.fast.lane import FastLane
-from loadbalancer.proxy.fast.peer import Peer
 from loadbalancer.proxy.fast.replica import Replica
 from loadbalancer.proxy.fast.serve import serve
 from loadbalancer.proxy.forwarding import TrustedProxies
 from loadbalancer.proxy.head import Header
+from loadbalancer.proxy.peer import Peer
 from loadbalancer.proxy.route import Route
 from loadbalancer.proxy.router import Router
 from loadbalancer.proxy.service import Service, Services

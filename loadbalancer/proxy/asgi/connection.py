@@ -18,7 +18,7 @@ from loadbalancer.proxy.fast.common import Common
 from loadbalancer.proxy.fast.http1_answer import last_answer
 from loadbalancer.proxy.fast.http2.frames import ErrorCode, goaway
 from loadbalancer.proxy.fast.login import Login
-from loadbalancer.proxy.fast.peer import Peer
+from loadbalancer.proxy.peer import Peer
 
 PACKET = 16 * 1024
 """Maximum bytes that a turn of the loop takes of one connection."""

@@ -20,14 +20,10 @@ Pure:
 
 - `side`: where heads and bodies end, at both ends of a connection.
 - `client_side`: bytes in, requests out.
-- `request_head`: what their heads mean, and what replicas get.
-- `request_body`: what is kept for another attempt.
 - `replica_side`: bytes in, answers out.
-- `answer_head`: what their heads mean, and what clients get.
 - `http1_answer`: writes answers.
 - `bodies`: chunks.
 - `websocket_frames`: where another frame may be sent.
 - `grpc`: deadlines and statuses of its calls.
 - `first_target`: what a new connection asks for, at a glance.
-- `peer`: who is at the other end.
 """

@@ -11,8 +11,8 @@ from mypy_extensions import mypyc_attr
 
 from loadbalancer.answers import Answer
 from loadbalancer.errors import HeadTimeoutError, LoadBalancerError
+from loadbalancer.proxy.answer_head import Answered, as_answered
 from loadbalancer.proxy.delivery import LINGER, LINGER_IN_ALL, Ending, abort, has_ended
-from loadbalancer.proxy.fast.answer_head import Answered, as_answered
 from loadbalancer.proxy.fast.batching import FULL, SHARE, BatchedTransport
 from loadbalancer.proxy.fast.client import NONE, Client, ClientGoneError
 from loadbalancer.proxy.fast.client_side import (
@@ -31,11 +31,11 @@ from loadbalancer.proxy.fast.http1_answer import AnswerWriter, last_answer
 from loadbalancer.proxy.fast.http2.connection import Http2Connection
 from loadbalancer.proxy.fast.http2.frames import PREFACE
 from loadbalancer.proxy.fast.login import Login
-from loadbalancer.proxy.fast.peer import Peer
 from loadbalancer.proxy.fast.replica import NEWS, Replica
-from loadbalancer.proxy.fast.request_head import Request
 from loadbalancer.proxy.fast.serve import serve
 from loadbalancer.proxy.fast.upstream import UpstreamConnection
+from loadbalancer.proxy.peer import Peer
+from loadbalancer.proxy.request_head import Request
 from loadbalancer.routing.upstream import Upstream
 
 

@@ -26,10 +26,10 @@ from loadbalancer.proxy.fast.bodies import (
     ChunkedReader,
     TrailersTooLargeError,
 )
-from loadbalancer.proxy.fast.request_head import Request, RequestReader, not_http, target_too_long
 from loadbalancer.proxy.fast.side import Http1Side
 from loadbalancer.proxy.head import Header
 from loadbalancer.proxy.headers import TOKEN
+from loadbalancer.proxy.request_head import Request, RequestReader, not_http, target_too_long
 
 LONGEST_METHOD: Final = 64
 """Number of bytes after which an unknown method is refused, even if it may continue."""

@@ -10,8 +10,8 @@ from enum import IntEnum
 from urllib.parse import quote
 
 from loadbalancer.answers import Answer
-from loadbalancer.proxy.fast.request_head import Request
 from loadbalancer.proxy.head import Header, value
+from loadbalancer.proxy.request_head import Request
 
 Code = IntEnum(
     "Code",

@@ -2,11 +2,11 @@
 
 from loadbalancer.answers import Answer, encode
 from loadbalancer.errors import UpstreamGarbledError
-from loadbalancer.proxy.fast.answer_head import UNKNOWN, Answered, AnswerHead, status_line
+from loadbalancer.proxy.answer_head import UNKNOWN, Answered, AnswerHead, status_line
 from loadbalancer.proxy.fast.bodies import chunk
-from loadbalancer.proxy.fast.request_head import CHUNKED_LINE, Request
 from loadbalancer.proxy.head import lines, words
 from loadbalancer.proxy.headers import UPGRADE_REQUIRED
+from loadbalancer.proxy.request_head import CHUNKED_LINE, Request
 
 
 class AnswerWriter:

@@ -12,7 +12,7 @@ from typing import Any, Final
 import httptools
 
 from loadbalancer.errors import UpstreamGarbledError
-from loadbalancer.proxy.fast.answer_head import (
+from loadbalancer.proxy.answer_head import (
     UNKNOWN,
     Answered,
     AnswerHead,

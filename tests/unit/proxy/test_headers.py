@@ -4,12 +4,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loadbalancer.proxy.fast.answer_head import read_answer_head
-from loadbalancer.proxy.fast.peer import Peer
-from loadbalancer.proxy.fast.request_head import Request
+from loadbalancer.proxy.answer_head import read_answer_head
 from loadbalancer.proxy.forwarding import TrustedProxies
 from loadbalancer.proxy.head import Header, fields, lines
 from loadbalancer.proxy.headers import HOP_BY_HOP, MEANT_NAMES, may_be_trailer
+from loadbalancer.proxy.peer import Peer
+from loadbalancer.proxy.request_head import Request
 from tests.unit.proxy.fast.rig import read
 
 TRACE = b"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"

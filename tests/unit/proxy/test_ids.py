@@ -5,9 +5,9 @@ import re
 
 import pytest
 
-from loadbalancer.proxy.fast.request_head import RequestReader
 from loadbalancer.proxy.head import Header, lines, values
 from loadbalancer.proxy.ids import Ids, given_trace
+from loadbalancer.proxy.request_head import RequestReader
 from tests.unit.proxy.fast.rig import LIMITS, make_peer
 
 TRACE, PARENT = b"0af7651916cd43dd8448eb211c80319c", b"b7ad6b7169203331"

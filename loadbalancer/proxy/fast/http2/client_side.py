@@ -12,8 +12,8 @@ from loadbalancer.proxy.fast.http2.request import Http2Reader
 from loadbalancer.proxy.fast.http2.side import DRAINING, Http2Side, SideState
 from loadbalancer.proxy.fast.http2.stream import OPEN, RECEIVED, SENT, Stream
 from loadbalancer.proxy.fast.http2.streams import Streams
-from loadbalancer.proxy.fast.request_head import Request, RequestReader
 from loadbalancer.proxy.head import Header
+from loadbalancer.proxy.request_head import Request, RequestReader
 
 MAX_STREAMS: Final = 128
 """Maximum number of streams at once, as nginx has it. More wait at the client."""

@@ -7,15 +7,15 @@ from mypy_extensions import mypyc_attr
 
 from loadbalancer.answers import Answer
 from loadbalancer.errors import LoadBalancerError, UpstreamGarbledError
+from loadbalancer.proxy.answer_head import Answered, AnswerHead, as_answered, status_line
 from loadbalancer.proxy.delivery import LINGER
-from loadbalancer.proxy.fast.answer_head import Answered, AnswerHead, as_answered, status_line
 from loadbalancer.proxy.fast.client import NONE, TUNNEL, Client, ClientGoneError, log_pause
 from loadbalancer.proxy.fast.common import Common
 from loadbalancer.proxy.fast.http2.frames import ErrorCode
 from loadbalancer.proxy.fast.http2.websocket import proof
-from loadbalancer.proxy.fast.request_head import Request
 from loadbalancer.proxy.fast.serve import serve
 from loadbalancer.proxy.head import Header, value, without
+from loadbalancer.proxy.request_head import Request
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)

@@ -17,8 +17,8 @@ from loadbalancer.proxy.fast.http2.frames import ErrorCode
 from loadbalancer.proxy.fast.http2.shell import Http2Shell
 from loadbalancer.proxy.fast.http2.side import SideState
 from loadbalancer.proxy.fast.http2.stream import CLOSED, Stream
-from loadbalancer.proxy.fast.peer import Peer
 from loadbalancer.proxy.head import Header
+from loadbalancer.proxy.peer import Peer
 
 
 class _Waiting(Enum):

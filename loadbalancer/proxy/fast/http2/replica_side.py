@@ -5,7 +5,7 @@ import re
 from typing import Final
 
 from loadbalancer.errors import UpstreamClosedError, UpstreamGarbledError, UpstreamUnprocessedError
-from loadbalancer.proxy.fast.answer_head import UNKNOWN, Answered, AnswerHead, status_line
+from loadbalancer.proxy.answer_head import UNKNOWN, Answered, AnswerHead, status_line
 from loadbalancer.proxy.fast.http2.abuse import Tokens
 from loadbalancer.proxy.fast.http2.blocks import Block, Blocks
 from loadbalancer.proxy.fast.http2.fields import DIGITS, MalformedError, Memory, check_field, write_fields

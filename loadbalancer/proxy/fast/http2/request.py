@@ -21,10 +21,10 @@ from loadbalancer.proxy.fast.http2.fields import (
     MalformedError,
     Memory,
 )
-from loadbalancer.proxy.fast.request_head import CHUNKED_LINE, Request, RequestReader
 from loadbalancer.proxy.head import Header, content_length, values, without
 from loadbalancer.proxy.headers import TOKEN
 from loadbalancer.proxy.hosts import agree, check_certificate
+from loadbalancer.proxy.request_head import CHUNKED_LINE, Request, RequestReader
 
 _PATH: Final = re.compile(rb"/[\x21-\x7e]*").fullmatch
 _USUAL_METHODS: Final = frozenset({b"GET", b"HEAD", b"POST", b"PUT", b"DELETE", b"PATCH", b"OPTIONS"})

@@ -3,8 +3,8 @@
 import base64
 from hashlib import sha1
 
-from loadbalancer.proxy.fast.request_head import Request
 from loadbalancer.proxy.head import value
+from loadbalancer.proxy.request_head import Request
 
 GUID = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 """Part of the proof that a server speaks the WebSocket protocol (RFC 6455, section 1.3)."""

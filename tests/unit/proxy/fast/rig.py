@@ -20,14 +20,14 @@ from loadbalancer.proxy.fast.client_connection import ClientConnection
 from loadbalancer.proxy.fast.http2.pool import Http2Pool
 from loadbalancer.proxy.fast.http2.replica_connection import ReplicaConnection
 from loadbalancer.proxy.fast.lane import FastLane
-from loadbalancer.proxy.fast.peer import Peer
 from loadbalancer.proxy.fast.pool import Pool
-from loadbalancer.proxy.fast.request_head import Request, RequestReader
 from loadbalancer.proxy.fast.upstream import UpstreamConnection
 from loadbalancer.proxy.forwarding import TrustedProxies
 from loadbalancer.proxy.ids import Ids
 from loadbalancer.proxy.limits import Limits
+from loadbalancer.proxy.peer import Peer
 from loadbalancer.proxy.prefix import Prefix
+from loadbalancer.proxy.request_head import Request, RequestReader
 from loadbalancer.proxy.router import Router
 from loadbalancer.proxy.service import Address, Service, Services
 from loadbalancer.publication import Publication

@@ -12,9 +12,9 @@ from loadbalancer.errors import (
     NotImplementedByUsError,
 )
 from loadbalancer.proxy.fast.client_side import ClientSide, ClientState
-from loadbalancer.proxy.fast.request_head import Request, RequestReader
 from loadbalancer.proxy.head import Header
 from loadbalancer.proxy.limits import Limits
+from loadbalancer.proxy.request_head import Request, RequestReader
 from loadbalancer.settings import Settings
 from tests.unit.proxy.fast.rig import IDS, make_peer
 

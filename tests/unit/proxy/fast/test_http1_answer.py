@@ -4,7 +4,7 @@ import pytest
 
 from loadbalancer.answers import failure
 from loadbalancer.errors import UpstreamGarbledError
-from loadbalancer.proxy.fast.answer_head import (
+from loadbalancer.proxy.answer_head import (
     Answered,
     AnswerHead,
     GarbledError,

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loadbalancer.errors import UpstreamGarbledError
-from loadbalancer.proxy.fast.answer_head import UNKNOWN, Answered, UsualAnswers
+from loadbalancer.proxy.answer_head import UNKNOWN, Answered, UsualAnswers
 from loadbalancer.proxy.fast.replica_side import MAX_HEAD, ReplicaSide, ReplicaState
 from tests.unit.proxy.fast.messages import answers
 

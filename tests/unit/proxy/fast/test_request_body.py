@@ -3,7 +3,7 @@
 import pytest
 
 from loadbalancer.errors import DefectError
-from loadbalancer.proxy.fast.request_body import REPLAYED, RequestBody
+from loadbalancer.proxy.request_body import REPLAYED, RequestBody
 
 
 def test_what_comes_before_there_is_a_connection_is_sent_with_it() -> None:

@@ -9,9 +9,9 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from loadbalancer.errors import LoadBalancerError
-from loadbalancer.proxy.fast.answer_head import UsualAnswers
-from loadbalancer.proxy.fast.request_head import Request, RequestReader
+from loadbalancer.proxy.answer_head import UsualAnswers
 from loadbalancer.proxy.head import fields
+from loadbalancer.proxy.request_head import Request, RequestReader
 from loadbalancer.routing.keys import KeyRule, key_finder
 from tests.unit.proxy.fast.messages import BROWSERS, heads
 from tests.unit.proxy.fast.rig import CLIENT, IDS, LIMITS, make_peer, read

@@ -7,9 +7,9 @@ from hpack.hpack import Decoder, Encoder
 
 from loadbalancer.proxy.fast.http2.client_side import Http2ClientSide
 from loadbalancer.proxy.fast.http2.frames import PREFACE
-from loadbalancer.proxy.fast.request_head import RequestReader
 from loadbalancer.proxy.head import Header
 from loadbalancer.proxy.limits import Limits
+from loadbalancer.proxy.request_head import RequestReader
 from tests.unit.proxy.fast.rig import IDS, LIMITS, make_peer
 
 DATA, HEADERS, PRIORITY, RST, SETTINGS, PUSH, PING, GOAWAY, WINDOW, CONTINUATION = range(10)

@@ -7,7 +7,7 @@ from loadbalancer.errors import (
     UpstreamGarbledError,
     UpstreamUnprocessedError,
 )
-from loadbalancer.proxy.fast.answer_head import UNKNOWN, Answered
+from loadbalancer.proxy.answer_head import UNKNOWN, Answered
 from loadbalancer.proxy.fast.http2.frames import PREFACE, ErrorCode
 from loadbalancer.proxy.fast.http2.replica_side import MAX_STREAMS, Http2ReplicaSide
 from loadbalancer.proxy.fast.http2.stream import WINDOW, Stream

@@ -14,9 +14,9 @@ from loadbalancer.proxy.fast.http2.fields import write_fields
 from loadbalancer.proxy.fast.http2.frames import MAX_FRAME, PREFACE
 from loadbalancer.proxy.fast.http2.side import SideState
 from loadbalancer.proxy.fast.http2.stream import WINDOW, Stream
-from loadbalancer.proxy.fast.request_head import Request
 from loadbalancer.proxy.head import Header
 from loadbalancer.proxy.limits import Limits
+from loadbalancer.proxy.request_head import Request
 from loadbalancer.settings import Settings
 from tests.fuzzing import mutated
 from tests.unit.proxy.fast.http2.frames import (

@@ -20,8 +20,6 @@ from loadbalancer.errors import (
     NotImplementedByUsError,
 )
 from loadbalancer.proxy.admin_paths import INITIALS, is_admin_target
-from loadbalancer.proxy.fast.peer import Peer
-from loadbalancer.proxy.fast.request_body import RequestBody
 from loadbalancer.proxy.forwarding import Identity, is_forwarding
 from loadbalancer.proxy.head import (
     by_name,
@@ -39,6 +37,8 @@ from loadbalancer.proxy.ids import Ids, trace_in
 from loadbalancer.proxy.limits import Limits
 from loadbalancer.proxy.logins import CREDENTIALS, STEP
 from loadbalancer.proxy.max_forwards import MAX_FORWARDS, pass_on
+from loadbalancer.proxy.peer import Peer
+from loadbalancer.proxy.request_body import RequestBody
 from loadbalancer.proxy.retry import IDEMPOTENCY_KEY, IDEMPOTENT
 
 ABSOLUTE_FORM: Final = re.compile(rb"https?://([^/?#]+)([/?].*)?", re.IGNORECASE | re.DOTALL)
