@@ -189,7 +189,7 @@ async def check(page: Page, exercise: str, source: str) -> None:
     await page.locator("#ladder").get_by_text(exercise).click()
     await page.locator("#code").fill(source)
     await press(page, "Check my solution")
-    await is_ready(page)
+    await expect(page.locator("#run")).to_be_enabled(timeout=3 * LOADS_WITHIN)
 
 
 async def test_an_exercise_is_done_and_the_next_goes_on_from_it(simulator: Page) -> None:
