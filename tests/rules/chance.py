@@ -41,6 +41,7 @@ UNSEEDED = "Random"
 
 EXCEPTIONS: Mapping[str, str] = {
     "loadbalancer/surroundings.py": "hands them out",
+    "loadbalancer/fleet/backends/guard.py": "a script that imports the standard library alone",
     "loadbalancer/cli/deployment.py": "a command at a terminal, in a process of its own",
     "loadbalancer/cli/status.py": "a command at a terminal, in a process of its own",
 }
