@@ -23,7 +23,7 @@ from tests.unit.proxy.fast.rig import CLIENT, IDS, Rig, Wire, rig
 GET = b"GET /x HTTP/1.1\r\nHost: x\r\n\r\n"
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
-REQUESTS = [*ALL_REQUESTS, *(GET[:-2] + line + b"\r\n\r\n" for line in LINES[9:29])]
+REQUESTS = [*ALL_REQUESTS, *(GET[:-2] + line + b"\r\n\r\n" for line in LINES[9:32])]
 ANSWERS = [
     *ALL_ANSWERS,
     CHUNKED + b"2\r\nok\r\n0\r\nX-Sum: 1\r\n\r\n",
