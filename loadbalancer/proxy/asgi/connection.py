@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import weakref
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any
@@ -22,6 +23,23 @@ from loadbalancer.proxy.peer import Peer
 
 PACKET = 16 * 1024
 """Maximum bytes that a turn of the loop takes of one connection."""
+
+
+class _Ended(asyncio.WriteTransport):
+    """Takes the place of a transport that has ended.
+
+    Hypercorn's objects refer to each other, so they wait for the garbage collector. The buffers of TLS must
+    not wait with them: they are large, and the collector does not count them.
+    """
+
+    def is_closing(self) -> bool:
+        return True
+
+    def can_write_eof(self) -> bool:
+        return False
+
+    def abort(self) -> None:
+        """Nothing is left to end."""
 
 
 class HypercornConnection(asyncio.StreamReaderProtocol):
@@ -56,7 +74,7 @@ class HypercornConnection(asyncio.StreamReaderProtocol):
     def _connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._writer, self.transport = writer, writer.transport
         tls = writer.get_extra_info("ssl_object")
-        self.peer = self.lane.peer_of(writer, self._source)
+        self.peer = self.lane.peer_of(weakref.proxy(writer), self._source)
         http2 = tls is not None and tls.selected_alpn_protocol() == "h2"
         self._speaker = Http2(self) if http2 else Http1(self)
         self._until = self.lane.now + (LINGER if self.lane.closing else self.lane.limits.idle_timeout)
@@ -149,14 +167,16 @@ class HypercornConnection(asyncio.StreamReaderProtocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         """End the requests in flight, because the client has gone."""
-        super().connection_lost(error)
-        self._until = math.inf
+        super().connection_lost(None)  # An error would be kept, with the frames that it passes.
+        self._until, self._ending = math.inf, True
         self.lane.forget(self)
         for stream in self._speaker.in_flight:
             stream.close()
-        for task in self._tasks:
-            self.lane.cancel(task)
+        while self._tasks:
+            self.lane.cancel(self._tasks.pop())
         self.login.close()
+        self.transport = _Ended()
+        self._writer = asyncio.StreamWriter(self.transport, self, None, asyncio.get_running_loop())
 
     def drain(self) -> None:
         """Accept no more requests, and end after those in flight.

@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import tracemalloc
+import weakref
 
 import pytest
 from structlog.testing import capture_logs
@@ -108,3 +109,30 @@ def test_the_log_tells_of_a_download_that_pauses_for_too_long(kind: str, http2: 
             assert "took nothing for 2 s (--idle-timeout)" in records[0]["reason"]
 
     run(main())
+
+
+@both_lanes
+@both_versions
+@pytest.mark.parametrize("answered", [False, True], ids=["in flight", "answered"])
+def test_the_transport_goes_with_its_connection(kind: str, http2: bool, answered: bool) -> None:
+    """With TLS it has large buffers, which must not wait for the garbage collector."""
+
+    async def main() -> None:
+        async with rig(lane=kind) as lane:
+            replica, client = lane.warm(), lane.client()
+            client.send(BEGIN + frames.headers(1) if http2 else GET)
+            await lane.settle()
+            if answered:
+                replica.send(OK)
+                await lane.settle()
+            client.lose(ConnectionResetError())
+            transport = weakref.ref(client)
+            del client.protocol, client
+            await pass_time(0.2)
+            assert transport() is None
+
+    gc.disable()
+    try:
+        run(main())
+    finally:
+        gc.enable()
