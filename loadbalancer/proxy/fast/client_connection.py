@@ -104,6 +104,9 @@ class ClientConnection(Client):
         try:
             if side.state is not IDLE and side.state is not HEAD:
                 self._go_on(data)
+            elif self.write_held and side.state is IDLE:
+                side.keep(data)  # see `next_request`
+                self.regulate()
             elif (request := self._read_request(data)) is not None:
                 self.resume(request)
         except Exception as error:
@@ -144,6 +147,8 @@ class ClientConnection(Client):
     def resume_writing(self) -> None:
         """The client takes bytes again."""
         self.hold(False)
+        if self.side.unread and not self.transport.is_closing() and (request := self.next_request()):
+            self.resume(request)
 
     # -- requests ------------------------------------------------------------------------------------------
 
@@ -198,8 +203,13 @@ class ClientConnection(Client):
             self.drain()
 
     def next_request(self) -> Request | None:
-        """Return the request that the client has sent already, behind the last one."""
+        """Return the request that the client has sent already, behind the last one.
+
+        It waits while the client takes no bytes, or answers of the load balancer itself would pile up.
+        """
         side = self.side
+        if self.write_held and side.unread:
+            return None
         request = self._read_request(side.unread) if side.state is IDLE else None
         if self.half_closed and (side.state is IDLE or side.state is HEAD):
             self._close()
@@ -399,7 +409,7 @@ class ClientConnection(Client):
 
         A new connection has some time for its first request, which may be on its way.
         """
-        if self.side.state is not IDLE:
+        if self.side.state is not IDLE or self.side.unread:
             return
         if self._served:
             self._close_when_taken()

@@ -133,7 +133,7 @@ class ClientSide(Http1Side):
         return part, trailers
 
     def keep(self, data: bytes) -> None:
-        """Take bytes in the state ANSWER. They stay unread."""
+        """Take bytes whose turn has not come. They stay unread."""
         self.unread += data
 
     def answered(self) -> None:

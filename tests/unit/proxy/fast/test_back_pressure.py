@@ -1,5 +1,7 @@
 """Back pressure: the lane reads from each side only as fast as the other side receives."""
 
+import pytest
+
 from tests.unit.proxy.fast.http2.frames import SETTINGS, frame
 from tests.unit.proxy.fast.rig import rig
 
@@ -129,4 +131,19 @@ async def test_a_body_waits_for_the_window_of_a_replica_with_http_2() -> None:
         client.send(bytes(200_000))
         await fast.settle()
         assert client.paused
+        client.lose()
+
+
+@pytest.mark.parametrize("lane", ["fast", "asgi"])
+async def test_our_own_answers_do_not_pile_up_for_a_client_that_takes_none(lane: str) -> None:
+    async with rig(lane=lane, private=["/x"]) as made:
+        client = made.client()
+        client.on_write = lambda _: client.protocol.pause_writing()
+        client.send(GET * 3)
+        await made.settle()
+        assert client.written.count(b"HTTP/1.1 404") == 1
+        client.on_write = None
+        client.protocol.resume_writing()
+        await made.settle()
+        assert (client.written.count(b"HTTP/1.1 404"), client.paused) == (3, False)
         client.lose()
