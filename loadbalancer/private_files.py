@@ -32,8 +32,10 @@ def write(file: Path, data: bytes) -> None:
 
 
 def make_folder(folder: Path) -> None:
-    """Make a folder that only its owner can open, unless it exists. May raise `OSError`."""
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    """Make a folder, and those missing above it, for their owner alone. May raise `OSError`."""
+    missing = [above for above in reversed(folder.parents) if not above.exists()]
+    for one in (*missing, folder):
+        one.mkdir(mode=0o700, exist_ok=True)
 
 
 def why_not(file: Path, error: OSError) -> str:

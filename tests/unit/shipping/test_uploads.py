@@ -57,3 +57,8 @@ def test_forgotten_uploads_go_when_another_begins(tmp_path: Path) -> None:
     uploads.add(recent, 0, compress(b"x"))
     uploads.add(blob_of([b"y"]), 0, compress(b"y"))
     assert (uploads.has(BLOB), uploads.has(recent)) == (False, True)
+
+
+def test_the_folder_for_state_is_private_also_if_an_upload_makes_it(tmp_path: Path) -> None:
+    Uploads(tmp_path / "state" / "uploads").add(BLOB, 0, compress(b"abcdef"))
+    assert (tmp_path / "state").stat().st_mode & 0o777 == 0o700
