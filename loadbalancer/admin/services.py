@@ -77,7 +77,7 @@ def add_service_routes(
         return success({"services": described, "mistakes": [*mistakes()], "retired": [*retired()]})
 
     @app.route("/lb/services/<name>", defaults={"rest": ""}, methods=["GET", "POST", "DELETE"])
-    @app.route("/lb/services/<name>/<path:rest>", methods=["GET", "POST", "DELETE"])
+    @app.route("/lb/services/<name>/<path:rest>", methods=["GET", "POST", "PUT", "DELETE"])
     @hide
     async def unknown(name: str, rest: str) -> Response:
         raise UnknownServiceError(f"there is no service '{name}': there are {', '.join(services)}")

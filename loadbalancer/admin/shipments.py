@@ -33,12 +33,12 @@ class Piece(Blob):
 
 def add_shipment_routes(app: Quart) -> None:
     """Add the routes to the admin application."""
-    uploads = Uploads(state_folder() / "uploads")
 
     @app.put("/lb/uploads/<digest>")
     @hide
     async def upload(digest: str) -> Response:
         piece = _read(Piece, {**request.args.to_dict(), "digest": digest})
+        uploads = _uploads()
         add = partial(uploads.add, piece, piece.offset, await request.body)
         request.body.clear()  # A request waits for the garbage collector, and hundreds would add up.
         return success({"received": await on_disk(uploads.folder, add)})
@@ -54,7 +54,7 @@ def add_shipment_routes(app: Quart) -> None:
         image = _read(Image, read_json(await request.body, example='{"config": …, "layers": […]}'))
         fleet = _open_fleet()
         named = {version.spec.image for version in fleet.ledger.plan.versions}
-        return success(vars(await fleet.image_loader().take(image, uploads, named)))
+        return success(vars(await fleet.image_loader().take(image, _uploads(), named)))
 
     @app.get("/lb/folders")
     @hide
@@ -65,7 +65,11 @@ def add_shipment_routes(app: Quart) -> None:
     @hide
     async def take_folder() -> Response:
         folder = _read(Folder, read_json(await request.body, example='{"listing": …}'))
-        return success(vars(await _open_fleet().folders().take(folder, uploads)))
+        return success(vars(await _open_fleet().folders().take(folder, _uploads())))
+
+
+def _uploads() -> Uploads:
+    return Uploads(state_folder() / "uploads", meant().service.name)
 
 
 def _open_fleet() -> Fleet:

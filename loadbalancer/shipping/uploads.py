@@ -15,6 +15,7 @@ from typing import IO, Annotated
 from pydantic import BaseModel, ConfigDict, Field
 
 from loadbalancer import private_files
+from loadbalancer.configuration import DEFAULT
 from loadbalancer.errors import LoadBalancerError
 from loadbalancer.shipping.disk import check_room
 from loadbalancer.surroundings import wall_time
@@ -75,9 +76,15 @@ def _decompress(body: bytes) -> bytes:
 
 
 class Uploads:
-    """The uploads in a folder. All methods block, and may raise `OSError`."""
+    """The uploads in a folder. All methods block, and may raise `OSError`.
 
-    def __init__(self, folder: Path) -> None:
+    Args:
+        folder: Has those of all services.
+        service: Whose they are. It removes what it has taken, while the same may be on its way to another.
+    """
+
+    def __init__(self, folder: Path, service: str = DEFAULT) -> None:
+        self._service = service
         self.folder = folder
 
     def add(self, blob: Blob, offset: int, body: bytes) -> int:
@@ -129,7 +136,7 @@ class Uploads:
             self._path(blob).unlink(missing_ok=True)
 
     def _path(self, blob: Blob) -> Path:
-        return self.folder / blob.digest.removeprefix("sha256:")
+        return self.folder / f"{blob.digest.removeprefix('sha256:')}.{self._service}"
 
     def _received(self, blob: Blob) -> int:
         try:

@@ -14,6 +14,7 @@ import pytest
 
 from loadbalancer.cli import transfer
 from loadbalancer.shipping.disk import RESERVE
+from loadbalancer.shipping.uploads import blob_of, compress
 from tests.bad_line import BadLine
 from tests.harness import LoadBalancer, eventually, loadbalancer
 from tests.unit.shipping.test_folders import git, write
@@ -214,6 +215,20 @@ def test_each_service_has_its_folders_until_it_is_forgotten(tmp_path: Path, site
         assert len([*root.glob("*/page")]) == 2
         succeeds(loadbalancer("forget", "b", "--url", url_of(lb)))
         assert not root.exists()
+
+
+def test_the_same_upload_for_two_services_at_once_reaches_both(site: Path) -> None:
+    write(site, {"lb.toml": "".join(f'[service.{n}]\nhost = "{n}"\nreplicas = 0\n' for n in "ab")})
+    listing = b'{"path": "empty", "kind": "folder"}'
+    blob = blob_of([listing])
+    with LoadBalancer("--config", str(site / "lb.toml"), replicas=None) as lb:
+        for name, status in (("a", 200), ("b", 200), ("unknown", 404)):
+            path = f"/lb/services/{name}/uploads/{blob.digest}?size={blob.size}&offset=0"
+            assert lb.call("PUT", path, compress(listing)).status == status
+        for name in "ab":
+            assert (
+                lb.call("POST", f"/lb/services/{name}/folders", {"listing": blob.model_dump()}).status == 200
+            )
 
 
 def test_a_first_copy_that_never_served_is_made_anew(site: Path) -> None:
