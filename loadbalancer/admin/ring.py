@@ -16,7 +16,7 @@ from loadbalancer.admin.meant import meant
 from loadbalancer.admin.queries import Count, read_query
 from loadbalancer.admin.responses import success
 from loadbalancer.admin.schemas import FailureAnswer, KeyPlace, RingAnswer, RingState, Share
-from loadbalancer.routing.ring import Ring
+from loadbalancer.routing.ring import Ring, RingPreset
 from loadbalancer.routing.snapshot import Snapshot
 from loadbalancer.settings import Settings
 from loadbalancer.tasks import gradually
@@ -75,12 +75,12 @@ class _Shares:
     KEPT = 32
 
     def __init__(self) -> None:
-        self._known: dict[tuple[str, tuple[int, ...]], dict[int, float]] = {}
+        self._known: dict[tuple[RingPreset, tuple[int, ...]], dict[int, float]] = {}
         self._busy = asyncio.Lock()
 
     async def of(self, ring: Ring) -> dict[int, float]:
         """Return the share of the slots of each member, by number."""
-        name = ring.preset.name, ring.numbers
+        name = ring.preset, ring.numbers
         async with self._busy:
             if name not in self._known:
                 *_, count = await gradually(ring.count_slots())

@@ -24,7 +24,7 @@ from loadbalancer.configuration import DEFAULT, ServiceSettings, after_restart
 from loadbalancer.control.basis import Basis, given_by, read_again
 from loadbalancer.control.keeper import Keeper, Start
 from loadbalancer.control.keepers import Keepers, named
-from loadbalancer.control.plan import Given, Plan, ServiceEntry
+from loadbalancer.control.plan import Given, Plan, ServiceEntry, by_name
 from loadbalancer.errors import BackendError, ClosingError, LoadBalancerError
 from loadbalancer.fleet.backends.base import Backend
 from loadbalancer.pacing import give_way
@@ -159,7 +159,7 @@ class Active:
         given = basis.given if basis.takes_over else basis.given_at_start
         fresh = basis.settings.fresh and not basis.takes_over
         await self._store.open()
-        plan = await self._erase() if fresh else await Plan.read(self._store)
+        plan = await self._all_retired() if fresh else await Plan.read(self._store)
         if plan is None and basis.takes_over:  # The load balancer before was of an earlier release.
             served = (one.service for one in basis.directory.services.values())
             services = tuple(ServiceEntry.of(service) for service in served if service.described)
@@ -177,20 +177,19 @@ class Active:
                 remedy="loadbalancer apply FILE brings other services; to begin anew: serve --fresh",
             )
         await self._keepers.begin(plan, Start(serving, fresh))
+        for name in plan.retired if fresh else ():  # Only now, so that a start that fails removes nothing.
+            if name in self._plan.retired:
+                await self._keepers.forget(name)
         basis.on_given = self._given
         if basis.given is not None and basis.given is not given:  # A SIGHUP has come meanwhile.
             self._given(basis.given)
 
-    async def _erase(self) -> Plan:
-        """Remove all of the services that the options do not have, and return an empty plan."""
+    async def _all_retired(self) -> Plan:
+        """Return a plan that has only the names of the former services, so that they can be forgotten."""
         former = Plan()
         with suppress(BackendError):  # One that is damaged is a reason to begin anew.
             former = await Plan.read(self._store) or former
-        stay = {service.name for service in self._basis.configuration.services if service.described}
-        for name in (*former.retired, *(service.name for service in former.services)):
-            if name not in stay:
-                await self._keepers.erase(name)
-        return Plan()
+        return Plan(retired=tuple(sorted({*former.retired, *by_name(former.services)})))
 
     # -- the term ------------------------------------------------------------------------------------
 

@@ -7,6 +7,8 @@ from collections.abc import Callable, Collection
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
 
+import structlog
+
 from loadbalancer.admin.recorder import Recorder
 from loadbalancer.backoff import doublings
 from loadbalancer.configuration import DEFAULT, ServiceSettings
@@ -28,13 +30,15 @@ from loadbalancer.fleet.timing import Timing
 from loadbalancer.fleet.token import FleetToken
 from loadbalancer.option_types import parse_statuses, parse_weights
 from loadbalancer.proxy.directory import snapshots
-from loadbalancer.routing.ring import capacity
+from loadbalancer.routing.ring import capacity, preset_of
 from loadbalancer.settings import Settings
 from loadbalancer.surroundings import wall_time
 from loadbalancer.telemetry.events import EventStream
 
 PAUSE, LONGEST_PAUSE = 1.0, 60.0
 """Seconds before a step that has failed is tried again; doubled for each."""
+
+log = structlog.get_logger("loadbalancer")
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +61,7 @@ class Keeper:
     def __init__(
         self, entry: ServiceEntry, basis: Basis, make_backend: Callable[[ServiceSettings], Backend]
     ) -> None:
-        settings, rng = entry.settings(basis.settings), basis.rng
+        settings, rng = _settings(entry, basis.settings), basis.rng
         self.service = service = entry.service(settings)
         """The options and the addresses in force."""
         self.options = entry.options
@@ -185,7 +189,7 @@ class Keeper:
     async def bring(self, entry: ServiceEntry) -> None:
         """Begin with options, or come to them. If that is not possible, the former ones stay."""
         fleet, deployer = self.fleet, self.fleet.deployer
-        settings = entry.settings(self._whole)
+        settings = _settings(entry, self._whole)
         options, last = fleet_options(settings, self._rng), deployer.describe().id
         await self._equip(settings)
         try:
@@ -281,6 +285,18 @@ def fleet_options(settings: Settings, rng: random.Random) -> FleetOptions:
         before=settings.before or "",
         copies_state=bool(settings.members_path),
     )
+
+
+def _settings(entry: ServiceEntry, whole: Settings) -> Settings:
+    """Return the options of a service. The plan has the text of its ring, but not what that imports."""
+    settings = entry.settings(whole)
+    try:
+        preset_of(settings.ring)
+    except ValueError as error:
+        remedy = "the default ring stands in until the file is mended and applied"
+        log.error("the kept ring does not run", service=entry.name, reason=str(error), remedy=remedy)
+        return settings.model_copy(update={"ring": "default"})
+    return settings
 
 
 def _sum(one: Demand, other: Demand) -> Demand:

@@ -125,13 +125,9 @@ class Keepers:
         self.ledger.plan.check_retired(name)
         async with self._locks[name]:
             self.ledger.plan.check_retired(name)
-            await self.erase(name)
+            await self._make(ServiceEntry(name=name)).retire(forget=True)
             await self.ledger.edit(lambda plan: plan.left({name: False}))
         log.info("service forgotten", service=name)
-
-    async def erase(self, name: str) -> None:
-        """Remove all that is left of a service without a keeper."""
-        await self._make(ServiceEntry(name=name)).retire(forget=True)
 
     async def end(self, *, keep: bool, deposed: bool) -> None:
         """End all keepers; see `Fleet.close`."""

@@ -10,6 +10,7 @@ import pytest
 from loadbalancer.cli.sources import SettingsError
 from loadbalancer.configuration import MOST_SERVICES
 from loadbalancer.errors import BackendError
+from loadbalancer.routing.ring import preset_of
 from tests.unit.control.rig import World, scenario, table
 from tests.unit.fleet.fakes import now, pass_time
 
@@ -118,6 +119,44 @@ async def test_a_fresh_start_begins_with_the_options(world: World, how: str) -> 
     assert world.running() == {"shop": ["shop:1"]}
     assert {name for name, engine in world.engines.items() if engine.document} == {"shop", "_plan"}
     assert (await world.answer("DELETE", "/lb/deploy"))[0] == 400
+
+
+@scenario
+async def test_a_fresh_start_that_fails_removes_nothing(world: World) -> None:
+    await world.start(SHOP + BLOG)
+    await world.call("POST", "/blog/deploy", {"image": "blog:2", "bake": 0})
+    await world.rest()
+    with pytest.raises(BackendError, match="service shop"):
+        await world.restart("kill", table("shop", before="9", before_timeout=1), fresh=True)
+    await world.restart("kill", SHOP + BLOG)
+    assert world.running() == {"shop": ["shop:1"], "blog": ["blog:2"]}
+
+
+@scenario
+async def test_the_shares_follow_an_edited_ring(world: World) -> None:
+    ring = world.file.with_name("my.py")
+    await world.start(SHOP)
+    for apart, peak in ((256, 1.0), (128, 1.5)):
+        ring.write_text(f"VIRTUAL_SERVERS = 1\ndef hash_point(i, j): return {apart} * i")
+        await world.apply(table("shop", ring=str(ring), replicas=2))
+        await world.rest()
+        assert (await world.call("GET", "/shop/ring"))["peak_to_mean"] == peak
+
+
+@scenario
+async def test_a_kept_ring_that_no_longer_runs_prevents_no_start(world: World) -> None:
+    ring, needed = world.file.with_name("my.py"), world.file.with_name("needed")
+    needed.touch()
+    ring.write_text(f"open({str(needed)!r}).close()\ndef hash_key(r): return r")
+    await world.start(table("shop", ring=str(ring)))
+    await world.apply(table("shop", ring=str(ring)) + table("blog", ring=str(ring)))
+    needed.unlink()
+    ring.write_text("def hash_key(r): return r")
+    preset_of.cache_clear()  # as in a new process
+    await world.restart("kill")
+    for name, in_force in (("shop", "my.py"), ("blog", "default")):
+        assert (await world.ask(name), (await world.call("GET", f"/{name}/ring"))["ring"]) == (name, in_force)
+    assert "needed" in world.events("the kept ring does not run")[-1]["reason"]
 
 
 @every_restart
