@@ -9,6 +9,7 @@ from quart_schema.validation import DataSource
 from werkzeug.routing import Rule
 from werkzeug.routing.converters import BaseConverter
 
+from loadbalancer.admin.bodies import UPLOADS
 from loadbalancer.admin.changes import HOSTNAME
 from loadbalancer.admin.guard import is_open
 from loadbalancer.admin.schemas import FailureAnswer
@@ -62,7 +63,7 @@ class Provider(OpenAPIProvider):
         return {**body, "required": bool(model_required(model))}, definitions
 
     def build_path_parameter(self, name: str, converter: BaseConverter) -> dict[str, Any]:
-        """Build the parameter of a path: they are all hostnames."""
+        """Build the parameter of a path: a hostname, but see `_describe_upload`."""
         parameter = super().build_path_parameter(name, converter)
         return {**parameter, "schema": {"type": "string", "maxLength": 253, "pattern": HOSTNAME}}
 
@@ -88,7 +89,19 @@ class Provider(OpenAPIProvider):
                         {**each, "required": False} if each["in"] == "query" else each
                         for each in operation["parameters"]
                     ]
+                if rule.rule.startswith(UPLOADS):
+                    _describe_upload(operation)
         return self._paths.setdefault(name, (paths, {**components, **more}))
+
+
+def _describe_upload(operation: dict[str, Any]) -> None:
+    """Its model has the digest of the path beside the query, and its body is no JSON."""
+    fields = [each for each in operation["parameters"] if each["in"] == "query"]
+    operation["parameters"] = [
+        {**each, "in": "path"} if each["name"] == "digest" else each for each in fields
+    ]
+    piece = {"schema": {"type": "string", "format": "binary"}}
+    operation["requestBody"] = {"required": True, "content": {"application/octet-stream": piece}}
 
 
 def model_required(model: Any) -> set[str]:

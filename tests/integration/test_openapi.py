@@ -19,6 +19,12 @@ expected-statuses = [400, 401, 403, 404, 405, 413, 414, 429, 431]
 [checks.positive_data_acceptance]
 # 400: much depends on the fleet, such as the names that are in use.
 expected-statuses = ["2xx", 400, 409, 413, 414]
+
+[[operations]]
+# 422: no schema can say that a piece is gzip, or that a digest names an upload.
+include-path-regex = "^/lb/(uploads|folders)"
+checks.positive_data_acceptance.expected-statuses = ["2xx", 400, 413, 414, 422]
+checks.negative_data_rejection.expected-statuses = [400, 404, 405, 413, 414, 422, 431]
 """
 SKIPPED = "/lb/(logs|deploy)$"
 """`/lb/logs` may go on for ever, and a deployment would run any text as a program."""

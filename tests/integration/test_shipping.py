@@ -256,6 +256,8 @@ def test_mistakes_get_a_sentence(site: Path) -> None:
         for request in ({"folder": ".."}, {"folder": "20200101-000000-00000000"}, {"image_id": "x"}):
             assert lb.call("POST", "/lb/deploy", request).status == 400
         assert lb.call("PUT", "/lb/uploads/..?size=1&offset=0", b"").status == 400
+        described = lb.call("GET", "/lb/openapi.json").json["paths"]
+        assert {"/lb/uploads/{digest}", "/lb/images", "/lb/folders"} < {*described}
         assert len(versions(lb)) == 1
     assert "is for processes" in loadbalancer("serve", "--backend", "docker", "--folder", ".").stderr
 
