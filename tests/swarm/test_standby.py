@@ -28,7 +28,7 @@ def changes(anchor: Anchor, since: float) -> dict[str, list[str]]:
 
 def test_another_load_balancer_takes_the_services_over(anchor: Anchor) -> None:
     active = SwarmLoadBalancer(anchor, "--standby", replicas=2)
-    other = SwarmLoadBalancer(anchor, "--standby", replicas=0)
+    other = SwarmLoadBalancer(anchor, "--standby", "--replicas", "2", replicas=0)  # Another N would come out.
     with active, other:
         other.wait_for("standing by")
         eventually(
