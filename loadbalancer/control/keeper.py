@@ -212,7 +212,9 @@ class Keeper:
     def note(self, error: LoadBalancerError | None, *, again: bool = False) -> None:
         """Note how a step has ended, and whether it is tried again by itself if it has failed."""
         self.error, self._again = error, math.inf
-        if error is not None and again:
+        if error is None:
+            self._pauses = doublings(PAUSE, LONGEST_PAUSE)
+        elif again:
             self._again = asyncio.get_running_loop().time() + next(self._pauses)
 
     def at(self, entry: ServiceEntry) -> ServiceSettings:

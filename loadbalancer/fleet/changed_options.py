@@ -73,6 +73,16 @@ def to_deploy(plan: FleetPlan, options: ServiceSpec) -> ServiceSpec | None:
     return changed if differing(newest.spec, changed) else None
 
 
+def settled(plan: FleetPlan, options: ServiceSpec, old: ServiceSpec, new: ServiceSpec) -> ServiceSpec:
+    """Return the options that count as brought out after a deployment from `old` to `new`.
+
+    A deployment by hand overrules the changed options that it touches. The others still have to come out.
+    """
+    told = plan.bringing or plan.told or options
+    with_the_others = apply(old, new, apply(told, options, new))
+    return apply(with_the_others, new, options) if differing(new, with_the_others) else options
+
+
 def noted(plan: FleetPlan, options: ServiceSpec) -> FleetPlan:
     """Return the plan with options for which nothing has to be deployed."""
     last = plan.deployment

@@ -340,8 +340,9 @@ class Deployer:
                 raise BadRequestError(str(error)) from None
 
         def deploy(plan: FleetPlan) -> FleetPlan:
-            progress, options = deployment.progress(self._now()), self._board.options.service
-            return self._with_facts(plan).deploying(progress, options, deployment.old, deployment.new)
+            plan, old, new = self._with_facts(plan), deployment.old, deployment.new
+            options = changed_options.settled(plan, self._board.options.service, old.spec, new.spec)
+            return plan.deploying(deployment.progress(self._now()), options, old, new)
 
         try:
             await first_of(deployment.withdrawn, work=find_image())
