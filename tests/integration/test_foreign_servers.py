@@ -49,7 +49,7 @@ def test_pythons_own_http_server(www: Path) -> None:
 def test_a_server_that_knows_no_heartbeat_is_alive_all_the_same(www: Path) -> None:
     command = f"{sys.executable} -m http.server --bind 127.0.0.1 --directory {www} $PORT"
     beats = ("--heartbeat-interval", "0.05", "--heartbeat-timeout", "60")
-    with LoadBalancer("--command", command, *beats, replicas=1) as lb:
+    with LoadBalancer("--command", command, *beats, "--log-level", "debug", replicas=1) as lb:
         eventually(lambda: str(lb.records).count("GET /heartbeat") > 10, "the server has logged heartbeats")
         assert lb.call("GET", "/").status == 200
         assert lb.state()["Server-1"]["missed"] == 0
