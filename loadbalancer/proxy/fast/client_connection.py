@@ -104,7 +104,7 @@ class ClientConnection(Client):
         try:
             if side.state is not IDLE and side.state is not HEAD:
                 self._go_on(data)
-            elif self.write_held and side.state is IDLE:
+            elif self.write_held and self._served and side.state is IDLE:
                 side.keep(data)  # see `next_request`
                 self.regulate()
             elif (request := self._read_request(data)) is not None:
