@@ -107,13 +107,13 @@ lock: $(VENV)/.installed-dev ## resolve the dependencies of pyproject.toml into 
 	echo hatchling | $(UV) pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-header --no-annotate - \
 		--output-file requirements-build.lock
 	$(UV) pip compile --quiet --universal --fork-strategy fewest --python-version 3.11 --generate-hashes \
-		--no-header pyproject.toml --output-file requirements.lock
+		--no-header --extra http3 pyproject.toml --output-file requirements.lock
 	$(UV) pip compile --quiet --universal --fork-strategy fewest --python-version 3.11 --generate-hashes \
 		--no-header --extra bookings --extra cluster --constraint requirements.lock pyproject.toml \
 		--output-file requirements-server.lock
 	$(UV) pip compile --quiet --universal --fork-strategy fewest --python-version 3.11 --generate-hashes \
-		--no-header --extra bookings --extra cluster --extra test --extra analysis --constraint requirements-server.lock \
-		--constraint requirements-build.lock pyproject.toml --output-file requirements-dev.lock
+		--no-header --extra http3 --extra bookings --extra cluster --extra test --extra analysis --constraint requirements.lock \
+		--constraint requirements-server.lock --constraint requirements-build.lock pyproject.toml --output-file requirements-dev.lock
 
 clean: ## remove the environment and every cache
 	rm -rf $(VENV) build *.egg-info .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache .coverage
@@ -133,7 +133,7 @@ $(VENV)/.installed: requirements-build.lock requirements.lock pyproject.toml | $
 	@$(SYNC) --no-build-isolation --editable .
 	@touch $@
 
-# Each lock file has everything of the one before, with the same versions.
+# Each lock file has the same versions as the one before.
 $(VENV)/.installed-server: requirements-server.lock $(VENV)/.installed
 	@$(SYNC) --require-hashes -r requirements-server.lock
 	@touch $@

@@ -19,6 +19,8 @@ services:
       LB_TLS_LOCAL:
       LB_HTTP_PORT:
       LB_HSTS:
+      LB_HTTP3:
+      LB_HTTP3_PORT:
       LB_ACME_EMAIL:
       LB_ACME_HOST: # one value a line
       LB_ACME_DIRECTORY:

@@ -74,6 +74,15 @@ class Settings(ServiceOptions):
         le=63_072_000,
         description="seconds for which browsers come by HTTPS alone (Strict-Transport-Security); 0: unset",
     )
+    http3: bool = Field(
+        False, description="HTTPS clients may also use HTTP/3, on UDP of the same port; needs the extra http3"
+    )
+    http3_port: int = Field(
+        0,
+        ge=0,
+        le=65535,
+        description="port for HTTP/3 that clients know (Alt-Svc), if another one is published; 0: --port",
+    )
     acme_email: Email = Field(
         "",
         description="address for an account at a certificate authority, whose terms of service it accepts; "
@@ -335,7 +344,7 @@ class Settings(ServiceOptions):
 
 SHARED = frozenset(
     (
-        *("tls_local", "acme_profile"),
+        *("tls_local", "acme_profile", "http3", "http3_port"),
         *("http_port", "acme_email", "acme_host", "acme_directory", "acme_root", "acme_folder"),
         *("host", "port", "tls_cert", "tls_key", "backend", "fleet", "standby", "lane", "workers"),
         *("admin_paths", "trusted_proxies", "proxy_protocol", "via", "head_timeout", "idle_timeout"),

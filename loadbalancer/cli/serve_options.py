@@ -27,7 +27,7 @@ USUAL = {
 TOPICS = {
     "replicas": "command folder replicas env* backend before* drain-* stop-* on-exit fresh upstream-* "
     "members-*",
-    "https": "tls-* acme-* http-port hsts",
+    "https": "tls-* acme-* http-port hsts http3*",
     "health": "heartbeat-* max-fail-count start-* busy-* eject-* slow-start",
     "routing": "policy weights ring load-factor hash-on sticky",
     "scaling": "*-replicas target-* *-window sleep-* wake-*",

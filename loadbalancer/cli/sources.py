@@ -293,6 +293,7 @@ def _check_https(settings: Settings, origin: Origin) -> None:
         ("tls_key", "tls_cert"),
         ("acme_profile", "acme_email"),
         ("acme_root", "acme_email"),
+        ("http3_port", "http3"),
     ):
         if getattr(settings, given) and not getattr(settings, needed):
             raise SettingsError(f"{origin(given)}: has no effect without {option_name(needed)}")
@@ -310,6 +311,12 @@ def _check_https(settings: Settings, origin: Origin) -> None:
         raise SettingsError(f"{origin('http_port')}: has no effect without HTTPS: --acme-email or --tls-cert")
     if settings.http_port == settings.port:
         raise SettingsError(f"{origin('http_port')}: {settings.port} is the port for HTTPS already")
+    if settings.http3 and not settings.https:
+        raise SettingsError(f"{origin('http3')}: needs HTTPS: --acme-email, --tls-cert or --tls-local")
+    if settings.http3 and settings.lane == "asgi":
+        raise SettingsError(f"{origin('http3')}: needs the fast lane, not --lane asgi")
+    if settings.http3 and settings.proxy_protocol:
+        raise SettingsError(f"{origin('http3')}: UDP has no PROXY header, which --proxy-protocol requires")
 
 
 def read_file(path: Path | None) -> dict[str, Any]:

@@ -18,7 +18,7 @@ ROOMS = sorted(str(file.parent.relative_to(ROOT)) for file in ROOT.glob("loadbal
 
 def test_the_page_of_options_lists_each_with_its_default() -> None:
     rows = re.findall(
-        r"^\| `(--[a-z-]+)` \| ([^|]+?) \|", (ROOT / "docs" / "options.md").read_text(), re.MULTILINE
+        r"^\| `(--[a-z0-9-]+)` \| ([^|]+?) \|", (ROOT / "docs" / "options.md").read_text(), re.MULTILINE
     )
     defaults = {option_name(name): field.default for name, field in Settings.model_fields.items()}
     told = {"None": "unset", "": "unset", "()": "unset", "False": "off"}
@@ -28,7 +28,9 @@ def test_the_page_of_options_lists_each_with_its_default() -> None:
 
 
 def test_the_compose_file_passes_every_option_on() -> None:
-    passed = set(re.findall(r"^      (LB_[A-Z_]+):", (ROOT / "docker-compose.yml").read_text(), re.MULTILINE))
+    passed = set(
+        re.findall(r"^      (LB_[A-Z0-9_]+):", (ROOT / "docker-compose.yml").read_text(), re.MULTILINE)
+    )
     fixed = {"LB_HOST", "LB_PORT"}  # the image's own; LB_PUBLISH says where they appear
     assert passed == {environment_name(name) for name in Settings.model_fields} - fixed
 

@@ -86,7 +86,7 @@ def test_the_commands_of_the_manual_have_the_options_that_it_shows() -> None:
     for page in PAGES:
         text = re.sub(r"\\\n\s*", " ", page.read_text())
         for name, rest in re.findall(r"\bloadbalancer ([a-z]+)( [^`\n]*)", text):
-            shown = re.findall(r"(?<=\s)--?[a-z][a-z-]*", re.sub(r"'[^']*'|\"[^\"]*\"|\s#.*", "", rest))
+            shown = re.findall(r"(?<=\s)--?[a-z][a-z0-9-]*", re.sub(r"'[^']*'|\"[^\"]*\"|\s#.*", "", rest))
             wrong += [(page.name, name, option) for option in shown if option not in options.get(name, ())]
     assert not wrong
 
