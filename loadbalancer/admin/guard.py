@@ -24,7 +24,7 @@ from loadbalancer.admin.cross_site import check_own_page, check_site, is_change
 from loadbalancer.admin.exposure import LONG_TOKEN
 from loadbalancer.admin.responses import success
 from loadbalancer.admin.schemas import FailureAnswer, SentenceAnswer, SessionAnswer
-from loadbalancer.admin.session import COOKIE, LIFETIME, Attempts, Sessions
+from loadbalancer.admin.session import COOKIE, LIFETIME, Sessions, WrongTokens
 from loadbalancer.errors import BadRequestError, TooManyAttemptsError, UnauthorizedError
 from loadbalancer.settings import state_folder
 from loadbalancer.surroundings import new_token, precise_time, wall_time
@@ -65,7 +65,7 @@ The address is empty if a lane has passed the request on, which names its own pe
 
 
 @dataclass(frozen=True, slots=True)
-class Peer:
+class DirectPeer:
     """A peer that is taken for the client. This is an `Identify` for an application without proxies."""
 
     headers: Iterable[tuple[bytes, bytes]]
@@ -96,7 +96,7 @@ class Guard:
             if token
             else None
         )
-        self._attempts = Attempts(precise_time)
+        self._attempts = WrongTokens(precise_time)
         self._identify = identify
         self._wrong_tokens = BoundedLog(log.warning, "admin token refused", most=10)
         self._changes = BoundedLog(log.info, "change requested", most=100)

@@ -19,14 +19,14 @@ from loadbalancer.routing.snapshot import SnapshotSource
 
 
 @dataclass(frozen=True, slots=True)
-class Health:
+class Readiness:
     """Whether requests can be served, and the same in words."""
 
     serves: bool
     sentence: str
 
 
-def health_of(source: SnapshotSource, trouble: str = "") -> Health:
+def health_of(source: SnapshotSource, trouble: str = "") -> Readiness:
     """Return the health of one service.
 
     Args:
@@ -36,28 +36,30 @@ def health_of(source: SnapshotSource, trouble: str = "") -> Health:
     snapshot = source.snapshot
     if snapshot.upstreams and snapshot.paused:
         left = max(0.0, snapshot.paused_until - asyncio.get_running_loop().time())
-        return Health(True, f"paused: requests wait, at most {left:.0f} s more")
+        return Readiness(True, f"paused: requests wait, at most {left:.0f} s more")
     if snapshot.busy:
-        return Health(True, "busy: all replicas work on long requests, and others wait")
+        return Readiness(True, "busy: all replicas work on long requests, and others wait")
     if snapshot.upstreams:
-        return Health(True, f"serving; no replica can be replaced: {trouble}" if trouble else "serving")
+        return Readiness(True, f"serving; no replica can be replaced: {trouble}" if trouble else "serving")
     if source.asleep and not trouble:
-        return Health(True, "asleep: a request wakes the service")
-    return Health(False, f"no replica is in rotation: {trouble}" if trouble else "no replica is in rotation")
+        return Readiness(True, "asleep: a request wakes the service")
+    return Readiness(
+        False, f"no replica is in rotation: {trouble}" if trouble else "no replica is in rotation"
+    )
 
 
-def together(services: Sequence[Health]) -> Health:
+def together(services: Sequence[Readiness]) -> Readiness:
     """Return the health of one service or more. It names none, because it is told without the token."""
     serving = [one for one in services if one.serves]
     if len(serving) in (0, len(services)):
         return services[0]
     down = len(services) - len(serving)
-    return Health(True, f"{serving[0].sentence}; {down} of {len(services)} services cannot be served")
+    return Readiness(True, f"{serving[0].sentence}; {down} of {len(services)} services cannot be served")
 
 
 def add_health(
     app: Quart,
-    services: Callable[[], Sequence[Health]],
+    services: Callable[[], Sequence[Readiness]],
     role: str,
     examine: Callable[[], Condition] | None = None,
 ) -> None:

@@ -8,7 +8,7 @@ import structlog
 
 from loadbalancer.admin.condition import CRASHES_WITHIN, Condition, Facts, Fault, State, judge
 from loadbalancer.fleet.fleet import Fleet
-from loadbalancer.fleet.load import Load
+from loadbalancer.fleet.load import ReportedLoad
 from loadbalancer.fleet.replica import Replica
 from loadbalancer.telemetry.rates import WINDOW, Rates
 from loadbalancer.telemetry.tallies import Failure, Tallies
@@ -50,7 +50,7 @@ class Lookout:
         """Count crashes: see `board.Observer`. Starts that fail in a row are one."""
         if event == "hung" or (event == "down" and replica.downs == 1):
             self._crashes[replica.hostname] = [*self._recent_crashes(replica), self._clock()]
-        elif event in ("replaced", "gone") or (event == "up" and replica.version != replica.fallen):
+        elif event in ("replaced", "gone") or (event == "up" and replica.version != replica.failed_version):
             self._crashes.pop(replica.hostname, None)
         if event in ("up", "replaced") and self._tallies.failures:
             self._over = self._tallies.failures[-1]
@@ -111,7 +111,7 @@ class Lookout:
         )
 
     def _fault(self, replica: Replica, reason: str) -> Fault:
-        is_out = not replica.serves and replica.load is not Load.BUSY
+        is_out = not replica.serves and replica.load is not ReportedLoad.BUSY
         return Fault(replica.hostname, reason, is_out, len(self._recent_crashes(replica)))
 
     def _recent_crashes(self, replica: Replica) -> list[float]:

@@ -113,7 +113,7 @@ class Sessions:
                 (self._folder / name).unlink(missing_ok=True)
 
 
-class Attempts:
+class WrongTokens:
     """Bounds the wrong tokens of each client address: a burst, then one in `REGAINED_EACH` seconds.
 
     Addresses of one IPv6 /64 count as one, because one client has all of them.

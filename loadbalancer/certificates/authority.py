@@ -39,7 +39,7 @@ _FAILURES = (errors.Error, JoseError, OSError, ValueError, LookupError, TypeErro
 """What the library raises if an answer does not come, is a refusal, or has another form."""
 
 Show = Callable[[Challenge, str, bytes], AbstractContextManager[None]]
-"""Shows the authority a proof for the duration of a `with` block: see `Folder.proof`."""
+"""Shows the authority a proof during a `with` block: see `CertificateFolder.proof`."""
 
 
 @challenges.ChallengeResponse.register

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from loadbalancer.certificates.standing import Standing
+from loadbalancer.certificates.standing import CertificateFacts
 from loadbalancer.settings import Settings
 from loadbalancer.tls import CertificateError, KeyPair
 
@@ -21,7 +21,7 @@ class ByHand:
     def __init__(self, settings: Settings) -> None:
         self._files = dict(zip(settings.tls_cert, settings.tls_key, strict=True))
         self._good: dict[str, Usable] = {}
-        self.faults: dict[str, str] = {}
+        self.troubles: dict[str, str] = {}
         """Why pairs could not be used when they were read last, by the file of the certificate."""
         self.read()
 
@@ -32,23 +32,23 @@ class ByHand:
 
     def read(self) -> None:
         """Read all files again."""
-        self.faults = {}
+        self.troubles = {}
         for cert, key in self._files.items():
             from loadbalancer.certificates.held import load  # plain HTTP does without `cryptography`
 
             try:
                 self._good[cert] = load(KeyPair.read(cert, key))
             except CertificateError as error:
-                self.faults[cert] = str(error)
+                self.troubles[cert] = str(error)
 
-    def standings(self) -> Iterator[Standing]:
+    def standings(self) -> Iterator[CertificateFacts]:
         """Yield what is known of each."""
         for file in self._files:
-            good, fault = self._good.get(file), self.faults.get(file, "")
+            good, trouble = self._good.get(file), self.troubles.get(file, "")
             hosts, validity = (sorted(good.names), good.validity) if good is not None else ([], None)
-            yield Standing(file, hosts, "file", validity, fault)
+            yield CertificateFacts(file, hosts, "file", validity, trouble)
 
 
 def mistakes(settings: Settings) -> list[str]:
     """Say in words which of the certificates that options name cannot be used."""
-    return list(ByHand(settings).faults.values())
+    return list(ByHand(settings).troubles.values())

@@ -9,8 +9,8 @@ import ssl
 from collections.abc import Sequence
 
 from loadbalancer.certificates import pem
-from loadbalancer.certificates.folder import Folder
-from loadbalancer.certificates.held import Held, Usable, load
+from loadbalancer.certificates.folder import CertificateFolder
+from loadbalancer.certificates.held import HeldCertificates, Usable, load
 from loadbalancer.certificates.schedule import Challenge, hosts_in
 from loadbalancer.hostnames import canonical, covers, is_address
 from loadbalancer.surroundings import wall_time
@@ -33,7 +33,7 @@ class CertificateByName(Certificate):
         addresses: The subject for clients that name no host; empty: there is none.
     """
 
-    def __init__(self, pairs: Sequence[KeyPair], held: Held | None, addresses: str = "") -> None:
+    def __init__(self, pairs: Sequence[KeyPair], held: HeldCertificates | None, addresses: str = "") -> None:
         untrusted = pem.self_signed("localhost", wall_time)
         self._untrusted = KeyPair(untrusted, untrusted)
         """For clients that name no host, such as health checks, if there is no other."""
@@ -92,7 +92,7 @@ class CertificateByName(Certificate):
         # One with the name itself precedes a wildcard.
         return max(fitting, key=lambda one: subject in one.names, default=None)
 
-    def _for_proofs(self, folder: Folder) -> ssl.SSLContext:
+    def _for_proofs(self, folder: CertificateFolder) -> ssl.SSLContext:
         """Make the context for an authority that looks for a proof."""
         context = new_context(self._untrusted, [PROOF])
 

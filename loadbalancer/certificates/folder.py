@@ -38,7 +38,7 @@ class FolderError(Exception):
     """The folder cannot be used. The text names the file and the reason."""
 
 
-class Folder:
+class CertificateFolder:
     """The files of one folder.
 
     Args:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import structlog
 
 from loadbalancer.certificates import pem
-from loadbalancer.certificates.folder import Folder
+from loadbalancer.certificates.folder import CertificateFolder
 from loadbalancer.certificates.schedule import Validity, hosts_in
 from loadbalancer.hostnames import covers
 from loadbalancer.tls import CertificateError, KeyPair, ServerContext, new_context
@@ -57,23 +57,23 @@ class _File:
         path: Where it is.
         good: Its last good content; None: there was none.
         version: Identifies that content; empty: the file does not have it any more.
-        fault: Why it cannot be used, as the log has said; empty: it can, or it is gone.
+        trouble: Why it cannot be used, as the log has said; empty: it can, or it is gone.
     """
 
     path: str
     good: Usable | None = None
     version: tuple[int, ...] = ()
-    fault: str = ""
+    trouble: str = ""
 
 
-class Held:
+class HeldCertificates:
     """The certificates of a folder, as this process has them.
 
     Args:
         folder: The folder.
     """
 
-    def __init__(self, folder: Folder) -> None:
+    def __init__(self, folder: CertificateFolder) -> None:
         self.folder = folder
         self._files: dict[str, _File] = {}
 
@@ -100,10 +100,10 @@ class Held:
             try:
                 file.good = load(KeyPair.read_both(file.path), subject)
             except CertificateError as error:
-                if file.fault != str(error):
+                if file.trouble != str(error):
                     in_use = "the last good one" if file.good is not None else "none"
                     log.error("certificate not usable", host=subject, reason=str(error), in_use=in_use)
-                file.version, file.fault = (), str(error)
+                file.version, file.trouble = (), str(error)
             else:
-                file.version, file.fault = version, ""
+                file.version, file.trouble = version, ""
         return file.good

@@ -6,7 +6,7 @@ The root stays, so a browser has to learn it only once, whichever hosts follow.
 from dataclasses import dataclass
 
 from loadbalancer.certificates import pem
-from loadbalancer.certificates.folder import Folder
+from loadbalancer.certificates.folder import CertificateFolder
 from loadbalancer.certificates.schedule import DAY, Advice, NotIssuedError, hosts_in
 from loadbalancer.surroundings import WallClock
 
@@ -26,7 +26,7 @@ class LocalAuthority:
         clock: Tells the time.
     """
 
-    folder: Folder
+    folder: CertificateFolder
     clock: WallClock
 
     def issue(self, subject: str, failures: int, present: bytes = b"") -> bytes:

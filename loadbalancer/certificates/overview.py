@@ -11,7 +11,7 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from loadbalancer.certificates.by_hand import ByHand
-from loadbalancer.certificates.standing import CertificateState, Standing, State
+from loadbalancer.certificates.standing import CertificateFacts, CertificateState, State
 from loadbalancer.surroundings import WallClock, wall_time
 from loadbalancer.tls import Certificate
 
@@ -72,8 +72,8 @@ class Certificates(Collector):
             self._by_hand.read()
             self.in_use.renew(self._by_hand.pairs)
             for one in self._by_hand.standings():
-                if one.fault:
-                    log.error("certificate not reloaded", reason=one.fault)
+                if one.trouble:
+                    log.error("certificate not reloaded", reason=one.trouble)
                 else:
                     log.info("certificate reloaded", cert=one.name)
         if self._renewal is not None:
@@ -99,7 +99,7 @@ class Certificates(Collector):
         now, told, self._told = self._clock(), self._told, {}
         for one in self._standings():
             state = one.state(now)
-            news = self._told[one.name] = (state, one.validity, one.fault)
+            news = self._told[one.name] = (state, one.validity, one.trouble)
             well = state in (State.VALID, State.ORDERING)
             if news == told.get(one.name, news if well else None):
                 continue
@@ -133,7 +133,7 @@ class Certificates(Collector):
                 ends.add_metric([one.name, one.source], one.validity.ends)
         return ends, states
 
-    def _standings(self) -> list[Standing]:
+    def _standings(self) -> list[CertificateFacts]:
         return [
             one for part in (self._by_hand, self._renewal) if part is not None for one in part.standings()
         ]

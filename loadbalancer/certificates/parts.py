@@ -11,7 +11,7 @@ import structlog
 from yarl import URL
 
 from loadbalancer.certificates.by_hand import ByHand
-from loadbalancer.certificates.folder import Folder
+from loadbalancer.certificates.folder import CertificateFolder
 from loadbalancer.certificates.overview import Certificates
 from loadbalancer.certificates.schedule import Challenge, hosts_in
 from loadbalancer.hostnames import canonical, is_address
@@ -43,14 +43,14 @@ async def certificates_of(settings: Settings, hosts: Hosts) -> AsyncIterator[Cer
     by_hand = ByHand(settings)
     if not _orders(settings):
         if not by_hand.pairs:
-            raise CertificateError("; ".join(by_hand.faults.values()))
+            raise CertificateError("; ".join(by_hand.troubles.values()))
         yield Certificates(certificate_with(settings, by_hand.pairs), by_hand)
         return
     from loadbalancer.certificates.by_name import CertificateByName
-    from loadbalancer.certificates.held import Held
+    from loadbalancer.certificates.held import HeldCertificates
     from loadbalancer.certificates.renewal import Renewal
 
-    held, jobs = Held(folder_of(settings)), Jobs()
+    held, jobs = HeldCertificates(folder_of(settings)), Jobs()
     in_use = CertificateByName(by_hand.pairs, held, _addresses(settings))
     renewal = Renewal(
         subjects_of(settings, hosts, in_use),
@@ -106,9 +106,9 @@ def certificate_with(settings: Settings, pairs: Sequence[KeyPair]) -> Certificat
     if not _orders(settings) and len(settings.tls_cert) == 1:
         return Certificate(pairs)
     from loadbalancer.certificates.by_name import CertificateByName
-    from loadbalancer.certificates.held import Held
+    from loadbalancer.certificates.held import HeldCertificates
 
-    held = Held(folder_of(settings)) if _orders(settings) else None
+    held = HeldCertificates(folder_of(settings)) if _orders(settings) else None
     return CertificateByName(pairs, held, _addresses(settings))
 
 
@@ -136,12 +136,12 @@ def subjects_of(settings: Settings, hosts: Hosts, in_use: "CertificateByName") -
     return lambda: [one for one in (*always, *filter(is_subject, hosts())) if not in_use.is_for(one)]
 
 
-def folder_of(settings: Settings) -> Folder:
+def folder_of(settings: Settings) -> CertificateFolder:
     """The folder of the certificates of one authority: those of a test server are not for clients."""
     url = URL(settings.acme_directory)
     authority = url.host or "" if url.is_default_port() else f"{url.host}-{url.port}"
     place = Path(settings.acme_folder) if settings.acme_folder else state_folder() / "certificates"
-    return Folder(place / ("local" if settings.tls_local else authority))
+    return CertificateFolder(place / ("local" if settings.tls_local else authority))
 
 
 def proofs_by_http(settings: Settings) -> Callable[[str], bytes | None]:
@@ -164,7 +164,7 @@ def _addresses(settings: Settings) -> str:
     return ",".join(sorted(str(address) for address in found if not address.is_unspecified))
 
 
-def _issuer(settings: Settings, folder: Folder) -> "Issuer":
+def _issuer(settings: Settings, folder: CertificateFolder) -> "Issuer":
     if settings.tls_local:
         from loadbalancer.certificates.local import LocalAuthority
 

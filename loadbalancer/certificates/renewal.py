@@ -16,7 +16,7 @@ from typing import Protocol, TypeVar
 import structlog
 
 from loadbalancer.certificates.folder import FolderError
-from loadbalancer.certificates.held import Held, Usable, load
+from loadbalancer.certificates.held import HeldCertificates, Usable, load
 from loadbalancer.certificates.pem import read
 from loadbalancer.certificates.schedule import (
     ASK_EVERY,
@@ -28,7 +28,7 @@ from loadbalancer.certificates.schedule import (
     hosts_in,
     next_order,
 )
-from loadbalancer.certificates.standing import MEND, Source, Standing
+from loadbalancer.certificates.standing import MEND, CertificateFacts, Source
 from loadbalancer.pacing import give_way
 from loadbalancer.surroundings import WallClock, date_of
 from loadbalancer.tasks import Jobs
@@ -76,7 +76,7 @@ class _Subject:
         ask_at: When the issuer is asked for that again.
         look_at: When the subject is looked after again.
         hurried: Whether the user wants no pause before the next order.
-        fault: Why the folder cannot be written; empty: it can.
+        trouble: Why the folder cannot be written; empty: it can.
     """
 
     name: str
@@ -86,7 +86,7 @@ class _Subject:
     ask_at: float = 0.0
     look_at: float = 0.0
     hurried: bool = False
-    fault: str = ""
+    trouble: str = ""
 
     @property
     def validity(self) -> Validity | None:
@@ -118,7 +118,7 @@ class Renewal:
     def __init__(
         self,
         subjects: Callable[[], Collection[str]],
-        held: Held,
+        held: HeldCertificates,
         issuer: Callable[[], Issuer],
         clock: WallClock,
         rng: random.Random,
@@ -146,7 +146,7 @@ class Renewal:
             if name in self._busy:
                 continue
             changed = self._held.look(name) is not subject.present or self._held.is_lost(name)
-            if subject.hurried or subject.look_at <= self._clock() or (changed and not subject.fault):
+            if subject.hurried or subject.look_at <= self._clock() or (changed and not subject.trouble):
                 subject.use(self._held.last(name), self._clock())
                 self._busy.add(name)
                 self._jobs.start(self._look_after(subject), f"certificate of {name}")
@@ -163,12 +163,14 @@ class Renewal:
         await self.look()
         await self._jobs.finish()
 
-    def standings(self) -> Iterator[Standing]:
+    def standings(self) -> Iterator[CertificateFacts]:
         """Yield what is known of the certificate of each subject."""
         now = self._clock()
         for name, subject in self._subjects.items():
-            fault = subject.fault or subject.attempts.trouble
-            yield Standing(name, hosts_in(name), self._source, subject.validity, fault, subject.due(now))
+            trouble = subject.trouble or subject.attempts.trouble
+            yield CertificateFacts(
+                name, hosts_in(name), self._source, subject.validity, trouble, subject.due(now)
+            )
 
     async def _look_after(self, subject: _Subject) -> None:
         """Order a certificate if one is due, unless another load balancer does so."""
@@ -180,11 +182,11 @@ class Renewal:
                     if ours:
                         await self._order_if_due(subject, hurried=hurried)
                         subject.look_at = min(subject.due(self._clock()), self._clock() + LOOK_AGAIN)
-            subject.fault = ""
+            subject.trouble = ""
         except FolderError as error:
-            if subject.fault != str(error):
+            if subject.trouble != str(error):
                 log.error("certificates cannot be kept", host=subject.name, reason=str(error))
-            subject.fault = str(error)
+            subject.trouble = str(error)
         finally:
             self._busy.discard(subject.name)
 

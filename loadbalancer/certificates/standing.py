@@ -55,7 +55,7 @@ class CertificateState:
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class CertificateFacts:
     """What is known of a certificate.
 
     Args:
@@ -63,7 +63,7 @@ class Standing:
         hosts: The hosts that it is for.
         source: Where it comes from.
         validity: Of the one in use; None: there is none, or it is one by hand whose dates cannot be read.
-        fault: Why the next one cannot be had; empty: nothing has failed.
+        trouble: Why the next one cannot be had; empty: nothing has failed.
         renews: The time of the next order; None: none is planned.
     """
 
@@ -71,12 +71,12 @@ class Standing:
     hosts: list[str]
     source: Source
     validity: Validity | None
-    fault: str = ""
+    trouble: str = ""
     renews: float | None = None
 
     def state(self, now: float) -> State:
         """Return the state at a time."""
-        if self.validity is None and self.fault:
+        if self.validity is None and self.trouble:
             return State.MISSING
         if self.validity is None:
             return State.VALID if self.source == "file" else State.ORDERING
@@ -85,12 +85,12 @@ class Standing:
             return State.EXPIRED
         if left < min(WARNING, WARNING_SHARE * self.validity.life):
             return State.ENDING
-        return State.FAILING if self.fault else State.VALID
+        return State.FAILING if self.trouble else State.VALID
 
     def describe(self, now: float) -> CertificateState:
         """Return what users see at a time."""
         state = self.state(now)
-        trouble = ": ".join(filter(None, (_WORDS.get(state), self.fault))) or None
+        trouble = ": ".join(filter(None, (_WORDS.get(state), self.trouble))) or None
         remedy = REPLACE if self.source == "file" else MEND
         ends = written(self.validity.ends) if self.validity is not None else None
         renews = written(self.renews) if self.renews is not None else None

@@ -145,7 +145,7 @@ def stream(url: str, path: str, token: str | None, write: Callable[[bytes], obje
 
 
 async def _stream(url: str, path: str, token: str | None, write: Callable[[bytes], object]) -> None:
-    async with Connection(url, token) as connection, connection.request("GET", path) as answer:
+    async with AdminConnection(url, token) as connection, connection.request("GET", path) as answer:
         if answer.status != HTTPStatus.OK:
             _message_of(await _read(answer), url)
         async for part in answer.content.iter_any():
@@ -153,11 +153,14 @@ async def _stream(url: str, path: str, token: str | None, write: Callable[[bytes
 
 
 async def _fetch(url: str, method: str, path: str, token: str | None, payload: Any) -> Fetched:
-    async with Connection(url, token) as connection, connection.request(method, path, json=payload) as answer:
+    async with (
+        AdminConnection(url, token) as connection,
+        connection.request(method, path, json=payload) as answer,
+    ):
         return await _read(answer)
 
 
-class Connection:
+class AdminConnection:
     """Sends requests to a load balancer, and keeps the connection between them; used inside `async with`."""
 
     def __init__(self, url: str, token: str | None) -> None:

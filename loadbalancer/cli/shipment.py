@@ -54,7 +54,7 @@ def begin_deployment(url: str, token: str | None, request: dict[str, Any]) -> St
     """Ask for a deployment once, also if the connection breaks. Return its first state."""
 
     async def ask() -> State:
-        async with admin_client.Connection(url, token) as connection:
+        async with admin_client.AdminConnection(url, token) as connection:
             return dict(await Transfer(connection).post("/lb/deploy", request))
 
     return asyncio.run(ask())
@@ -108,7 +108,7 @@ def _ask_first(url: str, token: str | None, path: str) -> Any:
 
 def _send(url: str, token: str | None, send: Callable[[Transfer], Awaitable[Fields]]) -> Fields:
     async def run() -> Fields:
-        async with admin_client.Connection(url, token) as connection:
+        async with admin_client.AdminConnection(url, token) as connection:
             transfer = Transfer(connection)
             fields = await until_whole(lambda: send(transfer))
         tell(f"it has arrived whole; {decimal(transfer.sent)} have travelled")

@@ -23,7 +23,7 @@ Look = Callable[[], dict[str, Any]]
 
 
 @dataclass
-class Rates:
+class RateMeter:
     """Requests a second of each replica, from the counts of two looks."""
 
     _before: dict[tuple[str, str], int] = field(default_factory=dict)
@@ -104,7 +104,7 @@ def show_live(look: Look, unreachable: type[Exception], *, named: bool = False) 
     Raises:
         Exception: The first look has failed.
     """
-    rates = Rates()
+    rates = RateMeter()
     seen = look()
     with Live(auto_refresh=False, console=Console()) as live:
         away: Exception | None = None

@@ -11,10 +11,10 @@ from rich.progress import BarColumn, DownloadColumn, Progress, TimeRemainingColu
 
 from loadbalancer.backoff import doublings
 from loadbalancer.cli.admin_client import (
+    AdminConnection,
     ArrivedDamagedError,
     AwayError,
     CommandError,
-    Connection,
     TooLongError,
 )
 from loadbalancer.cli.deployment import AWAY
@@ -57,7 +57,7 @@ async def until_whole(send: Callable[[], Awaitable[T]]) -> T:
 class Transfer:
     """Talks to a load balancer. All methods may raise `CommandError`."""
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: AdminConnection) -> None:
         self._connection = connection
         self._piece, self._largest = FIRST, PIECE
         self.sent = 0

@@ -68,7 +68,7 @@ class Keeper:
         self._served = basis.directory.make(service)
         metrics = self._served.metrics
         self._backend = backend = make_backend(service)
-        self.error: LoadBalancerError | None = None
+        self.failure: LoadBalancerError | None = None
         """Why the last step has failed."""
         self._again = math.inf
         """When it is tried again by itself."""
@@ -130,7 +130,7 @@ class Keeper:
 
     def rests_with(self, entry: ServiceEntry) -> bool:
         """Whether nothing is left to try for these options."""
-        return self.options == entry.options and not (self.error or self.undone or self._is_new)
+        return self.options == entry.options and not (self.failure or self.undone or self._is_new)
 
     def is_under_way(self, *, waits: bool) -> bool:
         """Whether it is yet to be seen if a service serves that is new, or waits for an address."""
@@ -140,8 +140,8 @@ class Keeper:
 
     def mistake(self, *, waits: bool) -> str:
         """Tell what keeps it from its options, or from an address for which it waits; empty: nothing."""
-        if self.error is not None or not self.is_open or self.deploys_options:
-            return str(self.error or "")
+        if self.failure is not None or not self.is_open or self.deploys_options:
+            return str(self.failure or "")
         undone = self.undone
         if waits and (undone or self._gone_back):
             last = self.fleet.deployer.describe()
@@ -151,7 +151,7 @@ class Keeper:
             return f"deployment {last.id}: {last.state}, so {', '.join(undone)} is as before: {last.reason}"
         board = self.fleet.board
         if (waits or self._is_new) and not self._serves:
-            failed = all(one.setback or one.serving for one in board.members())
+            failed = all(one.failure or one.serving for one in board.members())
             return (board.trouble or "no replica takes requests") if failed else ""
         return ""
 
@@ -211,7 +211,7 @@ class Keeper:
 
     def note(self, error: LoadBalancerError | None, *, again: bool = False) -> None:
         """Note how a step has ended, and whether it is tried again by itself if it has failed."""
-        self.error, self._again = error, math.inf
+        self.failure, self._again = error, math.inf
         if error is None:
             self._pauses = doublings(PAUSE, LONGEST_PAUSE)
         elif again:
@@ -238,8 +238,8 @@ class Keeper:
 
     async def _open(self, options: FleetOptions) -> None:
         start = self._start or Start()
-        if refusal := await self.fleet.open(start.serving, options, fresh=start.fresh):
-            raise refusal
+        if failure := await self.fleet.open(start.serving, options, fresh=start.fresh):
+            raise failure
 
     def stopping(self) -> None:
         """End what has no end by itself: streams to clients, and a pause."""

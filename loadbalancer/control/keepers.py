@@ -83,7 +83,7 @@ class Keepers:
         await self._each(names, self._tend)
         if self._basis.shutdown.asked.is_set():
             return
-        failed = {name: self.by_name[name].error for name in names if not self.by_name[name].is_open}
+        failed = {name: self.by_name[name].failure for name in names if not self.by_name[name].is_open}
         for name, error in failed.items():
             if len(failed) == len(names) or isinstance(error, EngineAwayError | DeposedError):
                 raise BackendError(str(error) if name == DEFAULT else f"service {name}: {error}")

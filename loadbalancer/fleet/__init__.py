@@ -1,5 +1,8 @@
 """The life of replicas: how many there should be, who they are, and what keeps them alive.
 
+Bad news has two names. A `failure` is the error with which something has ended. `trouble` is a sentence on
+what is wrong now, and may pass. Events, good or bad, have a `reason`.
+
 The modules, in reading order:
 
 - `fleet`: joins the parts, and has the one loop of deployments and scaling.

@@ -8,7 +8,7 @@ from datetime import datetime
 
 from loadbalancer.fleet import changed_options
 from loadbalancer.fleet.backends.base import Instance, ReplicaSpec
-from loadbalancer.fleet.deployment import Stage
+from loadbalancer.fleet.deployment import DeploymentStage
 from loadbalancer.fleet.options import FleetOptions
 from loadbalancer.fleet.plan import FleetPlan
 from loadbalancer.service.version import ServiceSpec, Version
@@ -85,15 +85,17 @@ def _with_deployment(plan: FleetPlan, now: datetime) -> FleetPlan:
             return plan
         most = max(present, key=lambda number: (present.count(number), -number))
         why = "the load balancer found several versions, and no record of a deployment"
-        back = plan.next_deployment(most, max(set(present) - {most}), Stage.ROLLING_BACK, now, reason=why)
+        back = plan.next_deployment(
+            most, max(set(present) - {most}), DeploymentStage.ROLLING_BACK, now, reason=why
+        )
         return plan.deploying(back, None)
     stage, reason = last.stage, last.reason
-    if stage is Stage.DONE and set(present) - {last.new}:
-        stage = Stage.REPLACING
-    elif stage is Stage.ROLLED_BACK and set(present) - {last.old}:
-        stage = Stage.ROLLING_BACK
-    if stage is Stage.REPLACING and last.new not in present and last.new in plan.incomplete:
-        stage = Stage.ROLLING_BACK
+    if stage is DeploymentStage.DONE and set(present) - {last.new}:
+        stage = DeploymentStage.REPLACING
+    elif stage is DeploymentStage.ROLLED_BACK and set(present) - {last.old}:
+        stage = DeploymentStage.ROLLING_BACK
+    if stage is DeploymentStage.REPLACING and last.new not in present and last.new in plan.incomplete:
+        stage = DeploymentStage.ROLLING_BACK
         reason = "the load balancer ended before it had started a replica of the new version"
     last = last.model_copy(update={"stage": stage, "reason": reason})
     return plan.model_copy(update={"deployment": last, "incomplete": ()})

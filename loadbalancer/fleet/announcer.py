@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 import aiohttp
 import structlog
 
-from loadbalancer.fleet.membership import Member, Membership, Telling
+from loadbalancer.fleet.membership import ListedMember, Membership, Telling
 from loadbalancer.fleet.replica_client import ReplicaClient
 from loadbalancer.fleet.token import FleetToken
 from loadbalancer.tasks import Jobs, Service
@@ -38,7 +38,7 @@ class Announcer:
     def __init__(
         self,
         send: Send,
-        members: Callable[[], Sequence[Member]],
+        members: Callable[[], Sequence[ListedMember]],
         first_version: int,
         rng: random.Random,
     ) -> None:

@@ -7,7 +7,7 @@ was rolled back for a fault is tried again.
 
 import shlex
 
-from loadbalancer.fleet.deployment import Stage
+from loadbalancer.fleet.deployment import DeploymentStage
 from loadbalancer.fleet.plan import FleetPlan
 from loadbalancer.service.version import Pairs, ServiceSpec, Version
 
@@ -66,9 +66,9 @@ def between(older: Version, newer: Version) -> list[str]:
 def to_deploy(plan: FleetPlan, options: ServiceSpec) -> ServiceSpec | None:
     """Return the service with the options that have not come out yet; None: it runs so, or is about to."""
     last, told, newest = plan.deployment, plan.told or options, plan.current
-    if last is not None and last.running and not last.has_fault:
+    if last is not None and last.running and not last.has_failed:
         told = plan.bringing or told
-        newest = newest if last.stage is Stage.ROLLING_BACK else plan.version(last.new)
+        newest = newest if last.stage is DeploymentStage.ROLLING_BACK else plan.version(last.new)
     changed = apply(told, options, newest.spec)
     return changed if differing(newest.spec, changed) else None
 
@@ -86,7 +86,7 @@ def settled(plan: FleetPlan, options: ServiceSpec, old: ServiceSpec, new: Servic
 def noted(plan: FleetPlan, options: ServiceSpec) -> FleetPlan:
     """Return the plan with options for which nothing has to be deployed."""
     last = plan.deployment
-    if last is not None and last.running and not last.has_fault:
+    if last is not None and last.running and not last.has_failed:
         return plan.model_copy(update={"bringing": options})
     return plan.model_copy(update={"told": options, "bringing": None})
 

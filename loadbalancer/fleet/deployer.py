@@ -25,12 +25,12 @@ from loadbalancer.fleet import changed_options
 from loadbalancer.fleet.backends.base import Backend, Instance, resolved
 from loadbalancer.fleet.beforehand import Beforehand
 from loadbalancer.fleet.board import Board, Life
-from loadbalancer.fleet.deployment import BAKE, Decider, Replace, Rollout, Seen, Stage
+from loadbalancer.fleet.deployment import BAKE, Decider, DeploymentStage, Replace, Rollout, Seen
 from loadbalancer.fleet.deployment_request import DeploymentRequest
 from loadbalancer.fleet.ledger import WRITE_AGAIN, Ledger
 from loadbalancer.fleet.names import command
 from loadbalancer.fleet.plan import ASKED, FleetPlan, Progress
-from loadbalancer.fleet.replica import Replica, State
+from loadbalancer.fleet.replica import Replica, ReplicaStatus
 from loadbalancer.fleet.state import DeploymentState, KnownVersion, VersionState, written
 from loadbalancer.fleet.traffic import VersionTraffic
 from loadbalancer.fleet.waiting import first_of
@@ -54,7 +54,7 @@ class DeploymentObserver(Protocol):
         """Record a stage."""
 
 
-class Deployment:
+class DeploymentRun:
     """A deployment, with what this load balancer has seen of it.
 
     Args:
@@ -69,7 +69,7 @@ class Deployment:
         self.decider = Decider(rollout, begin.stage, begin.reason)
         self.traffic = VersionTraffic(old.number, new.number)
         self._seen = begin
-        self.announced = Stage.IDLE
+        self.announced = DeploymentStage.IDLE
         """The last stage that was announced."""
         self.beforehand: Beforehand | None = None
         """The command that runs before the first replica is replaced; None: there is none."""
@@ -83,7 +83,7 @@ class Deployment:
         decider = self.decider
         if decider.stage is not self._seen.stage:
             self._seen = self._seen.model_copy(update={"stage": decider.stage, "since": now})
-        stage = Stage.REPLACING if decider.forward else decider.stage
+        stage = DeploymentStage.REPLACING if decider.forward else decider.stage
         return self._seen.model_copy(update={"stage": stage, "reason": decider.reason})
 
 
@@ -111,12 +111,12 @@ class Deployer:
         self._ledger = ledger
         self._observer = observer
         self._now: Callable[[], datetime] = lambda: date_of(wall())
-        self._planned: Deployment | None = None
+        self._planned: DeploymentRun | None = None
         """The deployment in the plan."""
-        self._next: Deployment | None = None
+        self._next: DeploymentRun | None = None
         """The one that is being prepared."""
         self._goes_back = False
-        """Whether the plan says that a user has turned the deployment."""
+        """Whether the plan says that a user undoes the deployment."""
         self._jobs = Jobs(LoadBalancerError)
         board.observers.append(self)
 
@@ -252,7 +252,7 @@ class Deployer:
         if deployment is None:
             return DeploymentState(
                 id=0,
-                state=Stage.IDLE.value,
+                state=DeploymentStage.IDLE.value,
                 before=None,
                 to=VersionState.of(self.version),
                 replaced=0,
@@ -285,7 +285,7 @@ class Deployer:
             return True
         if self._board.life is not Life.OPENING:
             return bool(plan.good) or not all(replica.downs for replica in members)
-        doubted = bool(plan.good) and plan.deployment is not None and plan.deployment.has_fault
+        doubted = bool(plan.good) and plan.deployment is not None and plan.deployment.has_failed
         return doubted or any(replica.alive for replica in members)
 
     async def _switch(self, spec: ServiceSpec) -> None:
@@ -305,14 +305,14 @@ class Deployer:
         present = [one for replica in self._board.replicas for one in (replica.target, replica.version)]
         return 1 + max(version.number for version in (*self._ledger.plan.versions, *present))
 
-    def _make(self, spec: ServiceSpec, request: DeploymentRequest) -> Deployment:
+    def _make(self, spec: ServiceSpec, request: DeploymentRequest) -> DeploymentRun:
         """Make the next deployment. No other one can begin from now on."""
         old, new = self.version, Version(number=self._next_number(), spec=spec, image_id=request.image_id)
         pace = {"batch": request.batch, "canary": request.canary, "bake": request.bake}
         begin = self._ledger.plan.next_deployment(
-            old.number, new.number, Stage.REPLACING, self._now(), **pace
+            old.number, new.number, DeploymentStage.REPLACING, self._now(), **pace
         )
-        deployment = self._next = Deployment(begin, old, new)
+        deployment = self._next = DeploymentRun(begin, old, new)
         if request.before is not None:
             timing = self._board.options.timing
             within = request.before_timeout or timing.before
@@ -320,7 +320,7 @@ class Deployer:
         self._board.note()  # It wakes a service that sleeps.
         return deployment
 
-    async def _begin(self, deployment: Deployment) -> None:
+    async def _begin(self, deployment: DeploymentRun) -> None:
         """Return when a deployment is prepared, or when that takes too long."""
         preparing = self._jobs.start(self._prepare(deployment), f"prepare deployment {deployment.id}")
         await first_of(preparing, deployment.answered, timeout=ANSWER_WITHIN)
@@ -328,7 +328,7 @@ class Deployer:
         if preparing.done():
             result_of(preparing)
 
-    async def _prepare(self, deployment: Deployment) -> None:
+    async def _prepare(self, deployment: DeploymentRun) -> None:
         """Find the image of the new version, run the command before it, and put it into the plan."""
 
         async def find_image() -> None:
@@ -367,12 +367,12 @@ class Deployer:
         if (progress := plan.deployment) is None:
             return
         went_back = self._goes_back
-        self._goes_back = progress.stage is Stage.ROLLING_BACK and progress.reason == ASKED
+        self._goes_back = progress.stage is DeploymentStage.ROLLING_BACK and progress.reason == ASKED
         if self._next is not None and self._next.id == progress.id:
             self._planned, self._next = self._next, None
         elif self._planned is None or self._planned.id != progress.id:
-            self._planned = Deployment(progress, plan.version(progress.old), plan.version(progress.new))
-            if progress.stage is Stage.DONE:  # See `FleetPlan.switched`.
+            self._planned = DeploymentRun(progress, plan.version(progress.old), plan.version(progress.new))
+            if progress.stage is DeploymentStage.DONE:  # See `FleetPlan.switched`.
                 for replica in self._board.replicas:
                     self._order(replica, self._planned.new)
         elif self._goes_back and not went_back:
@@ -439,7 +439,7 @@ class Deployer:
             plan = plan.served(current, self._now())
         return plan
 
-    async def _decide(self, deployment: Deployment) -> list[tuple[Replica, Version | None]]:
+    async def _decide(self, deployment: DeploymentRun) -> list[tuple[Replica, Version | None]]:
         """Return the replicas that the decider wants to change, with their versions; None: the present
         one."""
         orders: list[tuple[Replica, Version | None]] = []
@@ -458,12 +458,12 @@ class Deployer:
 
     def _order(self, replica: Replica, version: Version) -> None:
         """Have a replica made of a version. One that is down starts at once."""
-        replica.target, replica.setback, replica.not_before = version, None, 0.0
+        replica.target, replica.failure, replica.not_before = version, None, 0.0
         if replica.serving is not None and replica.serving.version.number == version.number:
             replica.generation = replica.serving.generation  # It keeps the instance that it has.
         self._board.wake()
 
-    def _announce(self, deployment: Deployment) -> None:
+    def _announce(self, deployment: DeploymentRun) -> None:
         if deployment.decider.stage is not deployment.announced and not self.prepares:
             deployment.announced = deployment.decider.stage
             self._observer.deployment_event(self.describe())
@@ -477,7 +477,7 @@ class Deployer:
         decider, number, why = deployment.decider, replica.version.number, reason or ""
         # An engine that is away says nothing of a version.
         if event in ("down", "hung") and not self._backend.trouble:
-            decider.died(replica.hostname, replica.fallen.number, why)
+            decider.died(replica.hostname, replica.failed_version.number, why)
         elif event == "explained":
             decider.explained(replica.hostname, why)
         elif event == "ejected":
@@ -485,15 +485,15 @@ class Deployer:
 
     def attempt_failed(self, replica: Replica, successor: Instance) -> None:
         """Take note that the successor of a living instance could not take over."""
-        number, error = successor.version.number, successor.error
-        log.warning("replacement failed", replica=replica.hostname, version=number, reason=successor.fault)
+        number, why = successor.version.number, str(successor.failure)
+        log.warning("replacement failed", replica=replica.hostname, version=number, reason=why)
         if (deployment := self._planned) is None:
             return
         now = asyncio.get_running_loop().time()
-        if isinstance(error, EngineAwayError):
+        if isinstance(successor.failure, EngineAwayError):
             deployment.decider.postponed(replica.hostname, now)
         else:
-            deployment.decider.failed(replica.hostname, number, successor.fault, now)
+            deployment.decider.failed(replica.hostname, number, why, now)
 
 
 def _resolve(future: "asyncio.Future[None]") -> None:
@@ -505,7 +505,7 @@ def _see(replica: Replica) -> Seen:
     return Seen(
         replica.hostname,
         replica.version.number,
-        up=replica.state is State.UP,
+        up=replica.state is ReplicaStatus.UP,
         downs=replica.downs,
         coming=replica.coming,
         drains=replica.drains,

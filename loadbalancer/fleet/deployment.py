@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from loadbalancer.backoff import doubled
-from loadbalancer.fleet.tally import Tally, fails_more
+from loadbalancer.fleet.tally import Outcomes, fails_more
 
 BATCH, CANARY, BAKE = 1, 10, 10.0
 """The defaults of a rollout: see `Rollout`."""
@@ -39,7 +39,7 @@ PAUSE, LONGEST_PAUSE = 0.5, 8.0
 """Seconds before the next of these attempts; doubled for each."""
 
 
-class Stage(StrEnum):
+class DeploymentStage(StrEnum):
     """The stage of a deployment."""
 
     IDLE = "idle"
@@ -130,9 +130,11 @@ class Decider:
         reason: The recorded reason of the rollback, or None.
     """
 
-    def __init__(self, rollout: Rollout, stage: Stage = Stage.REPLACING, reason: str | None = None) -> None:
+    def __init__(
+        self, rollout: Rollout, stage: DeploymentStage = DeploymentStage.REPLACING, reason: str | None = None
+    ) -> None:
         self.rollout = rollout
-        self.stage: Stage = Stage.REPLACING if stage is Stage.BAKING else stage
+        self.stage: DeploymentStage = DeploymentStage.REPLACING if stage is DeploymentStage.BAKING else stage
         self.reason = reason
         """Why the deployment was rolled back or has failed, in words."""
         self._baked = False
@@ -150,17 +152,17 @@ class Decider:
     @property
     def running(self) -> bool:
         """Whether the deployment is unfinished."""
-        return self.forward or self.stage is Stage.ROLLING_BACK
+        return self.forward or self.stage is DeploymentStage.ROLLING_BACK
 
     @property
     def forward(self) -> bool:
         """Whether the deployment moves replicas to the new version."""
-        return self.stage in (Stage.REPLACING, Stage.BAKING)
+        return self.stage in (DeploymentStage.REPLACING, DeploymentStage.BAKING)
 
     @property
     def trusts_new(self) -> bool:
         """Whether replicas that join now get the new version: they do after the baking of the canary."""
-        return self.stage is Stage.DONE or (self.forward and self._baked)
+        return self.stage is DeploymentStage.DONE or (self.forward and self._baked)
 
     # -- events ---------------------------------------------------------------------------------------
 
@@ -170,10 +172,10 @@ class Decider:
         Returns:
             False if all replicas already have the old version.
         """
-        if self.stage is Stage.ROLLED_BACK:
+        if self.stage is DeploymentStage.ROLLED_BACK:
             return False
-        if self.stage is not Stage.ROLLING_BACK:
-            self.stage, self.reason = Stage.ROLLING_BACK, reason
+        if self.stage is not DeploymentStage.ROLLING_BACK:
+            self.stage, self.reason = DeploymentStage.ROLLING_BACK, reason
             self._attempts.clear()
             self._not_before.clear()
         return True
@@ -189,10 +191,10 @@ class Decider:
         """
         if self.forward and version == self.rollout.new:
             self.roll_back(f"the new version was not ready: {reason}")
-        elif self.stage is Stage.ROLLING_BACK and version == self.rollout.old:
+        elif self.stage is DeploymentStage.ROLLING_BACK and version == self.rollout.old:
             attempts = self._attempts[hostname] = self._attempts.get(hostname, 0) + 1
             if attempts >= ATTEMPTS:
-                self.stage = Stage.FAILED
+                self.stage = DeploymentStage.FAILED
                 self.reason = f"{self.reason}; and {hostname} could not go back: {reason}"
             else:
                 self._not_before[hostname] = now + doubled(PAUSE, attempts - 1, LONGEST_PAUSE)
@@ -224,7 +226,7 @@ class Decider:
             self._culprit = None
             self.reason = f"{hostname} of the new version went down: {reason}"
 
-    def ejected(self, hostname: str, version: int, old: Tally, new: Tally, reason: str) -> None:
+    def ejected(self, hostname: str, version: int, old: Outcomes, new: Outcomes, reason: str) -> None:
         """Record that a replica was ejected because it failed several requests in a row.
 
         An ejected replica gets no requests for a while. So its version may never have enough requests for a
@@ -243,7 +245,7 @@ class Decider:
 
     # -- decisions ------------------------------------------------------------------------------------
 
-    def step(self, replicas: Sequence[Seen], old: Tally, new: Tally, now: float) -> list[Action]:
+    def step(self, replicas: Sequence[Seen], old: Outcomes, new: Outcomes, now: float) -> list[Action]:
         """Decide the next actions.
 
         Args:
@@ -260,7 +262,7 @@ class Decider:
             self.roll_back("no replica is left to try the new version on")
         if self.forward:
             return self._go_on(self.rollout, replicas, now)
-        if self.stage is Stage.ROLLING_BACK:
+        if self.stage is DeploymentStage.ROLLING_BACK:
             return self._go_back(self.rollout, replicas, now)
         return []
 
@@ -278,7 +280,7 @@ class Decider:
                 rollout, {one.hostname for one in there if one.silent}, enough=len(there) >= canaries, now=now
             )
         if self._baked and _agree(replicas, rollout.new) and all(replica.up for replica in replicas):
-            self.stage = Stage.DONE
+            self.stage = DeploymentStage.DONE
             return []
         goal = len(replicas) if self._baked else canaries
         begun = sum(replica.version == rollout.new or replica.coming is not None for replica in replicas)
@@ -298,7 +300,7 @@ class Decider:
 
     def _bake(self, rollout: Rollout, silent: set[str], *, enough: bool, now: float) -> None:
         if not enough:
-            self.stage = Stage.REPLACING
+            self.stage = DeploymentStage.REPLACING
             self._baking_since = None
             return
         if self._baking_since is None:
@@ -306,12 +308,12 @@ class Decider:
         over = now - self._baking_since >= rollout.bake
         self._silent = self._silent & silent if over else silent
         self._baked = over and not self._silent
-        self.stage = Stage.REPLACING if self._baked else Stage.BAKING
+        self.stage = DeploymentStage.REPLACING if self._baked else DeploymentStage.BAKING
 
     def _go_back(self, rollout: Rollout, replicas: Sequence[Seen], now: float) -> list[Action]:
         # Replicas that are down restart by themselves, in their present version.
         if _agree(replicas, rollout.old):
-            self.stage = Stage.ROLLED_BACK
+            self.stage = DeploymentStage.ROLLED_BACK
             return []
         withdrawn = [
             Withdraw(replica.hostname) for replica in replicas if replica.coming not in (None, rollout.old)

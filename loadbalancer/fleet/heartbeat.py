@@ -16,7 +16,7 @@ import structlog
 
 from loadbalancer.errors import is_own_limit
 from loadbalancer.fleet.http1_heartbeat import Exchange
-from loadbalancer.fleet.load import Load
+from loadbalancer.fleet.load import ReportedLoad
 from loadbalancer.option_types import parse_statuses
 from loadbalancer.routing.upstream import authority
 from loadbalancer.service.version import ServiceSpec
@@ -66,10 +66,10 @@ class NotReady:
     reason: str
 
 
-Heartbeat = Miss | NotReady | Unsent | Load | None
+Heartbeat = Miss | NotReady | Unsent | ReportedLoad | None
 """The outcome of a heartbeat. A good one is None, or the load that it tells."""
 
-_LOADS = {"overloaded": Load.OVERLOADED, "draining": Load.DRAINING}
+_LOADS = {"overloaded": ReportedLoad.OVERLOADED, "draining": ReportedLoad.DRAINING}
 """The values of the header `X-Load`; all others are ignored."""
 
 NOT_READY = 503

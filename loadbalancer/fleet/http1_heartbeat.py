@@ -26,7 +26,7 @@ _ALERT = b"\x15\x03"
 """The beginning of a TLS alert (RFC 8446, section 5.1)."""
 
 
-class Head(NamedTuple):
+class HeartbeatAnswer(NamedTuple):
     """The status of an answer, its header `X-Load`, and whether the body is known to have come."""
 
     status: int
@@ -34,7 +34,7 @@ class Head(NamedTuple):
     whole: bool
 
 
-def read_head(data: bytes) -> Head | str | None:
+def read_head(data: bytes) -> HeartbeatAnswer | str | None:
     """Return the head of an answer, or what is wrong with it in words; None: more bytes are needed."""
     while True:
         data = data.lstrip(b"\r\n")
@@ -50,7 +50,7 @@ def read_head(data: bytes) -> Head | str | None:
         if (status := int(line[1])) >= 200 or status == 101:  # Others only precede the answer.
             load, length = _LOAD.search(head), _LENGTH.search(head)
             whole = length is not None and len(data) >= int(length[1])
-            return Head(status, load[1].decode("latin-1") if load else "", whole)
+            return HeartbeatAnswer(status, load[1].decode("latin-1") if load else "", whole)
 
 
 def _other_protocol(data: bytes) -> str:
@@ -76,7 +76,7 @@ class Exchange(asyncio.Protocol):
         self._data = b""
         self._transport: asyncio.Transport | None = None
         self._closing: asyncio.TimerHandle | None = None
-        self.answer: Head | str | None = None
+        self.answer: HeartbeatAnswer | str | None = None
         """See `read_head`."""
         self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         """Resolved when the connection has ended."""

@@ -11,7 +11,7 @@ from functools import partial
 import structlog
 
 from loadbalancer.fleet.backends.reasons import without_last_words
-from loadbalancer.fleet.deployment import Stage
+from loadbalancer.fleet.deployment import DeploymentStage
 from loadbalancer.fleet.replica import Replica
 from loadbalancer.fleet.state import DeploymentState, ScalingState
 from loadbalancer.tasks import Errands
@@ -20,7 +20,7 @@ from loadbalancer.telemetry.metrics import Metrics
 
 _LEVELS = {"down": "warning", "hung": "warning", "missed": "warning"}
 _ATTEMPTS = ("starting", "down")
-_ENDS = (Stage.DONE, Stage.ROLLED_BACK, Stage.FAILED)
+_ENDS = (DeploymentStage.DONE, DeploymentStage.ROLLED_BACK, DeploymentStage.FAILED)
 
 LOGGED = 4
 """Failures in a row of one replica that the log has in any case."""

@@ -77,7 +77,7 @@ class Ledger(Generic[P]):
         self._latest = plan
         """The plan that counts, or is about to."""
         self._written: P | None = None
-        self._error: BackendError | None = None
+        self._failure: BackendError | None = None
         self._is_open = False
         self._writing = asyncio.Lock()
         self._jobs = Jobs(LoadBalancerError)
@@ -135,7 +135,7 @@ class Ledger(Generic[P]):
             await asyncio.wait({writing}, timeout=None if strict else PATIENCE)
             if strict and self._is_open and self._written is not plan:
                 self._latest = self.plan
-                raise self._error or BackendError("what should run could not be written down: see the log")
+                raise self._failure or BackendError("what should run could not be written down: see the log")
             self.plan = plan
             await self._obey()
         await asyncio.wait({writing})
@@ -147,11 +147,11 @@ class Ledger(Generic[P]):
                 return
             try:
                 await self._backend.write(plan.model_dump_json(exclude_defaults=True), plan.images)
-                self._written, self._error = plan, None
+                self._written, self._failure = plan, None
             except BackendError as error:
-                if str(error) != str(self._error):
+                if str(error) != str(self._failure):
                     log.warning("what should run is not written down yet", reason=str(error))
-                self._written, self._error = None, error  # Nobody knows which one is there now.
+                self._written, self._failure = None, error  # Nobody knows which one is there now.
             finally:
                 self._due = self._clock() + (LOOK_AFTER if self._written is plan else WRITE_AGAIN)
 

@@ -21,7 +21,7 @@ starts is not reachable at first, and is not ready until it has the list."""
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
+class ListedMember:
     """One instance of a replica, as the others see it.
 
     Args:
@@ -49,9 +49,9 @@ class Telling:
         members: The list.
     """
 
-    to: Member
+    to: ListedMember
     version: int
-    members: Sequence[Member]
+    members: Sequence[ListedMember]
 
     def as_dict(self) -> dict[str, object]:
         """The body of the request."""
@@ -96,10 +96,10 @@ class Membership:
     def __init__(self, version: int, rng: random.Random) -> None:
         self._version = version
         self._rng = rng
-        self._members: tuple[Member, ...] = ()
+        self._members: tuple[ListedMember, ...] = ()
         self._recipients: dict[str, _Recipient] = {}
 
-    def update(self, members: Sequence[Member]) -> None:
+    def update(self, members: Sequence[ListedMember]) -> None:
         """Set the current members. If they have changed, all replicas get the list again."""
         present = tuple(members)
         if present == self._members:

@@ -8,7 +8,7 @@ the fault is not that of the replica, and taking it out of rotation would not he
 from collections import deque
 from collections.abc import Sequence
 
-from loadbalancer.fleet.tally import Tally, fails_more
+from loadbalancer.fleet.tally import Outcomes, fails_more
 from loadbalancer.routing.upstream import Upstream
 
 WINDOW = 10.0
@@ -31,7 +31,7 @@ class Outliers:
     """The requests of each upstream in the last seconds."""
 
     def __init__(self) -> None:
-        self._notes: dict[Upstream, deque[tuple[float, Tally]]] = {}
+        self._notes: dict[Upstream, deque[tuple[float, Outcomes]]] = {}
         """The time and the counts of each note within the window, and of the last one before it."""
 
     def note(self, upstream: Upstream, now: float) -> None:
@@ -50,29 +50,29 @@ class Outliers:
         """Forget the counts of an upstream up to now."""
         self._notes.pop(upstream, None)
 
-    def recent(self, upstream: Upstream) -> Tally:
+    def recent(self, upstream: Upstream) -> Outcomes:
         """The requests of an upstream since the first note within the window."""
         notes = self._notes.get(upstream)
-        return count(upstream) - notes[0][1] if notes else Tally()
+        return count(upstream) - notes[0][1] if notes else Outcomes()
 
 
-def count(upstream: Upstream) -> Tally:
+def count(upstream: Upstream) -> Outcomes:
     """The requests of an upstream, ever."""
-    return Tally(upstream.successes, upstream.failures)
+    return Outcomes(upstream.successes, upstream.failures)
 
 
-def is_outlier(one: Tally, others: Sequence[Tally]) -> bool:
+def is_outlier(one: Outcomes, others: Sequence[Outcomes]) -> bool:
     """Whether a replica clearly fails more requests than the others.
 
     Args:
         one: The requests of the replica.
         others: The requests of each other replica.
     """
-    rest = sum(others, Tally())
+    rest = sum(others, Outcomes())
     return rest.total > 0 and fails_more(one, rest, likelier=CLEARLY)
 
 
-def most_fail(others: Sequence[Tally]) -> bool:
+def most_fail(others: Sequence[Outcomes]) -> bool:
     """Whether most of the other replicas are failing, so that the service is at fault and not one replica.
 
     Args:

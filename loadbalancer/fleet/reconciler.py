@@ -19,7 +19,7 @@ from loadbalancer.errors import (
 from loadbalancer.fleet.backends.base import Backend, Instance, Phase
 from loadbalancer.fleet.board import Board
 from loadbalancer.fleet.health import Probe
-from loadbalancer.fleet.load import Load
+from loadbalancer.fleet.load import ReportedLoad
 from loadbalancer.fleet.names import command
 from loadbalancer.fleet.replica import Replica, Standing
 from loadbalancer.fleet.runner import Runner
@@ -150,9 +150,9 @@ class Reconciler:
             case Act.SPARE if one is not None and action.reason is BUSY:
                 self._leave_alone(replica, one)
             case Act.SPARE if one is not None:
-                if one.spared != action.reason:
+                if one.trouble != action.reason:
                     log.warning("death doubted", replica=replica.hostname, reason=action.reason)
-                one.spared, one.spared_at = action.reason, one.missed
+                one.trouble, one.judged_at = action.reason, one.missed
                 if action.reason is LAST_COPY and one.upstream is not None and not one.upstream.silent:
                     self._fall_silent(replica, one.upstream)
             case Act.END if one is not None:
@@ -163,12 +163,12 @@ class Reconciler:
 
     def _leave_alone(self, replica: Replica, one: Instance) -> None:
         """Take an instance that is busy out of rotation, and move the requests that wait there."""
-        one.spared, one.spared_at = BUSY, one.missed
+        one.trouble, one.judged_at = BUSY, one.missed
         if one.upstream is None:
             return
         one.upstream.work.blocks = True  # Workers learn it with the rotation.
-        if one is replica.serving and replica.load is not Load.BUSY:
-            replica.load, replica.reason = Load.BUSY, BUSY
+        if one is replica.serving and replica.load is not ReportedLoad.BUSY:
+            replica.load, replica.reason = ReportedLoad.BUSY, BUSY
             self._board.tell("load", replica, BUSY)
             self._board.publish()
         if self._board.publication.snapshot.upstreams:  # Else they have no better place to wait.
@@ -177,7 +177,7 @@ class Reconciler:
     def _fall_silent(self, replica: Replica, upstream: Upstream) -> None:
         """Take a replica that is silent, and stays for its state, out of rotation: the others serve."""
         upstream.silent = True  # Workers learn it with the rotation.
-        replica.load, replica.reason = Load.UNREADY, f"it misses heartbeats, and {LAST_COPY}"
+        replica.load, replica.reason = ReportedLoad.UNREADY, f"it misses heartbeats, and {LAST_COPY}"
         upstream.share = 0.0
         self._board.tell("load", replica, replica.reason)
         self._board.publish()
@@ -200,7 +200,7 @@ class Reconciler:
         )
         one.enter(Phase.SERVING)
         one.began_at = self._clock()
-        replica.downs, replica.suspected = 0, False
+        replica.downs, replica.replaced_first = 0, False
         replica.note_change()
         if former is None:
             self._board.tell("up", replica)
@@ -225,19 +225,20 @@ class Reconciler:
         self._board.tell("replaced", replica)
 
     def _give_up(self, replica: Replica, one: Instance, action: Action) -> None:
-        serving, one.fault = replica.serving, action.reason
+        serving, reason = replica.serving, action.reason
+        one.failure = one.failure or BackendError(reason)
         was_aside = one.phase is Phase.ASIDE
         one.enter(Phase.ENDING)
         if was_aside:  # It was not busy after all, and its stand-in stays.
-            replica.reason, replica.fallen = one.fault, one.version
+            replica.reason, replica.failed_version = reason, one.version
             replica.restarts += 1
-            self._board.tell("hung", replica, one.fault)
+            self._board.tell("hung", replica, reason)
             return
         if serving is not None and serving is not one and serving.make == one.make:
-            log.warning("stand-in failed", replica=replica.hostname, reason=one.fault)
+            log.warning("stand-in failed", replica=replica.hostname, reason=reason)
             replica.not_before = self._clock() + replica.backoff.next()
             return
-        replica.setback = one.error or BackendError(one.fault)
+        replica.failure = one.failure
         if serving is not None and serving is not one:  # Its living instance goes on.
             replica.target, replica.generation = serving.version, serving.generation
             self._attempt_failed(replica, one)
@@ -245,18 +246,18 @@ class Reconciler:
         if one is serving and self._clock() - one.began_at >= self._board.options.timing.stable:
             replica.backoff.reset()
         replica.downs += 1
-        replica.fallen = one.version
-        replica.reason, replica.suspected = one.fault, action.suspect or replica.suspected
+        replica.failed_version = one.version
+        replica.reason, replica.replaced_first = reason, action.first or replica.replaced_first
         # An engine that is away says nothing about the replica, which is needed as soon as it returns.
-        away = isinstance(one.error, EngineAwayError)
+        away = isinstance(one.failure, EngineAwayError)
         pause = ENGINE_POLL if away else replica.backoff.next() * self._look_for_outage(replica)
         replica.not_before = self._clock() + pause
         replica.note_change()
-        self._board.tell("down", replica, one.fault)
+        self._board.tell("down", replica, reason)
 
-    def _look_for_outage(self, fallen: Replica) -> float:
+    def _look_for_outage(self, failed: Replica) -> float:
         """Return by which factor the pauses between two starts are longer, because no replica can start."""
-        if not self._outage and fallen.downs < OUTAGE:
+        if not self._outage and failed.downs < OUTAGE:
             return 1.0
         members = self._board.members()
         if not self._outage and members and all(not one.serving and one.downs >= OUTAGE for one in members):
@@ -273,4 +274,7 @@ class Reconciler:
 
 def _in_rotation(replicas: Sequence[Replica]) -> list[tuple[Upstream | None, bool]]:
     """Return where the requests to replicas go (None: nowhere), and whether these are busy."""
-    return [(replica.upstream if replica.serves else None, replica.load is Load.BUSY) for replica in replicas]
+    return [
+        (replica.upstream if replica.serves else None, replica.load is ReportedLoad.BUSY)
+        for replica in replicas
+    ]

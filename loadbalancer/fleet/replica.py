@@ -1,7 +1,7 @@
 """A replica: a hostname and a place on the ring, what should run there, and what does.
 
-Its instances are one list, each with a phase. What users see of it (`State`) follows from them, so there is
-nothing that could disagree. A replica keeps its hostname and number through all replacements.
+Its instances are one list, each with a phase. What users see of it (`ReplicaStatus`) follows from them, so
+there is nothing that could disagree. A replica keeps its hostname and number through all replacements.
 """
 
 from dataclasses import dataclass, field
@@ -10,7 +10,7 @@ from enum import StrEnum
 
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.backends.base import Instance, Phase, ReplicaSpec
-from loadbalancer.fleet.load import Load
+from loadbalancer.fleet.load import ReportedLoad
 from loadbalancer.fleet.timing import Backoff
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.service.version import FIRST_VERSION, Version
@@ -31,7 +31,7 @@ class Standing(StrEnum):
     GONE = "gone"
 
 
-class State(StrEnum):
+class ReplicaStatus(StrEnum):
     """What users see of a replica."""
 
     STARTING = "starting"
@@ -64,15 +64,15 @@ class Replica:
     instances: list[Instance] = field(default_factory=list)
     not_before: float = 0.0
     """The time of its next start."""
-    fallen: Version = FIRST_VERSION
-    """The version of its last instance that had a fault."""
-    suspected: bool = False
+    failed_version: Version = FIRST_VERSION
+    """The version of its last instance that has failed."""
+    replaced_first: bool = False
     """Whether it was replaced first when all replicas missed heartbeats, and is not up again yet."""
-    setback: BackendError | None = None
-    """Why the last attempt to replace its living instance has failed."""
+    failure: BackendError | None = None
+    """Why its last instance has failed, or the last attempt to replace its living one."""
     ejected: bool = False
     """Whether it is out of rotation for a limited time, although it is up: see `health`."""
-    load: Load = Load.NORMAL
+    load: ReportedLoad = ReportedLoad.NORMAL
     """The load that it reports."""
     restarts: int = 0
     """The number of instances that have replaced a dead one."""
@@ -154,7 +154,7 @@ class Replica:
         one = self.instances[0]
         return (
             one.phase is Phase.SERVING
-            and not (one.fault or one.missed)
+            and not (one.failure or one.missed)
             and one.generation == self.generation
             and one.version.number == self.target.number
         )
@@ -177,18 +177,18 @@ class Replica:
     @property
     def drains(self) -> bool:
         """Whether a former instance still finishes its requests or stops."""
-        return any(one.phase is Phase.ENDING and not one.stuck for one in self.instances)
+        return any(one.phase is Phase.ENDING and not one.trouble for one in self.instances)
 
     @property
-    def state(self) -> State:
+    def state(self) -> ReplicaStatus:
         """Its state."""
         if self.standing is Standing.GONE:
-            return State.GONE
+            return ReplicaStatus.GONE
         if not self.is_wanted:
-            return State.DRAINING
+            return ReplicaStatus.DRAINING
         if self.serving is not None:
-            return State.UP
-        return State.DOWN if self.downs and not self.alive else State.STARTING
+            return ReplicaStatus.UP
+        return ReplicaStatus.DOWN if self.downs and not self.alive else ReplicaStatus.STARTING
 
     @property
     def serves(self) -> bool:
@@ -201,23 +201,26 @@ class Replica:
 
         One that is busy is `up`, and its load says the rest.
         """
-        if self.state is State.UP and not self.serves and self.load is not Load.BUSY:
-            return (State.DRAINING if self.load is Load.DRAINING else State.DOWN).value
+        if self.state is ReplicaStatus.UP and not self.serves and self.load is not ReportedLoad.BUSY:
+            return (
+                ReplicaStatus.DRAINING if self.load is ReportedLoad.DRAINING else ReplicaStatus.DOWN
+            ).value
         return self.state.value
 
     @property
     def shown_reason(self) -> str | None:
         """The reason that users see: what delays the present start is newer than what ended the last one."""
-        starting = next((one.late for one in self.alive if one.late and one.phase is Phase.STARTING), "")
+        starting = next(
+            (one.trouble for one in self.alive if one.trouble and one.phase is Phase.STARTING), ""
+        )
         return starting if starting and self.serving is None else self.reason
 
     @property
-    def stuck(self) -> str:
-        """Why it cannot be stopped; empty: nothing is known."""
-        reason = next((one.stuck for one in self.instances if one.stuck), "")
-        return f"{self.hostname} has left the fleet but could not be stopped: {reason}" if reason else ""
+    def trouble(self) -> str:
+        """Why one of its instances cannot be stopped; empty: nothing is known."""
+        return next((one.trouble for one in self.instances if one.trouble and one.phase is Phase.ENDING), "")
 
     def note_change(self) -> None:
         """Note that its state has changed now. What it reported before does not count any more."""
         self.since = date_of(self.wall())
-        self.ejected, self.load = False, Load.NORMAL
+        self.ejected, self.load = False, ReportedLoad.NORMAL

@@ -21,7 +21,7 @@ from loadbalancer.fleet.ledger import Ledger
 from loadbalancer.fleet.names import NameMaker
 from loadbalancer.fleet.plan import FleetPlan
 from loadbalancer.fleet.reconciler import Reconciler
-from loadbalancer.fleet.replica import Replica, Standing, State
+from loadbalancer.fleet.replica import Replica, ReplicaStatus, Standing
 from loadbalancer.fleet.timing import Backoff
 from loadbalancer.pacing import give_way
 from loadbalancer.service.version import Version
@@ -142,8 +142,8 @@ class Roster:
             )
             board.check_open()
             for replica in newcomers:
-                if replica.downs and replica.setback is not None:
-                    raise replica.setback
+                if replica.downs and replica.failure is not None:
+                    raise replica.failure
 
         def join(plan: FleetPlan) -> FleetPlan:
             board.check_open()
@@ -187,19 +187,19 @@ class Roster:
     async def _restart(self, hostname: str) -> None:
         self._board.check_not_closing()
         replica = self._board.find(hostname)
-        if replica.state is State.STARTING:
+        if replica.state is ReplicaStatus.STARTING:
             raise BadRequestError(f"{hostname} is starting already")
         if self._deployer.running:
             raise ConflictError("a deployment is running, which replaces the replicas itself")
         if replica.coming is not None:
             raise ConflictError(f"{hostname} is being replaced already")
         downs, generation = replica.downs, replica.generation + 1
-        replica.generation, replica.setback, replica.not_before = generation, None, 0.0
+        replica.generation, replica.failure, replica.not_before = generation, None, 0.0
         self._board.wake()
         await self._board.until(
             lambda: (
                 not replica.is_wanted
-                or replica.setback is not None
+                or replica.failure is not None
                 or replica.downs > downs
                 or replica.generation < generation
                 or (replica.serving is not None and replica.serving.generation >= generation)
@@ -207,8 +207,8 @@ class Roster:
         )
         if not replica.is_wanted:
             raise ClosingError(f"{hostname} was told to leave")
-        if replica.setback is not None:
-            raise replica.setback
+        if replica.failure is not None:
+            raise replica.failure
         if replica.generation < generation:
             raise ConflictError("a deployment has begun meanwhile, which replaces the replicas itself")
 
@@ -294,11 +294,11 @@ class Roster:
             raise BadRequestError(
                 f"cannot remove {n} replicas: there are {size}, and --min-replicas is {least}"
             )
-        return [*named, *self._surplus(n - len(named), spared=named)]
+        return [*named, *self._surplus(n - len(named), besides=named)]
 
-    def _surplus(self, n: int, spared: Collection[Replica] = ()) -> list[Replica]:
+    def _surplus(self, n: int, besides: Collection[Replica] = ()) -> list[Replica]:
         """Choose n replicas that are needed least: first those not up, then the ejected, then the newest."""
-        newest_first = [one for one in reversed(self._board.replicas) if one.counts and one not in spared]
+        newest_first = [one for one in reversed(self._board.replicas) if one.counts and one not in besides]
         newest_first.sort(key=lambda one: (one.serving is not None) + one.serves)
         return newest_first[: max(0, n)]
 
@@ -366,7 +366,6 @@ class Roster:
             if one.phase is Phase.SERVING:
                 one.finishes = True
             elif one.phase is Phase.ENDING:
-                one.stuck = ""
                 one.enter(Phase.ENDING)  # If an attempt to stop it has failed, another one follows at once.
         self._board.wake()
         if not told:
@@ -375,5 +374,6 @@ class Roster:
 
     async def _until_gone(self, leavers: Sequence[Replica]) -> list[str]:
         """Wait until replicas are gone, and return why some cannot be stopped."""
-        await self._board.until(lambda: all(one.standing is Standing.GONE or one.stuck for one in leavers))
-        return [one.stuck for one in leavers if one.standing is not Standing.GONE]
+        await self._board.until(lambda: all(one.standing is Standing.GONE or one.trouble for one in leavers))
+        stay = [one for one in leavers if one.standing is not Standing.GONE]
+        return [f"{one.hostname} has left the fleet but could not be stopped: {one.trouble}" for one in stay]

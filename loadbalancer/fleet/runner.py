@@ -1,6 +1,6 @@
 """Runs instances: one task for each starts it, follows it, and ends it.
 
-The task decides nothing. It notes facts on the instance (it is ready, it has a fault, it is gone), wakes the
+The task decides nothing. It notes facts on the instance (it is ready, it has failed, it is gone), wakes the
 fleet, and does what the phase asks for that the fleet gives the instance. Each step depends on the phase
 alone, so a task that has failed is resumed, and the instance loses nothing (see `tasks.Service`).
 """
@@ -58,7 +58,7 @@ RESTARTED_WITHIN = 3.0
 """Seconds in which `docker restart` starts a container again that it has ended. It fails if that is gone."""
 
 STOP_ATTEMPTS = 3
-"""Failed attempts to stop an instance after which it is reported as stuck. Further attempts follow."""
+"""Failed attempts to stop an instance after which it is reported. Further attempts follow."""
 
 log = structlog.get_logger("loadbalancer.fleet")
 
@@ -110,15 +110,15 @@ class Runner:
         }
         while one in replica.instances:
             phase_changed = one.phase_changed
-            if one.fault and one.phase is not Phase.ENDING:
+            if one.failure and one.phase is not Phase.ENDING:
                 await first_of(phase_changed)  # The fleet ends it.
             else:
                 await steps[one.phase](replica, one)
 
-    def _fail(self, one: Instance, reason: str, error: BackendError | None = None) -> None:
-        """Note a fault."""
-        if not one.fault and one.phase is not Phase.ENDING:
-            one.fault, one.error = reason, error
+    def _fail(self, one: Instance, failure: BackendError) -> None:
+        """Note the first failure of an instance."""
+        if not one.failure and one.phase is not Phase.ENDING:
+            one.failure = failure
             self._board.wake()
 
     # -- starting -------------------------------------------------------------------------------------
@@ -142,14 +142,14 @@ class Runner:
                 raise BackendError(f"{replica.hostname} ended before its first heartbeat: {hint}{why}")
             self._needed.append(self._clock() - began)
         except BackendError as error:
-            self._fail(one, str(error), error)
+            self._fail(one, error)
         except Exception as error:
             stumbles = self._stumbles[one] = self._stumbles.get(one, 0) + 1
             if stumbles >= STUMBLES:
                 reason = (
                     f"the load balancer failed unexpectedly ({type(error).__name__}): its log has the reason"
                 )
-                self._fail(one, reason, BackendError(reason))
+                self._fail(one, BackendError(reason))
             raise
         else:
             if one.phase is Phase.STARTING:
@@ -175,7 +175,7 @@ class Runner:
         Raises:
             BackendError: No heartbeat was good in time.
         """
-        began, said = self._clock(), False
+        began = self._clock()
         missed: Miss | NotReady | Unsent = Unsent("none was sent")
         try:
             async with asyncio.timeout(within) as limit:
@@ -183,11 +183,14 @@ class Runner:
                     missed = outcome
                     if isinstance(outcome, Unsent):
                         limit.reschedule(self._clock() + within)
-                    if not said and self._clock() - began >= SAID_AFTER:
-                        said = True
+                    if (
+                        not one.trouble
+                        and one.phase is Phase.STARTING
+                        and self._clock() - began >= SAID_AFTER
+                    ):
                         reason = _explain(missed, one)
                         log.info("replica not ready yet", replica=one.spec.hostname, reason=reason)
-                        one.late = f"not ready yet: {reason}"
+                        one.trouble = f"not ready yet: {reason}"
                         self._board.note()
                     await asyncio.sleep(READINESS_POLL)
         except TimeoutError:
@@ -213,12 +216,12 @@ class Runner:
         if not phase_changed.done():
             why = await one.why_lost(LAST_WORDS_WITHIN)
             reason = f"{replica.hostname} ended before it was up: {why}"
-            self._fail(one, reason, BackendError(reason))
+            self._fail(one, BackendError(reason))
 
     # -- serving --------------------------------------------------------------------------------------
 
     async def _serve(self, replica: Replica, one: Instance) -> None:
-        """Follow the instance until it has ended, is told to end, or has another fault."""
+        """Follow the instance until it has ended, is told to end, or fails in another way."""
         health = Health(replica, one, self._probe, self._board)
         phase_changed = one.phase_changed
         verdict = ""
@@ -235,7 +238,7 @@ class Runner:
             verdict = one.dismissed.result()
         elif one.lost.done():
             verdict = one.lost.result()
-        self._fail(one, verdict)
+        self._fail(one, BackendError(verdict))
 
     async def _take_name(self, one: Instance) -> None:
         """Give the hostname to an instance that does not have it. The engine may be away meanwhile."""
@@ -254,7 +257,7 @@ class Runner:
         """Let the instance finish its requests, and stop it. Repeat this until it succeeds."""
         if one.upstream is not None and not self._may_answer(one):
             one.upstream.fall_silent()  # Without its network, it cannot even close its connections.
-        if one.lost.done() and replica.reason == one.fault == one.lost.result():
+        if one.lost.done() and replica.reason == str(one.failure) == one.lost.result():
             await self._explain(replica, one)
         if one.upstream is not None:
             if one.finishes:
@@ -288,8 +291,8 @@ class Runner:
     async def _explain(self, replica: Replica, one: Instance) -> None:
         """Tell everybody the last output of an instance that has died, once that is known."""
         why = await one.why_lost(LAST_WORDS_WITHIN)
-        if why != one.fault and replica.reason == one.fault:
-            replica.reason = one.fault = why
+        if why != replica.reason and replica.reason == str(one.failure):
+            replica.reason = why
             self._board.tell("explained", replica, why)
 
     async def _drain(self, upstream: Upstream) -> None:
@@ -315,8 +318,8 @@ class Runner:
             except BackendError as error:
                 attempts += 1
                 log.warning("could not stop", replica=replica.hostname, reason=str(error))
-                if attempts >= STOP_ATTEMPTS and not one.stuck:
-                    one.stuck = str(error)
+                if attempts >= STOP_ATTEMPTS and not one.trouble:
+                    one.trouble = str(error)
                     self._board.note()
             await first_of(phase_changed, timeout=next(pauses))
             if phase_changed.done():  # Somebody asks for it again.

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 
-class Condition(StrEnum):
+class Liveness(StrEnum):
     """What a replica is taken for."""
 
     ALIVE = "alive"
@@ -31,6 +31,7 @@ class Signs:
         idle: Whether it was silent to one of them while it held no request.
         stopped: Whether its processes are suspended, so that they cannot work.
         overdue: Whether a request has waited there for the whole `--response-timeout` meanwhile.
+        reason: Why the last one was missed, in words.
     """
 
     missed: int = 0
@@ -38,6 +39,7 @@ class Signs:
     idle: bool = False
     stopped: bool = False
     overdue: bool = False
+    reason: str = ""
 
     @property
     def of_work(self) -> bool:
@@ -45,7 +47,7 @@ class Signs:
         return self.timed_out and not (self.idle or self.stopped or self.overdue)
 
 
-def condition(signs: Signs, max_fail_count: int) -> Condition:
+def liveness(signs: Signs, max_fail_count: int) -> Liveness:
     """Decide what a replica is taken for.
 
     Args:
@@ -53,5 +55,5 @@ def condition(signs: Signs, max_fail_count: int) -> Condition:
         max_fail_count: Fewer missed heartbeats in a row are forgiven.
     """
     if signs.missed < max_fail_count:
-        return Condition.ALIVE
-    return Condition.BUSY if signs.of_work else Condition.DEAD
+        return Liveness.ALIVE
+    return Liveness.BUSY if signs.of_work else Liveness.DEAD

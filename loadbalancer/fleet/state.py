@@ -135,7 +135,7 @@ class DeploymentState:
 
     Args:
         id: 1, 2, 3 …; 0: nothing was deployed.
-        state: A stage: see `deployment.Stage`.
+        state: A stage: see `deployment.DeploymentStage`.
         before: The version before, `from` in JSON; None: nothing was deployed.
         to: The version that is deployed.
         replaced: Replicas that have this version.

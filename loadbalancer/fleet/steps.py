@@ -15,7 +15,7 @@ from enum import StrEnum
 
 from loadbalancer.fleet.backends.base import Instance, Phase
 from loadbalancer.fleet.replica import Replica, Standing
-from loadbalancer.fleet.silence import Condition, condition
+from loadbalancer.fleet.silence import Liveness, liveness
 from loadbalancer.fleet.timing import Timing
 
 MOST_STARTS = 16
@@ -41,7 +41,7 @@ class Act(StrEnum):
     END = "end"
     """Stop an instance that nobody wants any more, once it has finished its requests."""
     GIVE_UP = "give up"
-    """Take an instance that has a fault out of rotation, if it is there, and stop it."""
+    """Take an instance that has failed out of rotation, if it is there, and stop it."""
     SPARE = "spare"
     """Leave an instance that misses heartbeats for now."""
     FORGET = "forget"
@@ -57,14 +57,14 @@ class Action:
         replica: The replica.
         instance: The instance; None: the action concerns none, or makes one.
         reason: Why, in words.
-        suspect: Whether the replica is replaced first, because all miss heartbeats.
+        first: Whether the replica is replaced first, because all miss heartbeats.
     """
 
     act: Act
     replica: Replica
     instance: Instance | None
     reason: str
-    suspect: bool = False
+    first: bool = False
 
     def __str__(self) -> str:
         version = self.instance.version if self.instance is not None else self.replica.target
@@ -97,8 +97,8 @@ def next_steps(
             continue  # Its turn comes; a thousand may wait for it.
         if not replica.is_wanted:
             actions += _leave(replica)
-        elif faulty := [action for one in replica.alive if (action := _fault(replica, one, judged))]:
-            actions += faulty  # The next pass replaces it, so that everybody hears of its end first.
+        elif failed_ones := [action for one in replica.alive if (action := _failed(replica, one, judged))]:
+            actions += failed_ones  # The next pass replaces it, so that everybody hears of its end first.
         elif finished := list(_after_work(replica, copies_state=copies_state)):
             actions += finished
         else:
@@ -110,7 +110,9 @@ def next_steps(
 
 def _leave(replica: Replica) -> Iterable[Action]:
     """End a replica that should not run."""
-    able = [one for one in replica.alive if one.id and not one.fault and replica.standing is Standing.STAYING]
+    able = [
+        one for one in replica.alive if one.id and not one.failure and replica.standing is Standing.STAYING
+    ]
     stays = replica.serving if replica.serving in able else next(iter(able), None)
     for one in replica.alive:
         if one is not stays:
@@ -119,10 +121,10 @@ def _leave(replica: Replica) -> Iterable[Action]:
         yield Action(Act.FORGET, replica, None, "nothing of it is left" if stays is None else "it goes on")
 
 
-def _fault(replica: Replica, one: Instance, judged: dict[Instance, Action]) -> Action | None:
-    """Return what follows from the fault of an instance; None: it has none."""
-    if one.fault:
-        return Action(Act.GIVE_UP, replica, one, one.fault)
+def _failed(replica: Replica, one: Instance, judged: dict[Instance, Action]) -> Action | None:
+    """Return what follows from the failure of an instance; None: it has none."""
+    if one.failure:
+        return Action(Act.GIVE_UP, replica, one, str(one.failure))
     return judged.get(one)
 
 
@@ -136,7 +138,7 @@ def _relieved(
     doubled = [replica for replica in restless if replica.has_stand_in]
     for replica in doubled or restless:
         one = replica.serving
-        if one is None or one.spared != BUSY or now - one.answered_at < timing.stand_in:
+        if one is None or one.trouble != BUSY or now - one.answered_at < timing.stand_in:
             continue
         if one is replica.alive[0] and all(other.phase is not Phase.ASIDE for other in replica.alive):
             return one if doubled or any(other.serves for other in replicas) else None
@@ -156,7 +158,7 @@ def _after_work(replica: Replica, *, copies_state: bool) -> Iterable[Action]:
 
 
 def _settle(replica: Replica, now: float, room: int, relieved: Instance | None) -> Iterable[Action]:
-    """Bring a replica, whose instances have no faults, to what it should be."""
+    """Bring a replica, whose instances have not failed, to what it should be."""
     able = [one for one in replica.alive if one is not relieved and one.phase is not Phase.ASIDE]
     right = next((one for one in able if one.make == replica.make), None)
     for one in able:
@@ -184,7 +186,7 @@ def _judge(
     """Judge the instances that miss heartbeats: each is ended, or spared for now, as one that is busy.
 
     If all replicas miss heartbeats, the fault may be the network, or a heartbeat that none can answer. Then
-    one replica, the suspect, is replaced. The others stay until its replacement is up, and miss one more.
+    one replica is replaced first. The others stay until its replacement is up, and miss one more.
 
     Args:
         replicas: Those that are not settled.
@@ -198,26 +200,26 @@ def _judge(
     members = [replica for replica in replicas if replica.is_wanted]
     serving = [(replica, one) for replica in members if (one := replica.serving) is not None]
     all_miss = len(serving) > 1 and not some_settled and all(one.missed for _, one in serving)
-    suspects = any(replica.suspected for replica in members)
+    one_goes_first = any(replica.replaced_first for replica in members)
     down = sum(replica.counts and replica.downs > 0 for replica in members)
     aside = [(replica, one) for replica in members for one in replica.alive if one.phase is Phase.ASIDE]
     for replica, one in [*serving, *aside]:
-        found = condition(one.signs, timing.max_fail_count)
-        if one.fault or found is Condition.ALIVE or one.missed == one.spared_at:
+        found = liveness(one.signs, timing.max_fail_count)
+        if one.failure or found is Liveness.ALIVE or one.missed == one.judged_at:
             continue
-        if found is Condition.BUSY:
+        if found is Liveness.BUSY:
             yield one, Action(Act.SPARE, replica, one, BUSY)
         elif one.phase is Phase.ASIDE:
             yield one, Action(Act.GIVE_UP, replica, one, _why_dead(one))
-        elif all_miss and suspects:
+        elif all_miss and one_goes_first:
             yield one, Action(Act.SPARE, replica, one, ALL_MISS)
         elif copies_state and down and now - one.answered_at < timing.start_of(one.version):
             yield one, Action(Act.SPARE, replica, one, LAST_COPY)
         else:
-            suspects, down = suspects or all_miss, down + 1
-            yield one, Action(Act.GIVE_UP, replica, one, _why_dead(one), suspect=all_miss)
+            one_goes_first, down = one_goes_first or all_miss, down + 1
+            yield one, Action(Act.GIVE_UP, replica, one, _why_dead(one), first=all_miss)
 
 
 def _why_dead(one: Instance) -> str:
     overdue = ", and a request has waited for the whole --response-timeout" if one.signs.overdue else ""
-    return f"missed {one.missed} heartbeats in a row: {one.miss}{overdue}"
+    return f"missed {one.missed} heartbeats in a row: {one.signs.reason}{overdue}"

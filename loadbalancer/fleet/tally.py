@@ -29,7 +29,7 @@ MARGIN = 0.05
 
 
 @dataclass(frozen=True, slots=True)
-class Tally:
+class Outcomes:
     """Requests of a version or a replica.
 
     Args:
@@ -50,17 +50,17 @@ class Tally:
         """The share of failures."""
         return self.failures / self.total if self.total else 0.0
 
-    def __add__(self, other: "Tally") -> "Tally":
-        return Tally(self.answers + other.answers, self.failures + other.failures)
+    def __add__(self, other: "Outcomes") -> "Outcomes":
+        return Outcomes(self.answers + other.answers, self.failures + other.failures)
 
-    def __sub__(self, other: "Tally") -> "Tally":
-        return Tally(self.answers - other.answers, self.failures - other.failures)
+    def __sub__(self, other: "Outcomes") -> "Outcomes":
+        return Outcomes(self.answers - other.answers, self.failures - other.failures)
 
     def __str__(self) -> str:
         return f"{self.failures} of {self.total} requests ({self.rate:.1%})"
 
 
-def fails_more(one: Tally, other: Tally, *, likelier: float, least: int = MIN_SAMPLE) -> bool:
+def fails_more(one: Outcomes, other: Outcomes, *, likelier: float, least: int = MIN_SAMPLE) -> bool:
     """Whether one side fails clearly more requests than the other.
 
     Args:
@@ -76,7 +76,7 @@ def fails_more(one: Tally, other: Tally, *, likelier: float, least: int = MIN_SA
     return own - _log_likelihood(one + other, shared) >= math.log(likelier)
 
 
-def _log_likelihood(tally: Tally, rate: float) -> float:
+def _log_likelihood(tally: Outcomes, rate: float) -> float:
     """The logarithm of the probability of these requests, in this order, if they fail at a rate."""
     failures = tally.failures * math.log(rate) if tally.failures else 0.0
     return failures + (tally.answers * math.log(1 - rate) if tally.answers else 0.0)

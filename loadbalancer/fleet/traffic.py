@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from loadbalancer.fleet.replica import Replica
-from loadbalancer.fleet.tally import MIN_SAMPLE, Tally
+from loadbalancer.fleet.tally import MIN_SAMPLE, Outcomes
 from loadbalancer.routing.upstream import Upstream
 
 
@@ -18,7 +18,7 @@ class _Seen:
     """
 
     version: int
-    before: Tally
+    before: Outcomes
 
 
 class VersionTraffic:
@@ -35,8 +35,8 @@ class VersionTraffic:
         self._old = old
         self._new = new
         self._seen: dict[Upstream, _Seen] | None = None
-        self._ended: dict[int, Tally] = {old: Tally(), new: Tally()}
-        self._before = Tally()
+        self._ended: dict[int, Outcomes] = {old: Outcomes(), new: Outcomes()}
+        self._before = Outcomes()
         """Earlier requests to upstreams of the old version that have left."""
         self._both_serve = False
 
@@ -59,7 +59,7 @@ class VersionTraffic:
             self._both_serve |= replica.version.number == self._new
             if upstream not in seen:
                 # At the first call, earlier requests of an upstream do not count.
-                seen[upstream] = _Seen(replica.version.number, _count(upstream) if first else Tally())
+                seen[upstream] = _Seen(replica.version.number, _count(upstream) if first else Outcomes())
         for upstream in [one for one in seen if one not in current and not one.busy]:
             ended = seen.pop(upstream)
             if ended.version in self._ended:
@@ -67,7 +67,7 @@ class VersionTraffic:
             if ended.version == self._old:
                 self._before += ended.before
 
-    def tallies(self) -> tuple[Tally, Tally]:
+    def tallies(self) -> tuple[Outcomes, Outcomes]:
         """Return the requests of the old and of the new version.
 
         If the old version has fewer than `MIN_SAMPLE` requests, its earlier requests count too.
@@ -83,5 +83,5 @@ class VersionTraffic:
         return (old if old.total >= MIN_SAMPLE else old + before), totals[self._new]
 
 
-def _count(upstream: Upstream) -> Tally:
-    return Tally(upstream.successes, upstream.failures)
+def _count(upstream: Upstream) -> Outcomes:
+    return Outcomes(upstream.successes, upstream.failures)

@@ -18,7 +18,7 @@ from pydantic import BaseModel, ConfigDict, Field
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.shipping import source
 from loadbalancer.shipping.disk import on_disk
-from loadbalancer.shipping.listing import Entry, checked, read_listing, read_pack
+from loadbalancer.shipping.listing import ListingLine, checked, read_listing, read_pack
 from loadbalancer.shipping.store import Store
 from loadbalancer.shipping.uploads import Blob, Uploads
 from loadbalancer.surroundings import date_of, new_token, wall_time
@@ -148,7 +148,7 @@ class Folders:
             if unused:
                 await self._try(self._store.sweep)
 
-    def _make(self, entries: Sequence[Entry]) -> str:
+    def _make(self, entries: Sequence[ListingLine]) -> str:
         name = f"{date_of(wall_time()):%Y%m%d-%H%M%S}-{new_token(4)}"
         self._store.make(name, entries)
         return name

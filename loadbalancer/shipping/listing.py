@@ -30,7 +30,7 @@ _EMPTY = blob_of([]).digest
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class ListingLine:
     """One line of a listing. A `program` is an executable file. Only a `link` has a target."""
 
     path: str
@@ -45,15 +45,15 @@ class Entry:
         return self.kind in ("file", "program")
 
 
-_LINE = TypeAdapter(Entry)
+_LINE = TypeAdapter(ListingLine)
 
 
-def lines_of(entries: Iterable[Entry]) -> Iterator[bytes]:
+def lines_of(entries: Iterable[ListingLine]) -> Iterator[bytes]:
     """Write a listing."""
     return (_LINE.dump_json(entry, exclude_defaults=True) + b"\n" for entry in entries)
 
 
-def read_listing(file: IO[bytes]) -> Iterator[Entry]:
+def read_listing(file: IO[bytes]) -> Iterator[ListingLine]:
     """Read a listing, or raise `BadRequestError`. Its names are yet to be `checked`."""
     for number, line in enumerate(iter(lambda: file.readline(_LONGEST_LINE), b""), 1):
         try:
@@ -62,7 +62,9 @@ def read_listing(file: IO[bytes]) -> Iterator[Entry]:
             raise BadRequestError(f"line {number} of the listing is no file, link or folder") from None
 
 
-def read_pack(file: IO[bytes], entries: Sequence[Entry]) -> Iterator[tuple[Entry, Iterator[bytes]]]:
+def read_pack(
+    file: IO[bytes], entries: Sequence[ListingLine]
+) -> Iterator[tuple[ListingLine, Iterator[bytes]]]:
     """Yield the files of a pack with their contents, which have to be read. May raise `BadRequestError`."""
     while line := file.readline(20):
         if not line.strip().isdigit() or int(line) >= len(entries):
@@ -71,9 +73,9 @@ def read_pack(file: IO[bytes], entries: Sequence[Entry]) -> Iterator[tuple[Entry
         yield entry, blocks(file, entry.size)
 
 
-def checked(entries: Iterable[Entry]) -> list[Entry]:
+def checked(entries: Iterable[ListingLine]) -> list[ListingLine]:
     """Return entries of which none leads out of their folder, or raise `BadRequestError`."""
-    known: dict[str, Entry] = {}
+    known: dict[str, ListingLine] = {}
     for entry in entries:
         if fault := "is there twice" if entry.path in known else _fault(entry):
             raise BadRequestError(f"{entry.path[:200]!r} {fault}")
@@ -86,7 +88,7 @@ def checked(entries: Iterable[Entry]) -> list[Entry]:
     return [*known.values()]
 
 
-def folders_of(entries: Iterable[Entry]) -> list[str]:
+def folders_of(entries: Iterable[ListingLine]) -> list[str]:
     """Return the folders that entries need, each after the one above it."""
     folders: set[str] = set()
     for entry in entries:
@@ -97,7 +99,7 @@ def folders_of(entries: Iterable[Entry]) -> list[str]:
     return sorted(folders)
 
 
-def _fault(entry: Entry) -> str:
+def _fault(entry: ListingLine) -> str:
     parts = entry.path.split("/")
     if not is_text(entry.path + entry.target):
         return "has a name that is not text in UTF-8: rename it"

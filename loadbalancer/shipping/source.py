@@ -10,7 +10,7 @@ from pathlib import Path
 from loadbalancer.errors import BadRequestError
 from loadbalancer.settings import state_folder
 from loadbalancer.shipping.disk import blocks
-from loadbalancer.shipping.listing import Entry, checked
+from loadbalancer.shipping.listing import ListingLine, checked
 from loadbalancer.shipping.uploads import blob_of
 
 LEFT_OUT = frozenset(
@@ -28,7 +28,7 @@ _OF_HOOKS = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE")
 """Variables by which a hook of Git would have us look at another repository."""
 
 
-def listing_of(folder: Path) -> list[Entry]:
+def listing_of(folder: Path) -> list[ListingLine]:
     """Describe what travels of a folder.
 
     Raises:
@@ -42,13 +42,13 @@ def listing_of(folder: Path) -> list[Entry]:
     return entries
 
 
-def contents_of(folder: Path, entry: Entry) -> Iterator[bytes]:
+def contents_of(folder: Path, entry: ListingLine) -> Iterator[bytes]:
     """Yield the contents of a file, or raise `BadRequestError`."""
     with _reading(), open(folder / entry.path, "rb") as file:
         yield from blocks(file, entry.size)
 
 
-def pack_of(folder: Path, entries: Sequence[Entry], places: Iterable[int]) -> Iterator[bytes]:
+def pack_of(folder: Path, entries: Sequence[ListingLine], places: Iterable[int]) -> Iterator[bytes]:
     """Yield the pack of the files at some places of a listing, or raise `BadRequestError`."""
     for place in places:
         yield b"%d\n" % place
@@ -63,11 +63,11 @@ def _reading() -> Iterator[None]:
         raise BadRequestError(f"cannot read {error.filename or 'a file'}: {error.strerror}") from None
 
 
-def _entries(folder: Path, prefix: str, *, by_git: bool) -> Iterator[Entry]:
+def _entries(folder: Path, prefix: str, *, by_git: bool) -> Iterator[ListingLine]:
     """Describe what a folder has, without sockets, pipes and devices."""
     names = _known_to_git(folder) if by_git else _plain_names(folder)
     if prefix and not names:
-        yield Entry(prefix.removesuffix("/"), "folder")
+        yield ListingLine(prefix.removesuffix("/"), "folder")
     ours = f"{state_folder().resolve()}/"  # It has keys, and the folders of all versions.
     for name in sorted(names):
         path = os.path.join(folder, name)
@@ -78,12 +78,12 @@ def _entries(folder: Path, prefix: str, *, by_git: bool) -> Iterator[Entry]:
         except (FileNotFoundError, NotADirectoryError):
             continue  # It is deleted, and Git has not been told.
         if stat.S_ISLNK(found.st_mode):
-            yield Entry(prefix + name, "link", target=os.readlink(path))
+            yield ListingLine(prefix + name, "link", target=os.readlink(path))
         elif stat.S_ISREG(found.st_mode):
             with open(path, "rb") as file:
                 blob = blob_of(blocks(file, found.st_size))
             runs = found.st_mode & stat.S_IXUSR
-            yield Entry(prefix + name, "program" if runs else "file", blob.digest, blob.size)
+            yield ListingLine(prefix + name, "program" if runs else "file", blob.digest, blob.size)
         elif stat.S_ISDIR(found.st_mode):
             is_repository = os.path.exists(f"{path}/.git")
             if is_repository or not by_git:

@@ -20,7 +20,7 @@ from pathlib import Path
 
 from loadbalancer import private_files
 from loadbalancer.shipping.disk import blocks, check_room
-from loadbalancer.shipping.listing import Entry, folders_of, lines_of, read_listing
+from loadbalancer.shipping.listing import ListingLine, folders_of, lines_of, read_listing
 from loadbalancer.shipping.uploads import DamagedError, blob_of
 
 FLUSHED_SINGLY = 1000
@@ -45,12 +45,12 @@ class Store:
         """Whether a folder is there, and whole."""
         return self._listing(name).exists() and (self.root / name).is_dir()
 
-    def lacking(self, entries: Sequence[Entry]) -> list[int]:
+    def lacking(self, entries: Sequence[ListingLine]) -> list[int]:
         """Return the places of the files whose contents are not here. Of equal files, one is named."""
         places = {self._content(entry): place for place, entry in enumerate(entries) if entry.is_file}
         return [place for content, place in places.items() if not os.path.exists(content)]
 
-    def add(self, files: Iterable[tuple[Entry, Iterable[bytes]]]) -> None:
+    def add(self, files: Iterable[tuple[ListingLine, Iterable[bytes]]]) -> None:
         """Keep the contents of files, or raise `DamagedError` or `DiskFullError`."""
         private_files.make_folder(self.root)
         self._contents.mkdir(exist_ok=True)
@@ -65,7 +65,7 @@ class Store:
         finally:
             new.unlink(missing_ok=True)
 
-    def make(self, name: str, entries: Sequence[Entry]) -> None:
+    def make(self, name: str, entries: Sequence[ListingLine]) -> None:
         """Make a folder of `checked` entries that lack nothing. Raises as `add`, and leaves nothing then."""
         private_files.make_folder(self.root)
         check_room(self.root, sum(entry.size for entry in entries))
@@ -136,15 +136,15 @@ class Store:
             if str(content) not in named:
                 content.unlink()
 
-    def _copy(self, entry: Entry, path: str) -> bool:
+    def _copy(self, entry: ListingLine, path: str) -> bool:
         with open(self._content(entry), "rb") as file:
             return _write(path, entry, blocks(file, entry.size))
 
-    def _entries(self, name: str) -> Iterator[Entry]:
+    def _entries(self, name: str) -> Iterator[ListingLine]:
         with self._listing(name).open("rb") as file:
             yield from (entry for entry in read_listing(file) if entry.is_file)
 
-    def _files(self, name: str) -> Iterator[tuple[Entry, str, os.stat_result]]:
+    def _files(self, name: str) -> Iterator[tuple[ListingLine, str, os.stat_result]]:
         """Yield the listed files that are still there. A program may have put a link in a folder's place."""
         for entry in self._entries(name):
             path = f"{self.root}/{name}/{entry.path}"
@@ -152,7 +152,7 @@ class Store:
                 if stat.S_ISREG((found := os.lstat(path)).st_mode) and os.path.realpath(path) == path:
                     yield entry, path, found
 
-    def _content(self, entry: Entry) -> str:
+    def _content(self, entry: ListingLine) -> str:
         return f"{self._contents}/{entry.digest.removeprefix('sha256:')}.{entry.kind}"
 
     def _listing(self, name: str) -> Path:
@@ -168,7 +168,7 @@ class Store:
         return path
 
 
-def _write(path: Path | str, entry: Entry, contents: Iterable[bytes]) -> bool:
+def _write(path: Path | str, entry: ListingLine, contents: Iterable[bytes]) -> bool:
     """Make a new file, and return whether it has what the entry says."""
 
     def written() -> Iterator[bytes]:

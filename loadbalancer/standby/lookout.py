@@ -13,7 +13,7 @@ from loadbalancer.fleet.backends.base import Instance
 from loadbalancer.fleet.backends.claim import Claim
 from loadbalancer.fleet.heartbeat import Check, Heartbeat, Miss, Unsent
 from loadbalancer.fleet.http2_heartbeat import VersionProber
-from loadbalancer.fleet.load import Load
+from loadbalancer.fleet.load import ReportedLoad
 from loadbalancer.option_types import parse_weights
 from loadbalancer.proxy.directory import Served
 from loadbalancer.workers.messages import Member, Rotation
@@ -30,7 +30,7 @@ def choose(heartbeats: Mapping[Instance, Heartbeat], in_rotation: Container[str]
     """
     ready, silent = {}, {}
     for one, outcome in heartbeats.items():
-        if outcome is None or (isinstance(outcome, Load) and outcome.serves):
+        if outcome is None or (isinstance(outcome, ReportedLoad) and outcome.serves):
             ready[one.spec.number] = one
         elif one.address in in_rotation and _is_silence(outcome):
             silent[one.spec.number] = one

@@ -5,7 +5,7 @@ from quart import Quart
 
 from loadbalancer.admin.application import add_metrics, answer_errors
 from loadbalancer.admin.guard import Guard, Identify, add_guard
-from loadbalancer.admin.health import Health, add_health, health_of
+from loadbalancer.admin.health import Readiness, add_health, health_of
 from loadbalancer.proxy.directory import Directory
 from loadbalancer.standby.election import Role
 
@@ -19,7 +19,7 @@ def create_own_admin(directory: Directory, admin_token: SecretStr | None, identi
         identify: See `Guard`.
     """
 
-    def healths() -> list[Health]:
+    def healths() -> list[Readiness]:
         return [health_of(one.switch) for one in directory.services.values() if one.service.described]
 
     app = Quart(__name__, static_folder=None)

@@ -52,7 +52,7 @@ class Leader(Protocol):
         """The load balancer that has the claim to the fleet; None: nobody, or this one."""
 
     @property
-    def turn(self) -> "asyncio.Future[None]":
+    def takeover(self) -> "asyncio.Future[None]":
         """Resolved when another load balancer has the claim, or is active."""
 
 
@@ -104,18 +104,22 @@ class Relay:
     async def _pass_on(self, exchange: "_Exchange", scope: HTTPScope) -> None:
         deadline = self._clock() + PATIENCE
         while self._clock() < deadline:
-            turn, holder = self._leader.turn, self._leader.other
+            takeover, holder = self._leader.takeover, self._leader.other
             if (admin := self._leader.admin) is not None:
                 await admin(scope, exchange.replay, exchange.send)
                 return
             # A load balancer that stands still keeps the request for ever. Its successor ends the wait.
-            if holder is not None and await first_of(turn, work=exchange.run(holder)) and exchange.answered:
+            if (
+                holder is not None
+                and await first_of(takeover, work=exchange.run(holder))
+                and exchange.answered
+            ):
                 return
             if exchange.answered:
                 raise ConnectionError("the active load balancer was lost in the middle of its answer")
             if exchange.sent and scope["method"] not in ("GET", "HEAD"):
                 raise UpstreamError("the active load balancer was lost before it answered: see /rep")
-            await first_of(turn, timeout=RETRY_AFTER)
+            await first_of(takeover, timeout=RETRY_AFTER)
         raise ClosingError("no load balancer of this fleet is active at the moment")
 
 

@@ -118,7 +118,7 @@ class Roles:
             Service(self._follow, "link"),
             Service(self._look_out, "lookout"),
         ]
-        self.turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.takeover: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         """Resolved when another load balancer has the claim, or this one is active; then replaced."""
 
     # -- who is active ---------------------------------------------------------------------------------
@@ -280,11 +280,11 @@ class Roles:
 
     def _notice(self, before: tuple[Role, Holder | None]) -> None:
         if before != (self._election.role, self._election.holder):
-            self._turn()
+            self._tell_takeover()
 
-    def _turn(self) -> None:
-        turn, self.turn = self.turn, asyncio.get_running_loop().create_future()
-        turn.set_result(None)
+    def _tell_takeover(self) -> None:
+        takeover, self.takeover = self.takeover, asyncio.get_running_loop().create_future()
+        takeover.set_result(None)
 
     async def _play(self) -> None:
         """Begin or end the term, as the role requires."""
@@ -338,7 +338,7 @@ class Roles:
         self._admin = term.admin
         self._directory.show(term.publications)
         self._link.end()
-        self._turn()
+        self._tell_takeover()
         log.info("active", fleet=self._fleet)
 
     async def _check(self, term: Term | None) -> None:
@@ -358,9 +358,9 @@ class Roles:
     async def _follow(self) -> None:
         told: Holder | None = None
         while True:
-            turn, holder = self.turn, self.other
+            takeover, holder = self.takeover, self.other
             if holder is None:
-                await first_of(turn)
+                await first_of(takeover)
                 continue
             reason = ""
 
@@ -368,7 +368,7 @@ class Roles:
                 nonlocal reason
                 reason = await self._link.follow(holder)
 
-            if not await first_of(turn, work=follow()):
+            if not await first_of(takeover, work=follow()):
                 continue
             if holder != told:
                 log.warning("the active load balancer cannot be followed", active=str(holder), reason=reason)
@@ -379,7 +379,7 @@ class Roles:
             except BackendError as error:
                 log.debug("nobody knows whether the active load balancer lives", reason=str(error))
             self._news.set()
-            await first_of(turn, timeout=STEP)
+            await first_of(takeover, timeout=STEP)
 
     @property
     def _blind(self) -> bool:

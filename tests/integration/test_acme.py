@@ -13,8 +13,8 @@ import pytest
 import trustme
 
 from loadbalancer.certificates.authority import Authority
-from loadbalancer.certificates.folder import Folder
-from loadbalancer.certificates.held import Held
+from loadbalancer.certificates.folder import CertificateFolder
+from loadbalancer.certificates.held import HeldCertificates
 from loadbalancer.certificates.renewal import Renewal
 from loadbalancer.surroundings import wall_time
 from loadbalancer.tasks import Jobs
@@ -163,7 +163,7 @@ async def test_an_authority_that_is_away_for_a_day_costs_no_certificate(tmp_path
     def clock() -> float:
         return wall_time() + passed
 
-    folder = Folder(tmp_path / "certificates")
+    folder = CertificateFolder(tmp_path / "certificates")
     pebble = Pebble(tmp_path, 1, 1, env={"PEBBLE_VA_ALWAYS_VALID": "1"})
     authority = Authority(
         directory=pebble.directory,
@@ -175,7 +175,9 @@ async def test_an_authority_that_is_away_for_a_day_costs_no_certificate(tmp_path
         by_http=True,
     )
     jobs = Jobs()
-    renewal = Renewal(lambda: ["example.com"], Held(folder), lambda: authority, clock, random.Random(1), jobs)
+    renewal = Renewal(
+        lambda: ["example.com"], HeldCertificates(folder), lambda: authority, clock, random.Random(1), jobs
+    )
     file = folder.certificate("example.com")
 
     async def look() -> bytes:

@@ -40,11 +40,11 @@ class Start:
         runner.begin(Replica(SPEC, version), self.instance)
 
         async def tried() -> bool:
-            return bool(self.instance.fault) or self.instance.phase is Phase.READY
+            return bool(self.instance.failure) or self.instance.phase is Phase.READY
 
         await until(tried, within + 20)
         await runner.abandon()
-        return self.instance.fault or self.instance.address
+        return str(self.instance.failure or self.instance.address)
 
 
 @pytest.fixture

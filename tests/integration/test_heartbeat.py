@@ -8,7 +8,7 @@ from contextlib import closing, suppress
 import pytest
 
 from loadbalancer.fleet.heartbeat import Check, Heartbeat, Miss, NotReady, Prober, Ticker
-from loadbalancer.fleet.load import Load
+from loadbalancer.fleet.load import ReportedLoad
 from loadbalancer.service.version import ServiceSpec
 from tests.harness import PATIENCE
 from tests.unit.fleet.fakes import now, run
@@ -53,8 +53,8 @@ async def test_any_answer_below_500_is_a_good_heartbeat(status: int) -> None:
 @pytest.mark.parametrize(
     ("head", "outcome"),
     [
-        (b"200 OK\r\nX-Load: overloaded", Load.OVERLOADED),
-        (b"204 No Content\r\nx-load: Draining ", Load.DRAINING),
+        (b"200 OK\r\nX-Load: overloaded", ReportedLoad.OVERLOADED),
+        (b"204 No Content\r\nx-load: Draining ", ReportedLoad.DRAINING),
         (b"200 OK\r\nX-Load: bored", None),
         (b"503 X\r\nX-Load: overloaded", NotReady("heartbeat answered 503")),
     ],

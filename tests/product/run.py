@@ -19,7 +19,7 @@ from analysis.simulation.loop import VirtualLoop
 from loadbalancer.errors import BackendError, BadRequestError, ClosingError, LoadBalancerError
 from loadbalancer.fleet.deployment_request import DeploymentRequest
 from loadbalancer.fleet.heartbeat import NotReady
-from loadbalancer.fleet.load import Load
+from loadbalancer.fleet.load import ReportedLoad
 from loadbalancer.fleet.plan import FleetPlan
 from loadbalancer.fleet.timing import Timing
 from loadbalancer.service.version import ServiceSpec
@@ -339,15 +339,15 @@ class World:
             self._engine.hung.add(one.id)
 
     async def _do_overloaded(self, index: float, seconds: float) -> None:
-        self._report(index, Load.OVERLOADED, seconds)
+        self._report(index, ReportedLoad.OVERLOADED, seconds)
 
     async def _do_draining(self, index: float, seconds: float) -> None:
-        self._report(index, Load.DRAINING, seconds)
+        self._report(index, ReportedLoad.DRAINING, seconds)
 
     async def _do_unready(self, index: float, seconds: float) -> None:
         self._report(index, NotReady("it loads"), seconds)
 
-    def _report(self, index: float, heartbeat: Load | NotReady, seconds: float) -> None:
+    def _report(self, index: float, heartbeat: ReportedLoad | NotReady, seconds: float) -> None:
         if (one := self._victim(index)) is not None:
             self._engine.reports[one.id] = heartbeat
             self._later(seconds, lambda: self._engine.reports.pop(one.id, None))

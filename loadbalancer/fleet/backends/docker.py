@@ -48,7 +48,7 @@ from loadbalancer.fleet.backends.images import find_image, image_is_gone, keep_i
 from loadbalancer.fleet.backends.leftovers import LABEL_START, Leftovers
 from loadbalancer.fleet.backends.log_default import LogDefault
 from loadbalancer.fleet.backends.log_limits import log_options
-from loadbalancer.fleet.backends.memory import LABEL_DOCUMENT, Memory, VolumeShelf
+from loadbalancer.fleet.backends.memory import LABEL_DOCUMENT, TextStore, VolumeShelf
 from loadbalancer.fleet.backends.ourselves import OwnContainer
 from loadbalancer.fleet.backends.processes import are_stopped
 from loadbalancer.fleet.backends.refusals import explain
@@ -105,7 +105,7 @@ class DockerBackend(Backend):
         """The names of networks that may be gone, because a start has failed since they were found."""
         self._finding_network = asyncio.Lock()
         self._log_default: LogDefault
-        self._memory: Memory
+        self._memory: TextStore
         self._image_loader: ImageLoader
         self._kept_images: Collection[str] | None = None
         """The images of former versions that have a name; None: an earlier run has named them."""
@@ -132,7 +132,7 @@ class DockerBackend(Backend):
         if ours:
             self._ourselves = OwnContainer(self._docker, ours, self._end)
             self._contact = Contact(self._ourselves.engine_is_away)
-        self._memory = Memory(VolumeShelf(self._docker, self._fleet))
+        self._memory = TextStore(VolumeShelf(self._docker, self._fleet))
         self._image_loader = ImageLoader(self._docker, self._fleet)
         self._log_default = LogDefault(self._docker, self._fleet, self._contact)
         self._deaths = DeathWatch(

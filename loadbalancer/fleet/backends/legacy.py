@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from pydantic import BaseModel, ValidationError
 
-from loadbalancer.fleet.deployment import Stage
+from loadbalancer.fleet.deployment import DeploymentStage
 from loadbalancer.fleet.plan import FleetPlan, Progress
 from loadbalancer.service.version import Version
 
@@ -39,7 +39,7 @@ class Old:
 
 class _Progress(BaseModel):
     id: int
-    stage: Stage
+    stage: DeploymentStage
     since: str
     reason: str | None
     batch: int

@@ -58,7 +58,7 @@ class Shelf(Protocol):
         """Remove an object. One that is gone is no error."""
 
 
-class Memory:
+class TextStore:
     """Keeps one text.
 
     Args:

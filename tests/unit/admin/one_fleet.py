@@ -7,7 +7,7 @@ from pydantic import SecretStr
 from quart import Quart
 
 from loadbalancer.admin import application
-from loadbalancer.admin.guard import Guard, Identify, Peer
+from loadbalancer.admin.guard import DirectPeer, Guard, Identify
 from loadbalancer.admin.meant import meaning
 from loadbalancer.admin.recorder import Recorder
 from loadbalancer.certificates.overview import Certificates
@@ -25,7 +25,7 @@ def create_admin(
     token: SecretStr | None,
     *,
     recorder: Recorder | None = None,
-    identify: Identify = Peer,
+    identify: Identify = DirectPeer,
     **options: Any,
 ) -> Quart:
     """Make the application. `options` are those of the service."""

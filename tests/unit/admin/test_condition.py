@@ -14,7 +14,7 @@ from loadbalancer.admin.overview import (
     verdict_of,
 )
 from loadbalancer.certificates.schedule import DAY, Validity
-from loadbalancer.certificates.standing import Standing
+from loadbalancer.certificates.standing import CertificateFacts
 from loadbalancer.configuration import ServiceSettings
 from loadbalancer.fleet.backends.reasons import NOT_BEGUN, ended, with_last_words
 from loadbalancer.fleet.heartbeat import refused
@@ -85,7 +85,9 @@ def test_every_trouble_has_a_remedy(facts: Facts, state: State) -> None:
     ],
 )
 def test_a_certificate_counts_for_the_services_that_use_it(day: int, level: Level, verdict: str) -> None:
-    certificate = Standing("shop.pem", ["*.example"], "file", Validity(0, 90 * DAY)).describe(day * DAY)
+    certificate = CertificateFacts("shop.pem", ["*.example"], "file", Validity(0, 90 * DAY)).describe(
+        day * DAY
+    )
     assert verdict_of(ROWS, problems_of(BOTH, [certificate], [], [])) == (level, verdict)
     assert [certificate_of(one, [certificate]) for one in (SHOP, API)] == [certificate, None]
     assert state_for_clients(State.SERVING, certificate).is_outage == (level is Level.BAD)

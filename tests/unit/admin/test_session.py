@@ -10,7 +10,7 @@ from pydantic import SecretStr
 from quart import Quart
 from quart.typing import TestClientProtocol as Client
 
-from loadbalancer.admin.session import BURST, LIFETIME, REGAINED_EACH, Attempts, Sessions
+from loadbalancer.admin.session import BURST, LIFETIME, REGAINED_EACH, Sessions, WrongTokens
 from loadbalancer.errors import LoadBalancerError
 from loadbalancer.proxy.forwarding import TrustedProxies
 from loadbalancer.settings import state_folder
@@ -106,7 +106,7 @@ def test_a_sign_out_that_fails_says_so(tmp_path: Path) -> None:
 
 def test_an_address_may_send_a_burst_of_wrong_tokens_and_then_one_at_a_time() -> None:
     clock = Clock()
-    attempts = Attempts(clock)
+    attempts = WrongTokens(clock)
     for _ in range(BURST):
         assert attempts.wait("192.0.2.1") == 0
         attempts.failed("192.0.2.1")
@@ -119,7 +119,7 @@ def test_an_address_may_send_a_burst_of_wrong_tokens_and_then_one_at_a_time() ->
 
 
 def test_all_addresses_of_one_ipv6_network_count_as_one() -> None:
-    attempts = Attempts(Clock())
+    attempts = WrongTokens(Clock())
     for number in range(BURST):
         attempts.failed(f"2001:db8::{number:x}")
     assert attempts.wait("2001:db8::ffff") > 0

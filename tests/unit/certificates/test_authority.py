@@ -15,7 +15,7 @@ from acme.client import _renewal_info_path_component
 from cryptography import x509
 
 from loadbalancer.certificates.authority import Authority
-from loadbalancer.certificates.folder import Folder
+from loadbalancer.certificates.folder import CertificateFolder
 from loadbalancer.certificates.schedule import NotIssuedError
 from loadbalancer.surroundings import wall_time
 
@@ -69,7 +69,7 @@ def server(tmp_path: Path) -> Iterator[str]:
 
 
 def authority(folder: Path, directory: str, root: str = "root.pem", profile: str = "") -> Authority:
-    kept = Folder(folder)
+    kept = CertificateFolder(folder)
     return Authority(
         directory=directory,
         email="me@example.org",

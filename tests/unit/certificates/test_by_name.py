@@ -10,8 +10,8 @@ import pytest
 import trustme
 
 from loadbalancer.certificates.by_name import PROOF, CertificateByName
-from loadbalancer.certificates.folder import Folder
-from loadbalancer.certificates.held import Held
+from loadbalancer.certificates.folder import CertificateFolder
+from loadbalancer.certificates.held import HeldCertificates
 from loadbalancer.certificates.schedule import Challenge
 from loadbalancer.tls import PROTOCOLS, KeyPair
 
@@ -24,10 +24,10 @@ class Served:
 
     def __init__(self, path: Path, *, by_hand: bool = False) -> None:
         self.authority = trustme.CA()
-        self.folder = Folder(path)
+        self.folder = CertificateFolder(path)
         own = self.issue("own.example.com")
         self.certificate = CertificateByName(
-            [KeyPair(own, own)] if by_hand else [], Held(self.folder), ADDRESSES
+            [KeyPair(own, own)] if by_hand else [], HeldCertificates(self.folder), ADDRESSES
         )
 
     def issue(self, *names: str) -> bytes:

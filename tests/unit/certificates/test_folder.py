@@ -4,12 +4,12 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.certificates.folder import Folder, FolderError
+from loadbalancer.certificates.folder import CertificateFolder, FolderError
 from loadbalancer.certificates.schedule import Attempts, Challenge
 
 
 def test_only_the_owner_can_read_the_files(tmp_path: Path) -> None:
-    folder = Folder(tmp_path / "new")
+    folder = CertificateFolder(tmp_path / "new")
     folder.keep("example.com", b"key")
     folder.note("example.com", Attempts(failures=1))
     assert folder.account(b"first") == folder.account(b"second") == b"first"
@@ -20,7 +20,7 @@ def test_only_the_owner_can_read_the_files(tmp_path: Path) -> None:
 
 def test_what_a_killed_process_has_left_does_not_matter(tmp_path: Path) -> None:
     (tmp_path / ".example.com.pem.new").write_text("half")
-    folder = Folder(tmp_path)
+    folder = CertificateFolder(tmp_path)
     folder.keep("example.com", b"key")
     assert folder.certificate("example.com").read_bytes() == b"key"
     (tmp_path / "example.com.json").write_text("{")
@@ -28,7 +28,7 @@ def test_what_a_killed_process_has_left_does_not_matter(tmp_path: Path) -> None:
 
 
 def test_one_load_balancer_orders_for_a_host(tmp_path: Path) -> None:
-    first, second = Folder(tmp_path), Folder(tmp_path)
+    first, second = CertificateFolder(tmp_path), CertificateFolder(tmp_path)
     with first.locked("example.com") as ours, second.locked("example.com") as theirs:
         assert (ours, theirs) == (True, False)
         with second.locked("example.org") as another:
@@ -39,7 +39,7 @@ def test_one_load_balancer_orders_for_a_host(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", ["", "..", ".x", "../example.com.pem", "a/b", "a\0b", "x" * 300, "ä"])
 def test_strangers_see_proofs_and_nothing_else(tmp_path: Path, name: str) -> None:
-    folder = Folder(tmp_path)
+    folder = CertificateFolder(tmp_path)
     folder.keep("example.com", b"key")
     with folder.proof(Challenge.HTTP, "token", b"proof"):
         assert folder.read_proof(Challenge.HTTP, "token") == b"proof"
@@ -50,7 +50,7 @@ def test_strangers_see_proofs_and_nothing_else(tmp_path: Path, name: str) -> Non
 
 def test_a_folder_that_cannot_be_written_is_named(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
-    folder = Folder(tmp_path / "file")
+    folder = CertificateFolder(tmp_path / "file")
     with pytest.raises(FolderError, match=r"cannot write .*/file/example.com.pem: "):
         folder.keep("example.com", b"key")
     with pytest.raises(FolderError, match="cannot write"), folder.locked("example.com"):

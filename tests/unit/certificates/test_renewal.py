@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from loadbalancer.certificates.by_name import CertificateByName
-from loadbalancer.certificates.folder import Folder
-from loadbalancer.certificates.held import Held
+from loadbalancer.certificates.folder import CertificateFolder
+from loadbalancer.certificates.held import HeldCertificates
 from loadbalancer.certificates.overview import Certificates
 from loadbalancer.certificates.parts import subjects_of
 from loadbalancer.certificates.pem import self_signed
@@ -29,7 +29,7 @@ class Orders:
     """Load balancers that share a folder, and an authority that issues what it is told to."""
 
     def __init__(self, folder: Path, *hosts: str) -> None:
-        self.folder = Folder(folder)
+        self.folder = CertificateFolder(folder)
         self.hosts = hosts
         self.passed = 0.0
         self.ordered: list[tuple[str, int]] = []
@@ -60,7 +60,9 @@ class Orders:
         """Start one, which remembers nothing but what the folder has."""
         jobs = Jobs()
         rng = random.Random(1)
-        return Renewal(lambda: self.hosts, Held(self.folder), lambda: self, self.clock, rng, jobs), jobs
+        return Renewal(
+            lambda: self.hosts, HeldCertificates(self.folder), lambda: self, self.clock, rng, jobs
+        ), jobs
 
     async def look(self) -> None:
         renewal, jobs = self.load_balancer()

@@ -7,7 +7,7 @@ import pytest
 from rich.live import Live
 
 from loadbalancer.cli import status
-from loadbalancer.cli.status import Rates, rows
+from loadbalancer.cli.status import RateMeter, rows
 from loadbalancer.cli.status_picture import describe_scaling
 
 
@@ -28,7 +28,7 @@ def row(hostname: str, requests: int, identifier: str | None = "a") -> dict[str,
 
 
 def test_rates_come_from_two_looks_at_the_same_instance() -> None:
-    rates = Rates()
+    rates = RateMeter()
     assert rates.of([row("one", 10), row("two", 5)], 100.0) == {"one": None, "two": None}
     assert rates.of([row("one", 30), row("two", 5)], 102.0) == {"one": 10.0, "two": 0.0}
     assert rates.of([row("one", 50, "b"), row("two", 4)], 103.0) == {"one": None, "two": None}

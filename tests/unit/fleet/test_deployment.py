@@ -11,16 +11,16 @@ from loadbalancer.fleet.deployment import (
     LONGEST_PAUSE,
     Action,
     Decider,
+    DeploymentStage,
     Replace,
     Rollout,
     Seen,
-    Stage,
     Withdraw,
 )
-from loadbalancer.fleet.tally import Tally
+from loadbalancer.fleet.tally import Outcomes
 
 OLD, NEW = 1, 2
-QUIET = Tally()
+QUIET = Outcomes()
 
 
 def fleet(*versions: int) -> list[Seen]:
@@ -31,7 +31,7 @@ def begun(**options: float) -> Decider:
     return Decider(Rollout(OLD, NEW, **options))  # type: ignore[arg-type]
 
 
-def stage(decider: Decider) -> Stage:
+def stage(decider: Decider) -> DeploymentStage:
     """Return the stage. For the attribute itself, mypy would assume that calls do not change it."""
     return decider.stage
 
@@ -46,15 +46,15 @@ def test_the_canary_is_baked_before_the_others_follow_one_by_one() -> None:
     coming = [Seen("s1", OLD, coming=NEW), *fleet(OLD, OLD, OLD)[1:]]
     assert step(decider, coming) == []
     assert step(decider, fleet(NEW, OLD, OLD), 5) == []
-    assert stage(decider) is Stage.BAKING
+    assert stage(decider) is DeploymentStage.BAKING
     assert step(decider, fleet(NEW, OLD, OLD), 14.9) == []
     assert step(decider, fleet(NEW, OLD, OLD), 15) == [Replace("s2", NEW)]
-    assert stage(decider) is Stage.REPLACING
+    assert stage(decider) is DeploymentStage.REPLACING
     drains = [*fleet(NEW, NEW, OLD)[:1], Seen("s2", NEW, drains=True), Seen("s3", OLD)]
     assert step(decider, drains, 16) == [], "the old instance still runs"
     assert step(decider, fleet(NEW, NEW, OLD), 17) == [Replace("s3", NEW)]
     assert step(decider, fleet(NEW, NEW, NEW), 18) == []
-    assert decider.stage is Stage.DONE
+    assert decider.stage is DeploymentStage.DONE
     assert decider.trusts_new
 
 
@@ -88,14 +88,16 @@ def test_what_is_down_is_replaced_last_and_goes_back_first() -> None:
 def test_a_death_of_the_new_version_sends_all_back_with_the_reason() -> None:
     decider = begun()
     decider.died("s3", OLD, "killed")
-    assert stage(decider) is Stage.REPLACING, "what dies in the old version says nothing about the new one"
+    assert stage(decider) is DeploymentStage.REPLACING, (
+        "what dies in the old version says nothing about the new one"
+    )
     decider.died("s1", NEW, "exited with code 1")
     assert step(decider, [Seen("s1", NEW, up=False, downs=1), Seen("s2", OLD, coming=NEW)]) == [
         Withdraw("s2"),
         Replace("s1", OLD),
     ]
     assert step(decider, fleet(OLD, OLD)) == []
-    assert decider.stage is Stage.ROLLED_BACK
+    assert decider.stage is DeploymentStage.ROLLED_BACK
     assert decider.reason == "s1 of the new version went down: exited with code 1"
     assert not decider.trusts_new
     decider.explained("s1", "exited with code 1; last output: no licence")
@@ -106,7 +108,7 @@ def test_what_is_not_ready_in_time_sends_all_back() -> None:
     decider = begun()
     decider.failed("s1", NEW, "no good heartbeat within 30 s", 1.0)
     step(decider, fleet(OLD, OLD), 1.0)
-    assert decider.stage is Stage.ROLLED_BACK
+    assert decider.stage is DeploymentStage.ROLLED_BACK
 
 
 def test_an_engine_that_is_away_only_delays() -> None:
@@ -125,7 +127,7 @@ def test_a_version_that_loses_its_last_replica_before_the_end_of_the_baking_is_r
     step(decider, [last], 1)
     assert step(decider, [], 2) == []
     step(decider, [], 3)
-    assert stage(decider) is Stage.ROLLED_BACK
+    assert stage(decider) is DeploymentStage.ROLLED_BACK
     assert decider.reason == "no replica is left to try the new version on"
     assert not decider.trusts_new
 
@@ -135,51 +137,55 @@ def test_a_version_that_was_tried_or_that_nothing_can_try_is_kept() -> None:
     step(decider, fleet(OLD, OLD))
     step(decider, fleet(NEW, OLD), 1)
     step(decider, [], 2)
-    assert stage(decider) is Stage.DONE, "the canary was baked"
+    assert stage(decider) is DeploymentStage.DONE, "the canary was baked"
     decider = begun(bake=0)
     step(decider, [])
-    assert stage(decider) is Stage.DONE, "the user deployed with no replicas"
+    assert stage(decider) is DeploymentStage.DONE, "the user deployed with no replicas"
 
 
 @pytest.mark.parametrize(
     ("old", "new", "expected"),
     [
-        (Tally(100, 0), Tally(12, 7), Stage.BAKING),  # 19 requests are too few
-        (Tally(100, 0), Tally(13, 7), Stage.ROLLING_BACK),
-        (Tally(100, 0), Tally(95, 5), Stage.BAKING),  # 5 points are not more than 5 points
-        (Tally(100, 0), Tally(93, 7), Stage.ROLLING_BACK),
-        (Tally(50, 50), Tally(50, 50), Stage.BAKING),  # the old version fails as often
-        (Tally(90, 10), Tally(16, 4), Stage.BAKING),  # 10 points more, by chance in one of ten cases
-        (Tally(900, 100), Tally(160, 40), Stage.ROLLING_BACK),
-        (Tally(0, 0), Tally(14, 6), Stage.ROLLING_BACK),
+        (Outcomes(100, 0), Outcomes(12, 7), DeploymentStage.BAKING),  # 19 requests are too few
+        (Outcomes(100, 0), Outcomes(13, 7), DeploymentStage.ROLLING_BACK),
+        (Outcomes(100, 0), Outcomes(95, 5), DeploymentStage.BAKING),  # 5 points are not more than 5 points
+        (Outcomes(100, 0), Outcomes(93, 7), DeploymentStage.ROLLING_BACK),
+        (Outcomes(50, 50), Outcomes(50, 50), DeploymentStage.BAKING),  # the old version fails as often
+        (
+            Outcomes(90, 10),
+            Outcomes(16, 4),
+            DeploymentStage.BAKING,
+        ),  # 10 points more, by chance in one of ten cases
+        (Outcomes(900, 100), Outcomes(160, 40), DeploymentStage.ROLLING_BACK),
+        (Outcomes(0, 0), Outcomes(14, 6), DeploymentStage.ROLLING_BACK),
     ],
 )
 def test_a_failure_rate_counts_when_it_is_clearly_above_that_of_the_old(
-    old: Tally, new: Tally, expected: Stage
+    old: Outcomes, new: Outcomes, expected: DeploymentStage
 ) -> None:
     decider = begun()
     decider.step(fleet(NEW, OLD), old, new, 0.0)
     assert decider.stage is expected
-    if expected is Stage.ROLLING_BACK:
+    if expected is DeploymentStage.ROLLING_BACK:
         assert str(new) in str(decider.reason)
 
 
 def test_a_version_that_serves_a_little_is_kept_when_the_old_one_cannot_start() -> None:
     decider = begun()
     dead = [Seen(name, OLD, up=False, downs=7) for name in ("s2", "s3")]
-    decider.step([Seen("s1", NEW), *dead], QUIET, Tally(14, 6), 0.0)
-    decider.ejected("s1", NEW, QUIET, Tally(14, 11), "ejected for 5 s")
-    assert stage(decider) is Stage.BAKING
-    decider.step([Seen("s1", NEW), dead[0], Seen("s3", OLD)], QUIET, Tally(14, 6), 1.0)
-    assert decider.stage is Stage.ROLLING_BACK, "the old one serves again"
+    decider.step([Seen("s1", NEW), *dead], QUIET, Outcomes(14, 6), 0.0)
+    decider.ejected("s1", NEW, QUIET, Outcomes(14, 11), "ejected for 5 s")
+    assert stage(decider) is DeploymentStage.BAKING
+    decider.step([Seen("s1", NEW), dead[0], Seen("s3", OLD)], QUIET, Outcomes(14, 6), 1.0)
+    assert decider.stage is DeploymentStage.ROLLING_BACK, "the old one serves again"
 
 
 def test_an_ejection_counts_unless_the_old_version_fails_as_much() -> None:
     decider = begun()
-    decider.ejected("s1", NEW, Tally(2, 10), Tally(1, 5), "ejected for 5 s")
-    assert stage(decider) is Stage.REPLACING
-    decider.ejected("s1", NEW, Tally(100, 0), Tally(1, 5), "ejected for 5 s")
-    assert decider.stage is Stage.ROLLING_BACK
+    decider.ejected("s1", NEW, Outcomes(2, 10), Outcomes(1, 5), "ejected for 5 s")
+    assert stage(decider) is DeploymentStage.REPLACING
+    decider.ejected("s1", NEW, Outcomes(100, 0), Outcomes(1, 5), "ejected for 5 s")
+    assert decider.stage is DeploymentStage.ROLLING_BACK
 
 
 def test_going_back_is_tried_several_times_then_it_has_failed() -> None:
@@ -191,7 +197,7 @@ def test_going_back_is_tried_several_times_then_it_has_failed() -> None:
         decider.failed("s1", OLD, "no such image", now)
         assert step(decider, fleet(NEW), now) == []
         now += LONGEST_PAUSE
-    assert decider.stage is Stage.FAILED
+    assert decider.stage is DeploymentStage.FAILED
     assert decider.reason == "asked; and s1 could not go back: no such image"
     assert decider.roll_back("asked again"), "a person may try again"
     assert step(decider, fleet(NEW), now) == [Replace("s1", OLD)]
@@ -224,15 +230,17 @@ def test_it_is_baked_anew_when_the_canary_has_been_removed() -> None:
 
 
 def test_what_is_back_cannot_go_back_once_more() -> None:
-    assert not Decider(Rollout(OLD, NEW), Stage.ROLLED_BACK).roll_back("asked")
+    assert not Decider(Rollout(OLD, NEW), DeploymentStage.ROLLED_BACK).roll_back("asked")
 
 
 @given(st.integers(20, 2000), st.integers(0, 100), st.integers(20, 2000))
 def test_the_same_rate_is_never_clearly_above(old: int, percent: int, new: int) -> None:
     decider = begun()
     failed_old, failed_new = old * percent // 100, new * percent // 100
-    decider.step(fleet(NEW, OLD), Tally(old - failed_old, failed_old), Tally(new - failed_new, failed_new), 0)
-    assert decider.stage is not Stage.ROLLING_BACK
+    decider.step(
+        fleet(NEW, OLD), Outcomes(old - failed_old, failed_old), Outcomes(new - failed_new, failed_new), 0
+    )
+    assert decider.stage is not DeploymentStage.ROLLING_BACK
 
 
 def test_a_canary_that_may_hang_is_baked_until_it_answers() -> None:

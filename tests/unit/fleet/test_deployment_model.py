@@ -9,14 +9,14 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from loadbalancer.fleet.deployment import (
     LONGEST_PAUSE,
     Decider,
+    DeploymentStage,
     Rollout,
     Seen,
-    Stage,
     Withdraw,
 )
-from loadbalancer.fleet.tally import Tally
+from loadbalancer.fleet.tally import Outcomes
 
-QUIET = Tally()
+QUIET = Outcomes()
 
 
 class DeploymentMachine(RuleBasedStateMachine):
@@ -148,7 +148,7 @@ class DeploymentMachine(RuleBasedStateMachine):
     @rule(new=st.booleans(), answers=st.integers(0, 30), failures=st.integers(0, 10))
     def requests(self, new: bool, answers: int, failures: int) -> None:
         version = max(self.tallies) if new else min(self.tallies)
-        self.tallies[version] += Tally(answers, failures)
+        self.tallies[version] += Outcomes(answers, failures)
         self.react()
 
     @rule(seconds=st.sampled_from([0.1, 1.0, 5.0]))
@@ -190,7 +190,10 @@ class DeploymentMachine(RuleBasedStateMachine):
 
     @invariant()
     def the_end_of_a_deployment_is_one_version(self) -> None:
-        if self.decider is not None and self.decider.stage in (Stage.DONE, Stage.ROLLED_BACK):
+        if self.decider is not None and self.decider.stage in (
+            DeploymentStage.DONE,
+            DeploymentStage.ROLLED_BACK,
+        ):
             assert {seen.version for seen in self.replicas.values()} <= {self.newcomers()}
 
     def teardown(self) -> None:
@@ -212,7 +215,7 @@ class DeploymentMachine(RuleBasedStateMachine):
             self.now += LONGEST_PAUSE
             self.react()
         assert not self.decider.running
-        if self.decider.stage is not Stage.FAILED:
+        if self.decider.stage is not DeploymentStage.FAILED:
             self.the_end_of_a_deployment_is_one_version()
 
 

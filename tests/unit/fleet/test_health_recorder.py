@@ -9,7 +9,7 @@ import pytest
 
 from loadbalancer.fleet.backends.reasons import UNHEALTHY
 from loadbalancer.fleet.heartbeat import Heartbeat, Miss, NotReady
-from loadbalancer.fleet.load import Load
+from loadbalancer.fleet.load import ReportedLoad
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.service.version import ServiceSpec
 from tests.unit.fleet.fakes import FakeBackend, names, now, pass_time, run, running, scenario, until
@@ -173,7 +173,7 @@ async def test_replicas_that_rest_count_for_the_half_that_may_be_out() -> None:
     backend = FakeBackend()
     async with running(backend, replicas=4) as (fleet, journal):
         for name in ("Server-1", "Server-2"):
-            backend.engine.reports[backend.container(name).id] = Load.DRAINING
+            backend.engine.reports[backend.container(name).id] = ReportedLoad.DRAINING
         await until(lambda: names(fleet) == ["Server-3", "Server-4"], within=1.1)
         fleet.snapshot.upstreams[1].record_answer(200)
         fail(fleet.snapshot.upstreams[0])
@@ -330,10 +330,10 @@ async def test_the_share_follows_the_load_that_a_replica_reports() -> None:
     backend = FakeBackend()
     async with running(backend) as (fleet, journal):
         identifier = backend.container("Server-1").id
-        backend.engine.reports[identifier] = Load.OVERLOADED
+        backend.engine.reports[identifier] = ReportedLoad.OVERLOADED
         await until(lambda: fleet.snapshot.upstreams[0].share == 0.5, within=1.1)
         assert (await fleet.describe()).replicas[0].load == "overloaded"
-        backend.engine.reports[identifier] = Load.DRAINING
+        backend.engine.reports[identifier] = ReportedLoad.DRAINING
         await until(lambda: names(fleet) == ["Server-2", "Server-3"], within=1.1)
         state = (await fleet.describe()).replicas[0]
         assert (state.state, state.reason) == ("draining", "it reports the load 'draining'")
@@ -371,7 +371,7 @@ async def test_an_overloaded_replica_that_starts_slowly_grows_to_half_its_share(
         backend.die("Server-1")
         await until(lambda: "Server-1" not in names(fleet), within=0.1)
         await until(lambda: "Server-1" in names(fleet), within=5)
-        backend.engine.reports[backend.container("Server-1").id] = Load.OVERLOADED
+        backend.engine.reports[backend.container("Server-1").id] = ReportedLoad.OVERLOADED
         await pass_time(5)
         assert 0.2 <= fleet.snapshot.upstreams[0].share <= 0.3
         await pass_time(10)

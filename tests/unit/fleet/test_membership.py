@@ -5,13 +5,13 @@ import random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loadbalancer.fleet.membership import LONGEST_PAUSE, Member, Membership, Telling
+from loadbalancer.fleet.membership import LONGEST_PAUSE, ListedMember, Membership, Telling
 
 
-def member(number: int, incarnation: str | None = "a", state: str = "up") -> Member:
+def member(number: int, incarnation: str | None = "a", state: str = "up") -> ListedMember:
     address = f"127.0.0.1:{number}" if incarnation else None
     own = f"{incarnation}{number}" if incarnation else None
-    return Member(f"Server-{number}", number, own, address, state)
+    return ListedMember(f"Server-{number}", number, own, address, state)
 
 
 def membership() -> Membership:

@@ -4,6 +4,7 @@ import random
 
 import pytest
 
+from loadbalancer.errors import BackendError
 from loadbalancer.fleet.backends.base import Instance, Phase, ReplicaSpec
 from loadbalancer.fleet.replica import Replica, Standing
 from loadbalancer.fleet.silence import Signs
@@ -25,9 +26,9 @@ def replica(number: int, *phases: str, standing: Standing = Standing.MEMBER, wan
         phase, version, *odd = text.split()
         instance = Instance(one.spec, Version(number=int(version)), phase=Phase(phase), id="x")
         if "dead" in odd:
-            instance.fault = "killed by SIGKILL"
+            instance.failure = BackendError("killed by SIGKILL")
         if "silent" in odd:
-            instance.signs, instance.miss = Signs(3), "no heartbeat within 1 s"
+            instance.signs = Signs(3, reason="no heartbeat within 1 s")
         one.instances.append(instance)
     return one
 
@@ -128,10 +129,10 @@ def test_when_all_miss_heartbeats_one_is_given_up_until_it_is_up_again() -> None
         assert plans[0].startswith("give up S1 (version 1): missed 3 heartbeats in a row")
         assert [one.split(" ")[0] for one in plans[1:]] == ["spare", "spare"]
         first.instances.clear()
-        first.suspected, first.not_before = True, 99.0
+        first.replaced_first, first.not_before = True, 99.0
         assert [one.split(" ")[0] for one in printed(first, *others)] == ["spare", "spare"]
         first.instances.append(Instance(first.spec, first.target, phase=Phase.SERVING, id="y"))
-        first.suspected = False
+        first.replaced_first = False
         assert [one.split(" ")[0] for one in printed(first, *others)] == ["give", "give"]
 
     run(body())

@@ -8,7 +8,7 @@ from loadbalancer.errors import BackendError
 from loadbalancer.fleet.backends.base import ReplicaSpec
 from loadbalancer.fleet.backends.container import labels_for
 from loadbalancer.fleet.backends.swarm.placement import Node
-from loadbalancer.fleet.backends.swarm.service import LABEL_TURN, configuration, mounts_of, replicas_of
+from loadbalancer.fleet.backends.swarm.service import LABEL_SUCCESSION, configuration, mounts_of, replicas_of
 from loadbalancer.fleet.backends.swarm.shelf import brief
 from loadbalancer.fleet.backends.swarm.tasks import how_it_ended
 from loadbalancer.service.version import ServiceSpec, Version
@@ -79,10 +79,10 @@ def test_options_that_services_lack_are_named(service: ServiceSpec) -> None:
         mounts_of(service)
 
 
-def left(name: str, version: int, turn: int | None, created: int = 1) -> dict[str, Any]:
+def left(name: str, version: int, succession: int | None, created: int = 1) -> dict[str, Any]:
     labels = labels_for(SPEC, Version(number=version), "fleet")
-    if turn is not None:
-        labels[LABEL_TURN] = str(turn)
+    if succession is not None:
+        labels[LABEL_SUCCESSION] = str(succession)
     return {
         "ID": name,
         "CreatedAt": str(created),

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from loadbalancer.fleet import deployment, outliers
-from loadbalancer.fleet.tally import Tally, fails_more
+from loadbalancer.fleet.tally import Outcomes, fails_more
 
 RUNS = 200
 
@@ -16,13 +16,13 @@ def found_after(rng: random.Random, new: float, old: float, likelier: float, req
     Returns:
         The number of requests after which the first clearly fails more; None: it never does.
     """
-    one, other = Tally(), Tally()
+    one, other = Outcomes(), Outcomes()
     for number in range(1, requests + 1):
         failed = rng.random() < new
-        one += Tally(not failed, failed)
+        one += Outcomes(not failed, failed)
         for _ in range(2):
             failed = rng.random() < old
-            other += Tally(not failed, failed)
+            other += Outcomes(not failed, failed)
         if fails_more(one, other, likelier=likelier):
             return number
     return None
@@ -43,22 +43,22 @@ def test_a_version_that_fails_a_third_is_found_soon(new: float, old: float, with
 
 
 def test_two_failures_of_twenty_requests_are_chance_where_a_hundredth_fails() -> None:
-    others = [Tally(198, 2)] * 9
-    assert not outliers.is_outlier(Tally(18, 2), others)
-    assert outliers.is_outlier(Tally(12, 8), others)
-    assert not fails_more(Tally(18, 2), Tally(990, 10), likelier=deployment.CLEARLY)
+    others = [Outcomes(198, 2)] * 9
+    assert not outliers.is_outlier(Outcomes(18, 2), others)
+    assert outliers.is_outlier(Outcomes(12, 8), others)
+    assert not fails_more(Outcomes(18, 2), Outcomes(990, 10), likelier=deployment.CLEARLY)
 
 
 @pytest.mark.parametrize(
     ("one", "other", "expected"),
     [
-        (Tally(0, 20), Tally(20, 0), True),
-        (Tally(0, 19), Tally(20, 0), False),
-        (Tally(0, 20), Tally(0, 20), False),
-        (Tally(18, 2), Tally(), False),
-        (Tally(13, 7), Tally(), True),
-        (Tally(20, 0), Tally(0, 20), False),
+        (Outcomes(0, 20), Outcomes(20, 0), True),
+        (Outcomes(0, 19), Outcomes(20, 0), False),
+        (Outcomes(0, 20), Outcomes(0, 20), False),
+        (Outcomes(18, 2), Outcomes(), False),
+        (Outcomes(13, 7), Outcomes(), True),
+        (Outcomes(20, 0), Outcomes(0, 20), False),
     ],
 )
-def test_sides_without_failures_answers_or_requests(one: Tally, other: Tally, expected: bool) -> None:
+def test_sides_without_failures_answers_or_requests(one: Outcomes, other: Outcomes, expected: bool) -> None:
     assert fails_more(one, other, likelier=100) is expected

@@ -2,7 +2,7 @@
 
 from loadbalancer.fleet.backends.base import Instance, Phase, ReplicaSpec
 from loadbalancer.fleet.replica import Replica
-from loadbalancer.fleet.tally import Tally
+from loadbalancer.fleet.tally import Outcomes
 from loadbalancer.fleet.traffic import VersionTraffic
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.service.version import Version
@@ -27,9 +27,9 @@ async def test_requests_count_from_the_moment_when_both_versions_serve() -> None
     traffic.look([old, new])
     to_old.successes += 30
     to_new.failures += 3
-    assert traffic.tallies() == (Tally(30, 0), Tally(0, 3))
+    assert traffic.tallies() == (Outcomes(30, 0), Outcomes(0, 3))
     traffic.look([new])
-    assert traffic.tallies() == (Tally(30, 0), Tally(0, 3)), "it has left, and its requests still count"
+    assert traffic.tallies() == (Outcomes(30, 0), Outcomes(0, 3)), "it has left, and its requests still count"
 
 
 @scenario
@@ -40,4 +40,4 @@ async def test_requests_before_count_when_the_old_version_has_few_since() -> Non
     traffic.look([old])
     to_old.failures += 1
     traffic.look([])
-    assert traffic.tallies() == (Tally(50, 51), Tally())
+    assert traffic.tallies() == (Outcomes(50, 51), Outcomes())

@@ -14,7 +14,7 @@ import pytest
 
 from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.shipping.folders import Folder, FolderReceipt, Folders
-from loadbalancer.shipping.listing import Entry, checked
+from loadbalancer.shipping.listing import ListingLine, checked
 from loadbalancer.shipping.source import listing_of
 from loadbalancer.shipping.store import Store
 from loadbalancer.shipping.uploads import DamagedError, Uploads, blob_of, compress
@@ -111,7 +111,7 @@ def test_no_two_links_that_pass_lead_outside_together(tmp_path: Path) -> None:
         passed = []
         for target in targets:
             try:
-                passed.append(checked([Entry(path, "link", target=target)])[0].target)
+                passed.append(checked([ListingLine(path, "link", target=target)])[0].target)
             except BadRequestError:
                 assert ".." in target
         return passed

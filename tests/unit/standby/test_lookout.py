@@ -4,7 +4,7 @@ import pytest
 
 from loadbalancer.fleet.backends.base import Instance, ReplicaSpec
 from loadbalancer.fleet.heartbeat import Heartbeat, Miss, NotReady
-from loadbalancer.fleet.load import Load
+from loadbalancer.fleet.load import ReportedLoad
 from loadbalancer.standby.lookout import choose
 
 SILENT, REFUSED = Miss("late", timed_out=True), Miss("refused", refused=True)
@@ -14,8 +14,8 @@ SILENT, REFUSED = Miss("late", timed_out=True), Miss("refused", refused=True)
     ("old", "new", "other", "chosen"),
     [
         (None, None, None, ["new", "other"]),
-        (None, NotReady("503"), Load.OVERLOADED, ["old", "other"]),
-        (None, REFUSED, Load.DRAINING, ["old"]),
+        (None, NotReady("503"), ReportedLoad.OVERLOADED, ["old", "other"]),
+        (None, REFUSED, ReportedLoad.DRAINING, ["old"]),
         (SILENT, SILENT, None, ["other"]),
         (SILENT, SILENT, REFUSED, ["old"]),
     ],

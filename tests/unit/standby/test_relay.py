@@ -21,12 +21,12 @@ class Fleet:
     def __init__(self) -> None:
         self.admin: Any = None
         self.other: Holder | None = None
-        self.turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.takeover: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def follow(self, other: Holder | None) -> None:
         self.other = other
-        turn, self.turn = self.turn, asyncio.get_running_loop().create_future()
-        turn.set_result(None)
+        takeover, self.takeover = self.takeover, asyncio.get_running_loop().create_future()
+        takeover.set_result(None)
 
 
 @asynccontextmanager

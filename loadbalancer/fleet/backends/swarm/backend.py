@@ -20,7 +20,7 @@ from loadbalancer.fleet.backends.container import LABEL, labels_for
 from loadbalancer.fleet.backends.deaths import LAST_WORDS_WITHIN, report_last_words
 from loadbalancer.fleet.backends.facts import check_size
 from loadbalancer.fleet.backends.leftovers import LABEL_START, Leftovers
-from loadbalancer.fleet.backends.memory import LABEL_DOCUMENT, Memory
+from loadbalancer.fleet.backends.memory import LABEL_DOCUMENT, TextStore
 from loadbalancer.fleet.backends.network import ReplicaNetwork, find_ourselves
 from loadbalancer.fleet.backends.refusals import explain
 from loadbalancer.fleet.backends.swarm import network
@@ -102,7 +102,7 @@ class SwarmBackend(Backend):
         self._docker: Docker
         self._ourselves: dict[str, Any] | None = None
         self._shelf: ConfigShelf
-        self._memory: Memory
+        self._memory: TextStore
         self._legacy_is_gone = False
         """Whether nothing is left of what an earlier release has written."""
         self._tasks: TaskWatch
@@ -123,7 +123,7 @@ class SwarmBackend(Backend):
             self._ourselves = await find_ourselves(self._docker) if self._in_container else None
         self._ours = self._ourselves["Config"]["Labels"] if self._ourselves else {}
         self._shelf = ConfigShelf(self._docker, self._fleet, self._stack())
-        self._memory = Memory(self._shelf)
+        self._memory = TextStore(self._shelf)
         self._homes = Homes(self._docker)
         self._tasks = TaskWatch(self._docker, f"{LABEL}={self._fleet}")
         self._moving = Service(
@@ -225,10 +225,10 @@ class SwarmBackend(Backend):
             raise
 
     async def name(self, instance: Instance) -> None:
-        """Give the instance the next turn. The network alias is the hostname anyway."""
+        """Make the instance the last of its succession. The network alias is the hostname anyway."""
         if (home := self._instances.get(instance)) is not None:
             async with swarm_call(f"note the successor of {instance.spec.hostname}"):
-                await self._homes.take_turn(home)
+                await self._homes.take_over(home)
 
     async def stop(self, instance: Instance, grace: float) -> None:
         """Remove the service. With a grace, return when its task has ended."""
@@ -320,7 +320,7 @@ class SwarmBackend(Backend):
     async def _remove_dead(self, spec: ReplicaSpec) -> None:
         """Remove the service of an instance that has ended or hangs, so that the next one gets its name."""
         for other, home in [*self._instances.items()]:
-            if home.spec == spec and (other.lost.done() or (other.fault and not other.finishes)):
+            if home.spec == spec and (other.lost.done() or (other.failure and not other.finishes)):
                 if other.lost.done():
                     await asyncio.wait({other.last_words}, timeout=LAST_WORDS_WITHIN)
                 await self._homes.remove(home.service)

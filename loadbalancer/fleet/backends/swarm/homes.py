@@ -1,7 +1,7 @@
 """The services of a fleet. Each is the home of one instance: one task on a node.
 
 The Swarm does not restart the task, and cannot rename a service. So each instance gets a service of its own,
-and a turn tells which one of a replica serves.
+and its number in the succession tells which one of a replica serves.
 """
 
 from typing import Any
@@ -14,7 +14,7 @@ from loadbalancer.fleet.backends.base import ReplicaSpec
 from loadbalancer.fleet.backends.container import LABEL_VERSION
 from loadbalancer.fleet.backends.engine import CONFLICT, unless_missing
 from loadbalancer.fleet.backends.swarm.calls import change_service, create_service
-from loadbalancer.fleet.backends.swarm.service import LABEL_TURN, Home
+from loadbalancer.fleet.backends.swarm.service import LABEL_SUCCESSION, Home
 from loadbalancer.surroundings import new_token
 
 Description = dict[str, Any]
@@ -42,9 +42,9 @@ class Homes:
         """Note the service of an earlier run."""
         self._used[home.service] = home
 
-    def newest_turn(self, spec: ReplicaSpec) -> int:
-        """The highest turn of a replica; 0: none has taken over."""
-        return max((home.turn for home in self._used.values() if home.spec == spec), default=0)
+    def last_succession(self, spec: ReplicaSpec) -> int:
+        """The highest number in the succession of a replica; 0: none has taken over."""
+        return max((home.succession for home in self._used.values() if home.spec == spec), default=0)
 
     async def make(self, spec: ReplicaSpec, description: Description, node: str) -> Home:
         """Have a task started in a new service, with the hostname as its name if that is free.
@@ -57,10 +57,10 @@ class Homes:
         Raises:
             BackendError: All names are taken.
         """
-        hostname, turn = spec.hostname, 0 if self.newest_turn(spec) else 1
+        hostname, succession = spec.hostname, 0 if self.last_succession(spec) else 1
         version = f"{hostname}-v{description['Labels'][LABEL_VERSION]}"
         for name in (hostname, version, f"{version}-{new_token(3)}"):
-            labels = {**description["Labels"], **({LABEL_TURN: str(turn)} if turn else {})}
+            labels = {**description["Labels"], **({LABEL_SUCCESSION: str(succession)} if succession else {})}
             try:
                 service = await create_service(
                     self._docker, name, {**_at(description, node), "Labels": labels}
@@ -69,7 +69,7 @@ class Homes:
                 if error.status != CONFLICT:
                     raise
                 continue
-            home = self._used[service] = Home(service, spec, node, turn=turn)
+            home = self._used[service] = Home(service, spec, node, succession=succession)
             return home
         raise BackendError(f"cannot start {hostname}: all names for its service are taken")
 
@@ -86,18 +86,18 @@ class Homes:
         revised = await change_service(self._docker, home.service, revise)
         home.update, home.node = revised["TaskTemplate"]["ForceUpdate"], ""
 
-    async def take_turn(self, home: Home) -> None:
+    async def take_over(self, home: Home) -> None:
         """Note in the labels of a service that it has taken over."""
-        newest = self.newest_turn(home.spec)
-        turn = newest + (home.turn != newest or not home.turn)
+        newest = self.last_succession(home.spec)
+        succession = newest + (home.succession != newest or not home.succession)
 
         def revise(present: Description) -> None:
-            present["Labels"][LABEL_TURN] = str(turn)
+            present["Labels"][LABEL_SUCCESSION] = str(succession)
 
-        if turn != home.turn:
+        if succession != home.succession:
             with unless_missing():
                 await change_service(self._docker, home.service, revise)
-            home.turn = turn
+            home.succession = succession
 
     async def remove(self, service: str) -> None:
         """Remove a service by its id, and end its task. One that is gone is no error."""

@@ -20,9 +20,9 @@ from loadbalancer.fleet.token import FleetToken
 from loadbalancer.service.version import ServiceSpec, Version
 from loadbalancer.service.words import parse_size
 
-LABEL_TURN = "loadbalancer.turn"
-"""1, 2, 3 …: the service of a replica with the highest turn has the place on the ring. A successor gets its
-turn when it takes over."""
+LABEL_SUCCESSION = "loadbalancer.turn"
+"""1, 2, 3 …: the service of a replica with the highest number has the place on the ring. A successor gets its
+number when it takes over."""
 
 STACK = "com.docker.stack.namespace"
 """The label by which `docker stack rm` finds what belongs to a stack."""
@@ -47,7 +47,7 @@ class Home:
         node: Id of the node of its task; empty: the Swarm chooses.
         update: The number of its task, which the Swarm calls `ForceUpdate`.
         task: Id of its task; empty: its container does not exist yet.
-        turn: See `LABEL_TURN`; 0: it has not taken over.
+        succession: See `LABEL_SUCCESSION`; 0: it has not taken over.
     """
 
     service: str
@@ -55,7 +55,7 @@ class Home:
     node: str = ""
     update: int = 0
     task: str = ""
-    turn: int = 0
+    succession: int = 0
 
 
 Objects = list[dict[str, Any]]
@@ -149,13 +149,15 @@ def replicas_of(services: Iterable[dict[str, Any]]) -> tuple[dict[Home, Version]
         if spec is None or version is None:
             strangers.append(one["ID"])
         else:
-            turn = labels.get(LABEL_TURN, "")
-            homes[Home(one["ID"], spec, turn=int(turn) if turn.isdecimal() else 0)] = version
-    newest = {home.spec: home.turn for home in sorted(homes, key=lambda home: home.turn)}
+            succession = labels.get(LABEL_SUCCESSION, "")
+            homes[Home(one["ID"], spec, succession=int(succession) if succession.isdecimal() else 0)] = (
+                version
+            )
+    newest = {home.spec: home.succession for home in sorted(homes, key=lambda home: home.succession)}
 
     def rank(home: Home) -> int:
-        """0: it has the last turn. 1: it was about to take over. 2: it has a successor."""
-        return 1 if not home.turn else 0 if home.turn == newest[home.spec] else 2
+        """0: it has taken over last. 1: it was about to take over. 2: it has a successor."""
+        return 1 if not home.succession else 0 if home.succession == newest[home.spec] else 2
 
     return {home: homes[home] for home in sorted(homes, key=rank)}, strangers
 
