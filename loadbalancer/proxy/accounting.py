@@ -45,3 +45,12 @@ class Accounting:
             metrics.tallies.fail(request.method.decode(), path, entry.status, entry.replica, seconds)
         if self.records is not None:
             self.records.ended(request, entry, seconds)
+
+
+class AccountingByVersion(Accounting):
+    """Also counts the requests of each version of HTTP. Without `--http3`, no request pays for that."""
+
+    def end(self, request: Request, entry: Entry) -> None:
+        """See `Accounting.end`."""
+        self.metrics.tallies.versions[request.terms.version] += 1
+        super().end(request, entry)

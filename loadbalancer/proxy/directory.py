@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import Any
 
 from loadbalancer.configuration import DEFAULT, ServiceSettings, hosts_of
-from loadbalancer.proxy.accounting import Accounting
+from loadbalancer.proxy.accounting import Accounting, AccountingByVersion
 from loadbalancer.proxy.prefix import Prefix
 from loadbalancer.proxy.records import Records
 from loadbalancer.proxy.router import Router
@@ -74,10 +74,11 @@ class Served:
         if stripped not in self._proxied:
             settings = self.service.settings
             others = next(iter(self._proxied.values()), None)  # They share the queue and the retries.
+            accounting = AccountingByVersion if settings.http3 else Accounting
             self._proxied[stripped] = Service.of(
                 others.router if others else Router.of(self.switch, settings, self.metrics),
                 settings,
-                Accounting(self.metrics, records and replace(records, service=self._label)),
+                accounting(self.metrics, records and replace(records, service=self._label)),
                 self.service.name,
                 Prefix(stripped) if stripped else None,
             )

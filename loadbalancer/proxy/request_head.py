@@ -85,7 +85,7 @@ class RequestTerms:
     """What follows from the lines of a request that mean something to a proxy. It never changes.
 
     Args:
-        version: The version of HTTP that the client speaks: 1.0, 1.1 or 2.
+        version: The version of HTTP that the client speaks: 1.0, 1.1, 2 or 3.
         meant: The beginnings of those lines.
         peer: The peer that sent them.
 

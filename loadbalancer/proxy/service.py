@@ -123,7 +123,7 @@ class Services:
         ValueError: Two services have the same address.
     """
 
-    __slots__ = ("_hosts", "_hsts_of_all", "_wildcards", "alone", "every")
+    __slots__ = ("_hosts", "_over_https", "_wildcards", "alone", "every")
 
     def __init__(self, table: Iterable[tuple[Address, Service]]) -> None:
         hosts: dict[bytes, dict[bytes, Service]] = {}
@@ -136,8 +136,8 @@ class Services:
         self._wildcards = any(host.startswith(b"*") for host in hosts)
         self.every = tuple({service: None for paths in hosts.values() for service in paths.values()})
         """All services."""
-        told = {service.router.hsts for service in self.every}
-        self._hsts_of_all = told.pop() if len(told) == 1 else None
+        told = [service.router.over_https for service in self.every]
+        self._over_https = tuple(one for one in (told[0] if told else ()) if all(one in of for of in told))
         """What all services tell browsers. It holds where the host is unknown."""
         everywhere = hosts.get(b"", {}).get(b"")
         self.alone = everywhere if self.every == (everywhere,) else None
@@ -171,12 +171,12 @@ class Services:
         return self.find(host, target) or self._paths_of(host).widest
 
     def secured(self, ours: Answer, scheme: str, host: bytes = b"", target: bytes = b"/") -> Answer:
-        """Return an answer of our own with what keeps its client on HTTPS."""
+        """Return an answer of our own with what keeps its client on HTTPS, and what tells of HTTP/3."""
         service = self.at(host, target)
-        hsts = service.router.hsts if service is not None else self._hsts_of_all
-        if hsts is None or scheme != "https":
+        told = service.router.over_https if service is not None else self._over_https
+        if not told or scheme != "https":
             return ours
-        return replace(ours, headers=(*ours.headers, (hsts[0].decode(), hsts[1].decode())))
+        return replace(ours, headers=(*ours.headers, *[(one[0].decode(), one[1].decode()) for one in told]))
 
     def refusal(self, error: Exception, scheme: str) -> Answer:
         """Return the answer to bytes that have not become a request."""

@@ -81,7 +81,7 @@ class RequestRecord:
     Args:
         method: The method.
         target: The path and the query.
-        version: The version of HTTP that the client speaks: 1.0, 1.1 or 2.
+        version: The version of HTTP that the client speaks: 1.0, 1.1, 2 or 3.
         host: The header `Host`.
         agent: The header `User-Agent`; empty: none.
         referer: The header `Referer`; empty: none.

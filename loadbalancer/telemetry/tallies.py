@@ -17,7 +17,7 @@ from prometheus_client.metrics_core import Metric
 
 from loadbalancer.surroundings import wall_time
 
-KINDS = ("http1", "http2", "tunnel", "replica")
+KINDS = ("http1", "http2", "http3", "tunnel", "replica")
 """The kinds of open connections: of clients by their protocol, and to replicas."""
 
 REASONS = ("refused", "closed", "left", "stale", "declined")
@@ -84,6 +84,7 @@ class Tally:
         lagged: Their sum in seconds.
         failures: The last failed requests.
         strays: The last requests that were for no service.
+        versions: Ended requests, by their version of HTTP.
     """
 
     received: int
@@ -96,6 +97,7 @@ class Tally:
     lagged: float
     failures: list[Failure] = field(default_factory=list)
     strays: list[Stray] = field(default_factory=list)
+    versions: Mapping[str, int] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
@@ -130,6 +132,8 @@ class Tallies:
         """Requests that were sent to a replica again, by reason."""
         self.calls: Counter[str] = Counter()
         """Ended gRPC calls, by status."""
+        self.versions: Counter[str] = Counter()
+        """Ended requests, by their version of HTTP. They are counted with `--http3` only."""
         self.open: Counter[str] = Counter()
         """Open connections by kind."""
         self.failures: deque[Failure] = deque(maxlen=FAILURES)
@@ -145,7 +149,7 @@ class Tallies:
     @property
     def changed(self) -> bool:
         """Whether anything but the lag has changed since the last `take`."""
-        counts = (self.received, self.sent, self.denied, self.retries, self.calls)
+        counts = (self.received, self.sent, self.denied, self.retries, self.calls, self.versions)
         return any(counts) or self.open != self._told
 
     def fail(self, method: str, target: bytes, status: int, replica: str, seconds: float) -> None:
@@ -190,7 +194,9 @@ class Tallies:
             lag.seconds,
             list(self.failures),
             list(self.strays),
+            dict(self.versions),
         )
+        self.versions.clear()
         self.strays.clear()
         self.failures.clear()
         self.received = self.sent = self.denied = 0
@@ -207,6 +213,7 @@ class Tallies:
         self.denied += tally.denied
         self.retries.update(tally.retries)
         self.calls.update(tally.calls)
+        self.versions.update(tally.versions)
         self.open.update(tally.opened)
         self._lags[WORKER].add(tally.lags, tally.lagged)
         self.failures.extend(tally.failures)
@@ -219,7 +226,7 @@ class Tallies:
         yield CounterMetricFamily("lb_sent_bytes", "Bytes sent to clients.", self.sent)
         connections = GaugeMetricFamily(
             "lb_connections",
-            "Open connections: of clients (http1, http2, tunnel), and to replicas (replica).",
+            "Open connections: of clients (http1, http2, http3, tunnel), and to replicas (replica).",
             labels=["kind"],
         )
         for kind in KINDS:
@@ -239,6 +246,12 @@ class Tallies:
         for code, count in self.calls.items():
             calls.add_metric([code], count)
         yield calls
+        versions = CounterMetricFamily(
+            "lb_requests_by_version", "Ended requests by version of HTTP, with --http3.", labels=["version"]
+        )
+        for version, count in self.versions.items():
+            versions.add_metric([version], count)
+        yield versions
         yield CounterMetricFamily(
             "lb_retries_denied",
             "Failed requests that were not sent again, because too many were already.",

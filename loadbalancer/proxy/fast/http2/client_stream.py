@@ -20,7 +20,7 @@ from loadbalancer.proxy.request_head import Request
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class ClientStream(Client):
-    """One request of a connection with HTTP/2, or one that Hypercorn has read.
+    """One request of a connection with HTTP/2 or HTTP/3, or one that Hypercorn has read.
 
     Args:
         lane: The lane that owns the connection.
@@ -41,7 +41,7 @@ class ClientStream(Client):
         """Serve a request. `data` and `trailers`: what has come of its body already, as for `receive`."""
         if request.body is not None:
             request.body.add(data, trailers)
-        elif request.upgrade and request.terms.version == "2":
+        elif request.upgrade and request.terms.version in ("2", "3"):
             self.is_tunnel, self._early, self.half_closed = True, data, trailers is not None
         self.start(self._serve(request))
         self.regulate()

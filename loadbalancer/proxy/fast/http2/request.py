@@ -41,9 +41,11 @@ class Http2Reader:
 
     Args:
         reader: Makes requests of heads.
+        version: The version of HTTP: 2, or 3, which has the same fields (RFC 9114, section 4.3).
     """
 
-    def __init__(self, reader: RequestReader) -> None:
+    def __init__(self, reader: RequestReader, version: str = "2") -> None:
+        self._version = version
         self._reader = reader
         self._checked = Memory()
         """The line of each field; empty for those in `_APART`."""
@@ -88,7 +90,7 @@ class Http2Reader:
             raise HeadTooLargeError(f"the head is longer than {limits.head} bytes")
         if websocket:
             head = _handshake(head, single[b":protocol"], next(reader.ids.new)[0])
-        return reader.make(head, method, path, "2")
+        return reader.make(head, method, path, self._version)
 
     def _sort(self, fields: list[Header]) -> tuple[dict[bytes, bytes], bytes]:
         """Return the values of the fields that come only once, and the lines of the others, checked."""
