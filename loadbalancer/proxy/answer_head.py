@@ -55,7 +55,7 @@ _USUAL: Final = usual_head(
     rb"[Cc]ontent-[Ll]ength: (\d{1,9})",
     rb"[Dd]ate(:)[^\r]*+",
     # `(?(4)(?!))` refuses a second line for the same group.
-    rb"(?(4)(?!))([Cc]onnection:[^\r]*+)",
+    rb"[Cc]onnection:(?(4)(?!))([^\r]*+)",
     rb"(?(5)(?!))([Kk]eep-[Aa]live):[^\r]*+",
 ).match
 
@@ -232,32 +232,39 @@ class Answered:
 class UsualAnswers:
     """A shortcut for the answers of one connection that are whole in one packet, and have usual heads."""
 
-    __slots__ = ("_meant", "terms")
+    __slots__ = ("_meant", "_parser", "terms")
 
     def __init__(self) -> None:
         self._meant: object = None
         """The meant lines of the last one."""
         self.terms: AnswerTerms
         """What follows from them."""
+        self._parser = _PARSER(None)
+        """llhttp, which has seen whole answers only."""
 
     def read(self, packet: bytes, most: int) -> Answered | None:
         """Read an answer with a body, and a head of at most so many bytes; None: the packet is none."""
         found = _USUAL(packet)
-        if found is None or found[2] is None:
+        if found is None:
+            return None
+        line, digits, dated, connection, keep_alive = found.groups()
+        if digits is None:
             return None
         end: int = found.end()
-        length, meant = int(found[2]), found.group(1, 3, 4, 5)
+        length, meant = int(digits), (line, dated, connection, keep_alive)
         if end > most or end + length != len(packet):
             return None
-        try:
-            _PARSER(None).feed_data(packet[:end])
-        except httptools.HttpParserError:
-            return None
         head = packet[: end - 2]
-        if meant != self._meant:
-            self.terms, self._meant = AnswerHead(head).terms, meant
-        terms = self.terms
-        return Answered(AnswerHead(head, False, terms, length), packet[end:], []) if terms.has_body else None
+        try:
+            self._parser.feed_data(packet)
+            if meant != self._meant:
+                self.terms, self._meant = AnswerHead(head).terms, meant
+            if self.terms.has_body:
+                return Answered(AnswerHead(head, False, self.terms, length), packet[end:], [])
+        except httptools.HttpParserError:
+            pass
+        self._parser = _PARSER(None)
+        return None
 
 
 def as_answered(ours: Answer, to_head: bool) -> Answered:

@@ -8,8 +8,10 @@ client's if that is valid, else that of a new trace. See W3C Trace Context, sect
 
 import random
 import re
+import struct
+from binascii import hexlify
 from collections.abc import Iterator
-from itertools import chain
+from itertools import chain, repeat
 from typing import Final
 
 from loadbalancer.proxy.head import values
@@ -38,8 +40,11 @@ MADE_AT_ONCE: Final = 256
 _END: Final = b"x-request-id: %b\r\ntraceparent: %b\r\n\r\n"
 """The end of each head for a replica."""
 
+_FLAGS: Final = (b"-00\r\n\r\n", b"-01\r\n\r\n")
+"""How it ends if a new trace is not recorded, and if it is."""
 
-_NEW_END: Final = _END % (b"%b", b"00-%b-%b-0%d")
+_TRACES: Final = struct.Struct("32s" * MADE_AT_ONCE).unpack
+_SPANS: Final = struct.Struct("16s" * MADE_AT_ONCE).unpack
 
 
 class Ids:
@@ -89,9 +94,10 @@ def _new(rng: random.Random, sample: float) -> Iterator[Iterator[tuple[str, byte
     The trace id decides about the recording, by the rule of OpenTelemetry's `TraceIdRatioBased`.
     """
     limit = b"%016x" % round(sample * (1 << 64))
+    before, between = repeat(b"x-request-id: "), repeat(b"\r\ntraceparent: 00-")
     while True:
-        digits = rng.randbytes(16 * MADE_AT_ONCE).hex(" ", 16)
-        traces, spans = digits.encode().split(), rng.randbytes(8 * MADE_AT_ONCE).hex(" ", 8).encode().split()
-        recorded = [one[16:] < limit for one in traces] if sample < 1 else [True] * MADE_AT_ONCE
-        ends = map(_NEW_END.__mod__, zip(traces, traces, spans, recorded, strict=True))
-        yield zip(digits.split(), list(ends), strict=True)
+        traces = _TRACES(hexlify(rng.randbytes(16 * MADE_AT_ONCE)))
+        spans = _SPANS(hexlify(rng.randbytes(8 * MADE_AT_ONCE)))
+        flags = [_FLAGS[one[16:] < limit] for one in traces] if sample < 1 else [_FLAGS[1]] * MADE_AT_ONCE
+        ends = map(b"".join, zip(before, traces, between, traces, repeat(b"-"), spans, flags, strict=False))
+        yield zip(list(map(bytes.decode, traces)), list(ends), strict=True)

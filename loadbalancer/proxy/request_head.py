@@ -73,8 +73,8 @@ _USUAL: Final = usual_head(
     rb"Accept|User-Agent|Cookie|[Ss]ec-",
     # `(?(3)(?!))` refuses a second line for the same group.
     rb"[Hh]ost:(?(3)(?!))([^\r]{1,255})",
-    rb"(?(4)(?!))([Cc]onnection:[^\r]{1,32})",
-    rb"[Cc]ontent-[Ll]ength(:)[^\r]*+",
+    rb"[Cc]onnection:(?(4)(?!))([^\r]{1,32})",
+    rb"[Cc]ontent-[Ll]ength: (\d{1,9})",
 ).match
 
 _PARSER: Final = httptools.HttpRequestParser
@@ -126,6 +126,8 @@ class RequestTerms:
         """The lines that the replica does not get."""
         self.named = named_by(options)
         """The names of further ones."""
+        self.rewrites = self.has_max_forwards or self.forwarded or bool(self.named)
+        """Whether the replica gets other lines for those that are not `dropped`."""
         self.added = b"" if self.forwarded else peer.forwarding(self.host)
         """The lines that it gets in addition."""
         if peer.name:
@@ -145,6 +147,7 @@ class Request:
         target: The target in it, in origin form, or `*`.
         terms: What its lines mean.
         reader: The reader of its connection.
+        length: The value of its Content-Length, if that is known already.
 
     Raises:
         BodyTooLargeError: The announced body exceeds the bound.
@@ -168,7 +171,13 @@ class Request:
     )
 
     def __init__(
-        self, head: bytes, method: bytes, target: bytes, terms: RequestTerms, reader: "RequestReader"
+        self,
+        head: bytes,
+        method: bytes,
+        target: bytes,
+        terms: RequestTerms,
+        reader: "RequestReader",
+        length: int = 0,
     ) -> None:
         self.head = head
         self.method = method
@@ -178,7 +187,7 @@ class Request:
         """Whether the admin application answers it."""
         self.idempotent = method in IDEMPOTENT or terms.has_key
         """Whether it has the same effect when a replica gets it twice."""
-        self.length = content_length(head) if terms.has_length else 0
+        self.length = length or content_length(head) if terms.has_length else 0
         self.chunked = terms.chunked
         self.body: RequestBody | None = None
         """What has come of its body; None: it has none."""
@@ -190,12 +199,8 @@ class Request:
         """The client that has sent it."""
         if terms.dropped:
             head = cut(head, terms.dropped)
-        if terms.has_max_forwards:
-            head, self.here = pass_on(method, head)
-        if terms.named:
-            head = without(head, terms.named)
-        if terms.forwarded:
-            head, self.identity = reader.peer.believe(head, terms.host)
+        if terms.rewrites:
+            head = self._rewritten(head, reader.peer)
         if self.length or self.chunked:
             if 0 < reader.limits.body < self.length:
                 raise BodyTooLargeError(reader.limits.body)
@@ -213,6 +218,16 @@ class Request:
         """The value of `X-Request-Id`, or a random id."""
         self.outgoing = b"".join((head, terms.added, end))
         """The head for the replica, with its empty line."""
+
+    def _rewritten(self, head: bytes, peer: Peer) -> bytes:
+        terms = self.terms
+        if terms.has_max_forwards:
+            head, self.here = pass_on(self.method, head)
+        if terms.named:
+            head = without(head, terms.named)
+        if terms.forwarded:
+            head, self.identity = peer.believe(head, terms.host)
+        return head
 
     @property
     def trace(self) -> bytes:
@@ -243,7 +258,7 @@ class RequestReader:
         ids: Gives requests their ids.
     """
 
-    __slots__ = ("_terms", "_usual", "_usual_terms", "ids", "limits", "peer")
+    __slots__ = ("_parser", "_terms", "_usual", "_usual_terms", "ids", "limits", "peer")
 
     def __init__(self, peer: Peer, limits: Limits, ids: Ids) -> None:
         self.peer = peer
@@ -253,6 +268,8 @@ class RequestReader:
         self._usual: object = None
         """The meant lines of the last usual head."""
         self._usual_terms: RequestTerms
+        self._parser = _PARSER(None)
+        """llhttp, which has seen whole requests only. A new one costs as much as it takes to read a head."""
 
     def read_usual(self, packet: bytes) -> Request | None:
         """Read the head that a packet begins with by a shortcut of `read`; None: it is not usual."""
@@ -264,14 +281,16 @@ class RequestReader:
             return None
         if end > 4 * limits.headers and packet.count(b"\n", 0, end) > limits.headers:
             return None
+        method, target, host, connection, length = found.groups()
         try:
-            _PARSER(None).feed_data(packet[:end])
+            (self._parser if length is None else _PARSER(None)).feed_data(packet[:end])
         except httptools.HttpParserError:
+            self._parser = _PARSER(None)
             return None
-        head, meant = packet[: end - 2], found.group(3, 4, 5)
+        head, meant = packet[: end - 2], (host, connection, length is None)
         if meant != self._usual:
             self._usual_terms, self._usual = self._terms_of(head, "1.1"), meant
-        return Request(head, found[1], found[2], self._usual_terms, self)
+        return Request(head, method, target, self._usual_terms, self, 0 if length is None else int(length))
 
     def read(self, data: bytes) -> Request:
         """Read a head of HTTP/1.1 or 1.0: all bytes from the request line to the empty line.

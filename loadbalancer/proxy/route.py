@@ -17,48 +17,32 @@ class Route:
         client: The address of the client.
     """
 
-    __slots__ = (
-        "again_at",
-        "client",
-        "closed",
-        "cookies",
-        "failure",
-        "fresh",
-        "held",
-        "key",
-        "late",
-        "met_busy",
-        "patient_until",
-        "stale",
-        "timeline",
-        "tried",
-        "waits_until",
-    )
+    # What few requests come to has its first value here, where it costs the others nothing.
+    tried: Collection[Upstream] = ()
+    """The upstreams on which the request has failed."""
+    failure: UpstreamError | None = None
+    """The error of the last of them."""
+    closed = False
+    """Whether a replica has broken a connection after accepting it."""
+    late = False
+    """Whether a replica has accepted no connection in time."""
+    waits_until: float | None = None
+    """The loop's time at which the waiting for a replica ends; None: the request has not waited yet."""
+    met_busy = False
+    """Whether it has waited while all replicas were busy."""
+    again_at: float | None = None
+    """The loop's time at which all upstreams are tried again; None: it does not wait for that."""
+    patient_until: float | None = None
+    """The loop's time up to which the request waits in a pause; None: it has not met a pause."""
 
     def __init__(self, key: str, cookies: Sequence[bytes] = (), client: str = "") -> None:
         self.key = key
         self.cookies = cookies
         self.client = client
-        self.tried: Collection[Upstream] = ()
-        """The upstreams on which the request has failed."""
-        self.failure: UpstreamError | None = None
-        """The error of the last of them."""
-        self.closed = False
-        """Whether a replica has broken a connection after accepting it."""
-        self.late = False
-        """Whether a replica has accepted no connection in time."""
         self.stale: Upstream | None = None
         """The upstream whose kept connection had ended. The next attempt goes to it again."""
         self.fresh = False
         """Whether the request must use a new connection, because a kept one had ended."""
-        self.waits_until: float | None = None
-        """The loop's time at which the waiting for a replica ends; None: the request has not waited yet."""
-        self.met_busy = False
-        """Whether it has waited while all replicas were busy."""
-        self.again_at: float | None = None
-        """The loop's time at which all upstreams are tried again; None: it does not wait for that."""
-        self.patient_until: float | None = None
-        """The loop's time up to which the request waits in a pause; None: it has not met a pause."""
         self.timeline: Timeline | None = None
         """Records the attempts; None: they are not recorded."""
         self.held: Upstream | None = None
@@ -73,9 +57,8 @@ class Route:
         """Count a request in flight for an attempt that begins, unless `hold` has counted it."""
         if self.timeline is not None:
             self.timeline.begin(upstream.hostname, upstream.host, upstream.port)
-        self.again_at = None
         if self.held is upstream:
-            self.held = None
+            self.held = self.again_at = None
         else:
             upstream.acquire()
 
