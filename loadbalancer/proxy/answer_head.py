@@ -107,6 +107,8 @@ class AnswerTerms:
         """Whether the answer is a stream of events, which may be silent."""
         self.logs_in = not CHALLENGES.isdisjoint(told)
         """Whether it is a step of a login of its connection (see `logins`)."""
+        self.of_connection = self.logs_in or (status == 408 and not self.keep_alive)
+        """Whether it may tell more of its connection than of its request."""
         ending = HOP_BY_HOP | {b"content-length"} if status < 200 or status == 204 else HOP_BY_HOP
         self.dropped = [one for one in meant if name_of(one) in ending]
         """The lines that the client does not get."""

@@ -202,6 +202,22 @@ def test_event_streams_are_known_whatever_the_case(name: str, media_type: str) -
     assert answered.head.terms.endless
 
 
+@pytest.mark.parametrize(
+    "before",
+    [
+        OK + b"ok",
+        OK.replace(b"OK", b"OK\r\nConnection: close") + b"ok",
+        b"HTTP/1.1 304 Same\r\nContent-Length: 20\r\n\r\nHTTP/1.1 200 OK\r\nA: ",
+    ],
+)
+@pytest.mark.parametrize("fault", [b"A : 1", b"A: \x01", b"A: 1\nB: 2", b"Content-Length: 2"])
+def test_the_shortcut_validates_whatever_came_before(before: bytes, fault: bytes) -> None:
+    shortcut = UsualAnswers()
+    shortcut.read(before, MAX_HEAD)
+    assert shortcut.read(OK.replace(b"OK", b"OK\r\n" + fault) + b"ok", MAX_HEAD) is None
+    assert shortcut.read(OK + b"ok", MAX_HEAD) is not None
+
+
 @given(st.lists(answers(), max_size=8))
 def test_the_shortcut_reads_as_the_long_way_whatever_came_before(packets: list[bytes]) -> None:
     shortcut = UsualAnswers()

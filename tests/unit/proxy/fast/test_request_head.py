@@ -47,6 +47,15 @@ def test_no_request_has_anything_of_an_earlier_one(sent: list[bytes], trusted: b
         assert result(used.read_usual, head) in (alone, None)
 
 
+@pytest.mark.parametrize("before", [b"A: 1", b"Connection: close", b"Content-Length: 99", b"A: \x01"])
+@pytest.mark.parametrize("fault", [b"A : 1", b"A: \x01", b"A: 1\nB: 2", b"A: 1\r\n b"])
+def test_the_shortcut_validates_whatever_came_before(before: bytes, fault: bytes) -> None:
+    reader = RequestReader(make_peer(), LIMITS, IDS)
+    reader.read_usual(GET % before)
+    assert reader.read_usual(GET % fault) is None
+    assert reader.read_usual(GET % b"A: 1") is not None
+
+
 def test_requests_of_a_connection_share_their_terms() -> None:
     reader = RequestReader(make_peer(), LIMITS, IDS)
     one, other = (GET % b"Content-Length: %d\r\nX-Real-IP: %d\r\nTE: trailers" % (n, n) for n in (1, 2))
