@@ -310,13 +310,16 @@ class RequestReader:
         line = _PLAIN_LINE(head)
         return self._with_plain_line(head) if line is None else self.make(head, line[1], line[2], "1.1")
 
-    def make(self, head: bytes, method: bytes, target: bytes, version: str) -> Request:
-        """Make a request of a valid head. For the arguments see `Request`, and for the errors `read`."""
+    def make(self, head: bytes, method: bytes, target: bytes, version: str, meant: bytes = b"") -> Request:
+        """Make a request of a valid head. For the arguments see `Request`, and for the errors `read`.
+
+        `meant`: the head without lines that have no meaning (see `has_meaning`), if that is at hand.
+        """
         if len(target) > self.limits.target:
             raise target_too_long(self.limits)
         if _FRAGMENT in target:
             raise BadRequestError("the request target has a fragment")
-        return Request(head, method, target, self._terms_of(head, version), self)
+        return Request(head, method, target, self._terms_of(meant or head, version), self)
 
     def _terms_of(self, head: bytes, version: str) -> RequestTerms:
         meant: list[bytes] = _MEANT(head)
@@ -343,6 +346,11 @@ class RequestReader:
             host, target = _origin_form(method, target)
         head = b"%b %b HTTP/1.1\r\nHost: %b\r\n%b" % (method, target, host, without(rest, (b"host",)))
         return self.make(head, method, target, version)
+
+
+def has_meaning(line: bytes) -> bool:
+    """Whether the terms of a request may depend on a line."""
+    return bool(_MEANT(b"\n" + line))
 
 
 def _host(hosts: list[bytes]) -> bytes:

@@ -152,7 +152,7 @@ class BatchedTransport:
         return self._transport.get_extra_info(name)
 
     def detach(self) -> asyncio.Transport:
-        """Return the transport of the event loop, for another protocol. This object must not be used then."""
+        """Return the transport of the event loop, for a protocol that writes no batches."""
         self._write_batch()
         return self._transport
 

@@ -154,7 +154,8 @@ class ClientConnection(Client):
 
     def _read_request(self, data: bytes) -> Request | None:
         """Take bytes between two requests, and return the next one if its head is whole."""
-        side, before = self.side, self.side.state
+        side = self.side
+        idle = side.state is IDLE
         if not self._served and self._begins_http2(data):
             self._go_on_with_http2(side.leave(CLOSED) + data)
             return None
@@ -163,7 +164,7 @@ class ClientConnection(Client):
         except LoadBalancerError as error:
             self._refuse(error)
             return None
-        if side.state is HEAD and before is IDLE:
+        if request is None and idle and side.state is HEAD:
             self.deadline = self.lane.now + self.lane.limits.head_timeout
         if side.unread or self.transport.held:
             self.regulate()
@@ -229,7 +230,8 @@ class ClientConnection(Client):
             refusal: Why no request of the connection is served; empty: they are served.
         """
         self.side.state = CLOSED
-        connection = Http2Connection(self.lane, self.peer, self.transport.detach())
+        connection = Http2Connection(self.lane, self.peer, self.transport)
+        self.lane.tallies.received -= len(early)  # It counts them again.
         self.lane.exchange(self, connection)
         connection.begin(early)
         if refusal:

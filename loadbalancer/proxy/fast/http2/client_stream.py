@@ -102,7 +102,8 @@ class ClientStream(Client):
 
     def cancel(self) -> None:
         """The client has cancelled the request, or its connection has ended."""
-        self.fail(ClientGoneError())
+        if self.stage is not NONE:
+            self.fail(ClientGoneError())
 
     def moved(self, held: bool) -> None:
         """A part of the answer was sent to the client. `held`: whether too much of it still waits."""

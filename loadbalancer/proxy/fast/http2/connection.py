@@ -5,7 +5,7 @@ Each request has a `ClientStream`.
 
 import math
 from enum import Enum, auto
-from typing import Any
+from typing import Final
 
 from loadbalancer.proxy.delivery import Ending, has_ended
 from loadbalancer.proxy.fast.batching import SHARE, BatchedTransport
@@ -15,8 +15,8 @@ from loadbalancer.proxy.fast.http2.client_side import Http2ClientSide, Received
 from loadbalancer.proxy.fast.http2.client_stream import ClientStream
 from loadbalancer.proxy.fast.http2.frames import ErrorCode
 from loadbalancer.proxy.fast.http2.shell import Http2Shell
-from loadbalancer.proxy.fast.http2.side import SideState
-from loadbalancer.proxy.fast.http2.stream import CLOSED, Stream
+from loadbalancer.proxy.fast.http2.side import CLOSED, DRAINING
+from loadbalancer.proxy.fast.http2.stream import Stream, StreamState
 from loadbalancer.proxy.head import Header
 from loadbalancer.proxy.peer import Peer
 
@@ -36,6 +36,15 @@ class _Waiting(Enum):
     """The end of the connection."""
 
 
+# Members of an enumeration are slow to look up.
+_STREAMS: Final = _Waiting.STREAMS
+_HEAD: Final = _Waiting.HEAD
+_REQUEST: Final = _Waiting.REQUEST
+_SPACE: Final = _Waiting.SPACE
+_END: Final = _Waiting.END
+_STREAM_CLOSED: Final = StreamState.CLOSED
+
+
 class Http2Connection(Http2Shell):
     """A client's connection.
 
@@ -45,17 +54,18 @@ class Http2Connection(Http2Shell):
         transport: The connection. Nothing else may use it.
     """
 
-    def __init__(self, lane: Common, peer: Peer, transport: Any) -> None:
+    def __init__(self, lane: Common, peer: Peer, transport: BatchedTransport) -> None:
         self.lane = lane
         self.peer = peer
         self.requests = Http2ClientSide(lane.reader(peer))
         """The side of the connection, which finds the requests."""
-        super().__init__(self.requests, transport)
-        self._reading = BatchedTransport(transport, lane.batch)
+        super().__init__(self.requests, transport.detach())
+        self._reading = transport
+        """It alone pauses and resumes the socket, which it may have paused already."""
         self._clients: dict[Stream, ClientStream] = {}
         self.deadline = -math.inf
         """While there are streams, which have deadlines of their own, each check calls `expired`."""
-        self._waiting = _Waiting.HEAD
+        self._waiting = _HEAD
         self._until = lane.now + lane.limits.head_timeout
         self._ending = Ending()
 
@@ -76,16 +86,16 @@ class Http2Connection(Http2Shell):
         if len(data) > SHARE:
             data = self._reading.share(data, SHARE, self.data_received)
         self.lane.tallies.received += len(data)
-        if self.side.state is SideState.CLOSED:
+        if self.side.state is CLOSED:
             return
         try:
             came = self.requests.receive(data, self.lane.now)
         except Exception as error:
             self.defect(error)
             return
-        if came and self._waiting in (_Waiting.REQUEST, _Waiting.HEAD) and not self.side.within_head:
+        if came and self._waiting in (_REQUEST, _HEAD) and not self.side.within_head:
             # The time begins anew, also if these requests are answered before `_watch` sees them.
-            self._waiting, self._until = _Waiting.STREAMS, math.inf
+            self._waiting, self._until = _STREAMS, math.inf
         for stream, received in came.items():
             try:
                 self._handle(stream, received)
@@ -109,7 +119,7 @@ class Http2Connection(Http2Shell):
         return not self.lane.limits.half_close and has_ended(self._transport)
 
     def connection_lost(self, error: Exception | None) -> None:
-        self.side.state = SideState.CLOSED
+        self.side.state = CLOSED
         self._abandon_all()
         self.lane.forget(self)
 
@@ -137,20 +147,19 @@ class Http2Connection(Http2Shell):
             self._run_out()
 
     def _run_out(self) -> None:
-        match self._waiting:
-            case _Waiting.HEAD:
-                self.side.fail(ErrorCode.NO_ERROR, "the head of a request did not come in time")
-                self._abandon_all()
-                self.flush_soon()
-            case _Waiting.REQUEST:
-                self.drain()
-            case _Waiting.END if not self._ending.over(self.lane.due, self._transport):
-                self._until = self._ending.keep(self.lane.now)
-            case _Waiting.SPACE:
+        waiting = self._waiting
+        if waiting is _HEAD:
+            self.side.fail(ErrorCode.NO_ERROR, "the head of a request did not come in time")
+            self._abandon_all()
+            self.flush_soon()
+        elif waiting is _REQUEST:
+            self.drain()
+        elif waiting is _END and not self._ending.over(self.lane.due, self._transport):
+            self._until = self._ending.keep(self.lane.now)
+        else:
+            if waiting is _SPACE:
                 log_pause(self.lane.limits.idle_timeout)
-                self.abort()
-            case _:
-                self.abort()
+            self.abort()
 
     def drain(self) -> None:
         """Accept no more requests. The connection ends when those in flight are answered."""
@@ -194,7 +203,7 @@ class Http2Connection(Http2Shell):
 
     def _handle(self, stream: Stream, received: Received) -> None:
         client = self._clients.get(stream)
-        if stream.state is CLOSED:
+        if stream.state is _STREAM_CLOSED:
             return  # the client has cancelled the request
         if received.error is not None:
             if client is not None:
@@ -211,7 +220,7 @@ class Http2Connection(Http2Shell):
             self.consumed(stream)
 
     def _flush(self) -> None:
-        if self.side.state is SideState.CLOSED:
+        if self.side.state is CLOSED:
             self._abandon_all()
         super()._flush()
 
@@ -220,8 +229,9 @@ class Http2Connection(Http2Shell):
 
     def _moved(self, stream: Stream) -> None:
         client = self._clients.get(stream)
-        if client is not None and stream.state is CLOSED:
-            self._clients.pop(stream).cancel()
+        if client is not None and stream.state is _STREAM_CLOSED:
+            del self._clients[stream]
+            client.cancel()
         elif client is not None:
             client.moved(stream.held)
 
@@ -239,33 +249,33 @@ class Http2Connection(Http2Shell):
 
     def _end_if_over(self) -> None:
         side, transport = self.side, self._transport
-        if self._waiting is _Waiting.END or transport.is_closing() or side.output.present:
+        if self._waiting is _END or transport.is_closing() or side.output.present:
             return
-        if side.state is SideState.CLOSED and transport.can_write_eof():
+        if side.state is CLOSED and transport.can_write_eof():
             # The client can read the reason, and its bytes are dropped (RFC 9113, section 5.4.1).
             self._end()
             transport.write_eof()
-        elif side.state is SideState.CLOSED or (side.state is SideState.DRAINING and not self._clients):
+        elif side.state is CLOSED or (side.state is DRAINING and not self._clients):
             self._end()
             transport.close()
 
     def _end(self) -> None:
-        self._waiting, self.deadline = _Waiting.END, -math.inf
+        self._waiting, self.deadline = _END, -math.inf
         self._until = self._ending.keep(self.lane.now, self.lane.limits.idle_timeout)
 
     def _watch(self) -> None:
         """Set the deadline of the connection itself. It is moved only when something changes."""
-        if self._waiting is _Waiting.END:
+        if self._waiting is _END:
             return
         limits = self.lane.limits
         if self._write_held:
-            waiting, seconds = _Waiting.SPACE, limits.idle_timeout
+            waiting, seconds = _SPACE, limits.idle_timeout
         elif self.side.within_head:
-            waiting, seconds = _Waiting.HEAD, limits.head_timeout
+            waiting, seconds = _HEAD, limits.head_timeout
         elif self._clients:
-            waiting, seconds = _Waiting.STREAMS, math.inf
+            waiting, seconds = _STREAMS, math.inf
         else:
-            waiting, seconds = _Waiting.REQUEST, limits.idle_timeout
+            waiting, seconds = _REQUEST, limits.idle_timeout
         if waiting is not self._waiting:
             self._waiting, self._until = waiting, self.lane.now + seconds
         self.deadline = -math.inf if self._clients else self._until

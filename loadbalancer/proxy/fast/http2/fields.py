@@ -124,13 +124,15 @@ _SHORT: Final = [bytes((size,)) for size in range(0x7F)]
 """The lengths of short strings without Huffman code (section 5.2)."""
 
 
+def _string(text: bytes) -> bytes:
+    size = len(text)
+    return (_SHORT[size] if size < 0x7F else _number(size, 7, 0)) + text
+
+
 def write_field(name: bytes, value: bytes) -> bytes:
     """Write a field whose name is in lower case."""
-    size = len(value)
-    begin = _NAMES.get(name) or b"\0" + _number(len(name), 7, 0) + name
-    return (
-        _INDEXED.get((name, value)) or begin + (_SHORT[size] if size < 0x7F else _number(size, 7, 0)) + value
-    )
+    begin = _NAMES.get(name) or b"\0" + _string(name)
+    return _INDEXED.get((name, value)) or begin + _string(value)
 
 
 def write_fields(fields: list[Header]) -> bytes:

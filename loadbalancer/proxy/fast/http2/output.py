@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Final
 
 from loadbalancer.proxy.fast.http2.frames import (
-    FRAME_HEAD,
+    HEAD_SIZE,
     MAX_WINDOW,
     ConnectionFailedError,
     ErrorCode,
@@ -53,7 +53,7 @@ class Output:
             stream = ready.pop(next(iter(ready)))
             sent = stream.emit(out, self._window)
             self._window -= sent
-            size += sent + FRAME_HEAD.size
+            size += sent + HEAD_SIZE
             moved.append(stream)
             if stream.over:
                 when_over(stream)

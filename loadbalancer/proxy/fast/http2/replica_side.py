@@ -17,7 +17,7 @@ from loadbalancer.proxy.fast.http2.frames import (
     StreamFailedError,
 )
 from loadbalancer.proxy.fast.http2.output import Output
-from loadbalancer.proxy.fast.http2.side import Http2Side, SideState
+from loadbalancer.proxy.fast.http2.side import DRAINING, OPEN, Http2Side, SideState
 from loadbalancer.proxy.fast.http2.stream import RECEIVED, WINDOW, Stream
 from loadbalancer.proxy.fast.http2.streams import Streams
 from loadbalancer.proxy.fast.replica_side import MAX_HEAD
@@ -42,6 +42,8 @@ _OF_RULES: Final = frozenset(
     }
 )
 """The codes of streams that end because a message is malformed."""
+
+_CANCEL: Final = ErrorCode.CANCEL
 
 
 class Http2ReplicaSide(Http2Side):
@@ -88,7 +90,7 @@ class Http2ReplicaSide(Http2Side):
     @property
     def usable(self) -> bool:
         """Whether streams may be opened, as far as their number allows."""
-        return self.state is SideState.OPEN and self.streams.last < MAX_WINDOW - 2
+        return self.state is OPEN and self.streams.last < MAX_WINDOW - 2
 
     def ask(self, fields: list[Header]) -> Stream:
         """Open a stream, and send the head of a request.
@@ -98,7 +100,8 @@ class Http2ReplicaSide(Http2Side):
         """
         streams = self.streams
         streams.last += 2 if streams.last else 1
-        stream = streams.add(streams.last, headed=False)
+        stream = streams.add(streams.last)
+        stream.headed = False
         self._methods[stream.number] = fields[0][1]
         stream.send(write_fields(fields), b"", None)
         return stream
@@ -107,7 +110,7 @@ class Http2ReplicaSide(Http2Side):
         """Forget a stream whose answer is whole, or is of no use any more."""
         self._methods.pop(stream.number, None)
         if stream.begun:
-            self.streams.close(stream, ErrorCode.CANCEL)
+            self.streams.close(stream, _CANCEL)
         else:
             self.streams.withdraw(stream)
 
@@ -122,8 +125,8 @@ class Http2ReplicaSide(Http2Side):
 
     def _peer_leaves(self, last: int) -> None:
         """See `Http2Side._peer_leaves`. The replica has not looked at streams after the last one."""
-        if self.state is SideState.OPEN:
-            self.state = SideState.DRAINING
+        if self.state is OPEN:
+            self.state = DRAINING
         for stream in [stream for stream in self.streams.open.values() if stream.number > last]:
             self._methods.pop(stream.number, None)
             self._broken(stream, ErrorCode.REFUSED_STREAM)

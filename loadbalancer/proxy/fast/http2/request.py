@@ -1,8 +1,9 @@
 """Makes requests of blocks of fields (RFC 9113, section 8.3).
 
 A malformed request must not be passed on in any form (section 8.1.1), so every rule for names, values and
-pseudo-header fields is checked here. Most fields of a connection repeat, and are checked once. Their lines
-are the head of which `request_head` makes the request, with the checks that all versions of HTTP share.
+pseudo-header fields is checked here. Most fields of a connection repeat: they are checked once, and those
+without a meaning for a proxy are not looked at again. Their lines are the head of which `request_head` makes
+the request, with the checks that all versions of HTTP share.
 """
 
 import base64
@@ -17,6 +18,7 @@ from loadbalancer.proxy.fast.http2.fields import (
     FORBIDDEN,
     NAME,
     OF_A_CONNECTION,
+    REMEMBERED,
     VALUE,
     MalformedError,
     Memory,
@@ -24,9 +26,11 @@ from loadbalancer.proxy.fast.http2.fields import (
 from loadbalancer.proxy.head import Header, content_length, values, without
 from loadbalancer.proxy.headers import TOKEN
 from loadbalancer.proxy.hosts import agree, check_certificate
-from loadbalancer.proxy.request_head import CHUNKED_LINE, Request, RequestReader
+from loadbalancer.proxy.request_head import CHUNKED_LINE, Request, RequestReader, RequestTerms, has_meaning
 
 _PATH: Final = re.compile(rb"/[\x21-\x7e]*").fullmatch
+_USUAL_PATH: Final = re.compile(rb"/[\x21\x22\x24-\x7e]*+").fullmatch
+"""One without a fragment."""
 _USUAL_METHODS: Final = frozenset({b"GET", b"HEAD", b"POST", b"PUT", b"DELETE", b"PATCH", b"OPTIONS"})
 
 _PSEUDO: Final = frozenset({b":method", b":scheme", b":path", b":authority", b":protocol"})
@@ -34,6 +38,29 @@ _PSEUDO: Final = frozenset({b":method", b":scheme", b":path", b":authority", b":
 
 _APART: Final = frozenset({b"cookie", b"host", b"content-length"})
 """The fields that do not simply become a line."""
+
+
+class _Form:
+    """A request without its path. Programs ask for many paths with the same fields, and browsers often do.
+
+    Args:
+        fields: Its fields.
+        whole: Whether its stream has ended with them.
+        request: What was made of them.
+    """
+
+    __slots__ = ("after", "at", "before", "fields", "length", "method", "terms", "whole")
+
+    def __init__(self, fields: list[Header], whole: bool, request: Request) -> None:
+        self.fields = fields.copy()
+        self.at = fields.index((b":path", request.target))
+        self.whole = whole
+        self.method = request.method
+        self.terms: RequestTerms = request.terms
+        self.length = request.length
+        self.before = request.method + b" "
+        self.after = request.head[len(self.before) + len(request.target) :]
+        """The head behind the path."""
 
 
 class Http2Reader:
@@ -47,8 +74,12 @@ class Http2Reader:
     def __init__(self, reader: RequestReader, version: str = "2") -> None:
         self._version = version
         self._reader = reader
-        self._checked = Memory()
-        """The line of each field; empty for those in `_APART`."""
+        self._plain = Memory()
+        """The lines of fields that mean nothing to a proxy."""
+        self._others = Memory()
+        """The lines of the others; empty for those in `_APART`."""
+        self._form: _Form | None = None
+        """That of the last request."""
         self._certified = b""
         """A valid host that the certificate of the connection is for."""
 
@@ -59,8 +90,22 @@ class Http2Reader:
             MalformedError: The request is malformed: the stream must be reset.
             LoadBalancerError: The request is well-formed, but cannot be served.
         """
+        form, reader = self._form, self._reader
+        if form is not None and form.whole is whole and len(fields) == len(form.fields):
+            name, path = form.fields[form.at] = fields[form.at]
+            if name == b":path" and fields == form.fields and _USUAL_PATH(path):
+                head = b"".join((form.before, path, form.after))
+                if len(head) <= reader.limits.head and len(path) <= reader.limits.target:
+                    return Request(head, form.method, path, form.terms, reader, form.length)
+        self._form = None
+        request = self._read_all(fields, whole)
+        if len(request.head) <= REMEMBERED and not request.upgrade:
+            self._form = _Form(fields, whole, request)
+        return request
+
+    def _read_all(self, fields: list[Header], whole: bool) -> Request:
         reader, limits = self._reader, self._reader.limits
-        single, lines = self._sort(fields)
+        single, lines, meant = self._sort(fields)
         method, path, scheme = single.get(b":method", b""), single.get(b":path", b""), single.get(b":scheme")
         host = single.get(b":authority") or single.get(b"host", b"")
         if b"host" in single and not agree(single[b"host"] or host, host, scheme or b""):
@@ -74,26 +119,26 @@ class Http2Reader:
             check_certificate(reader.peer.hosts, host)
             self._certified = host
         websocket = method == b"CONNECT"
+        framing = b""
         if b"content-length" in single:
             if whole and int(single[b"content-length"]):
                 raise MalformedError("content-length announces a body that does not come")
-            lines += b"content-length: %b\r\n" % single[b"content-length"]
+            framing = b"content-length: %b\r\n" % single[b"content-length"]
         elif not whole and not websocket:
-            lines += CHUNKED_LINE
+            framing = CHUNKED_LINE
         method = b"GET" if websocket else method
-        head = b"".join(
-            (method, b" ", path, b" HTTP/1.1\r\nHost: ", host or reader.peer.host(), b"\r\n", lines)
-        )
+        named = b"\nHost: %b\r\n" % (host or reader.peer.host())
+        head = b"".join((method, b" ", path, b" HTTP/1.1\r", named, lines, framing))
         if len(fields) > limits.headers + len(_PSEUDO):
             raise HeadTooLargeError(f"the request has more than {limits.headers} headers")
         if len(head) > limits.head and len(path) <= limits.target:  # else the target is blamed
             raise HeadTooLargeError(f"the head is longer than {limits.head} bytes")
         if websocket:
             head = _handshake(head, single[b":protocol"], next(reader.ids.new)[0])
-        return reader.make(head, method, path, self._version)
+        return reader.make(head, method, path, self._version, b"" if websocket else named + meant + framing)
 
-    def _sort(self, fields: list[Header]) -> tuple[dict[bytes, bytes], bytes]:
-        """Return the values of the fields that come only once, and the lines of the others, checked."""
+    def _sort(self, fields: list[Header]) -> tuple[dict[bytes, bytes], bytes, bytes]:
+        """Return the fields that come only once, the lines of the others, and those that may be meant."""
         single: dict[bytes, bytes] = {}
         for name, value in fields:
             if name not in _PSEUDO or name in single:
@@ -101,13 +146,15 @@ class Http2Reader:
             single[name] = value
         lines: list[bytes] = []
         cookies: list[bytes] = []
-        checked = self._checked.known
+        meant: list[bytes] = []
+        plain = self._plain.known
         for field in fields[len(single) :]:
-            line = checked.get(field)
-            if line is None:
-                line = self._checked.keep(field, _line(field[0], field[1]), len(field[0]) + len(field[1]))
-            if line:
+            line = plain.get(field)
+            if line is not None:
                 lines.append(line)
+            elif line := self._checked(field):
+                lines.append(line)
+                meant.append(line)
             elif field[0] == b"cookie":
                 cookies.append(field[1])
             elif field[0] in single:
@@ -116,7 +163,16 @@ class Http2Reader:
                 single[field[0]] = field[1]
         if cookies:
             lines.append(b"cookie: %b\r\n" % b"; ".join(cookies))  # section 8.2.3
-        return single, b"".join(lines)
+        return single, b"".join(lines), b"".join(meant)
+
+    def _checked(self, field: Header) -> bytes:
+        """Return the line of a field that is new, or that is not plain: see `_line`."""
+        line = self._others.known.get(field)
+        if line is None:
+            line = _line(field[0], field[1])
+            memory = self._plain if line and not has_meaning(line) else self._others
+            memory.keep(field, line, len(field[0]) + len(field[1]))
+        return line
 
 
 def _line(name: bytes, value: bytes) -> bytes:

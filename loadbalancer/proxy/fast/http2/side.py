@@ -60,8 +60,12 @@ class SideState(Enum):
     """The connection ends. Nothing more is read."""
 
 
+# Members of an enumeration are slow to look up.
+_PREFACE: Final = SideState.PREFACE
 _SETTINGS: Final = SideState.SETTINGS
+OPEN: Final = SideState.OPEN
 DRAINING: Final = SideState.DRAINING
+CLOSED: Final = SideState.CLOSED
 
 
 class Http2Side(ABC):
@@ -118,12 +122,12 @@ class Http2Side(ABC):
     @property
     def closed(self) -> bool:
         """Whether the connection ends, and nothing more is read."""
-        return self.state is SideState.CLOSED
+        return self.state is CLOSED
 
     @property
     def within_head(self) -> bool:
         """Whether the peer has begun something that it has to go on with: its first frames, or a head."""
-        return self.state in (SideState.PREFACE, SideState.SETTINGS) or self._blocks.unfinished is not None
+        return self.state is _PREFACE or self.state is _SETTINGS or self._blocks.unfinished is not None
 
     def take_output(self, limit: int) -> tuple[bytes, list[Stream]]:
         """Take bytes to send.
@@ -141,8 +145,8 @@ class Http2Side(ABC):
 
     def drain(self) -> None:
         """Open and accept no more streams."""
-        if self.state is not SideState.CLOSED and self.state is not SideState.DRAINING:
-            self.state = SideState.DRAINING
+        if self.state is not CLOSED and self.state is not DRAINING:
+            self.state = DRAINING
             self.output.control.append(goaway(self._accepted, ErrorCode.NO_ERROR))
 
     def fail(self, code: ErrorCode, sentence: str = "") -> None:
@@ -152,8 +156,8 @@ class Http2Side(ABC):
             code: The reason that the peer is told.
             sentence: The reason in words.
         """
-        if self.state is not SideState.CLOSED:
-            self.state = SideState.CLOSED
+        if self.state is not CLOSED:
+            self.state = CLOSED
             self.output.control.append(goaway(self._accepted, code, sentence))
             self.output.clear()
 
@@ -189,18 +193,18 @@ class Http2Side(ABC):
 
     def _cut(self, data: bytes) -> None:
         """Cut bytes into frames."""
-        if self.closed:
+        if self.state is CLOSED:
             return
         if self._unread:
             data = self._unread + data
         start, end = 0, len(data)
-        if self.state is SideState.PREFACE:
+        if self.state is _PREFACE:
             if data[: len(PREFACE)] != PREFACE[:end]:
                 raise ConnectionFailedError(ErrorCode.PROTOCOL_ERROR, "the bytes are not HTTP/2")
             if end < len(PREFACE):
                 self._unread = data
                 return
-            self.state = SideState.SETTINGS
+            self.state = _SETTINGS
             start = len(PREFACE)
         while end - start >= HEAD_SIZE:
             high, low, kind, flags, stream = FRAME_HEAD.unpack_from(data, start)
@@ -223,7 +227,7 @@ class Http2Side(ABC):
         if self.state is _SETTINGS:
             if kind != FrameType.SETTINGS or flags & ACK:
                 raise wrong("the first frame is not SETTINGS")
-            self.state = SideState.OPEN
+            self.state = OPEN
         handle = _HANDLERS.get(kind)
         if handle is None:
             return  # frames of unknown types are ignored (section 4.1)

@@ -20,11 +20,11 @@ from loadbalancer.proxy.fast.http2.frames import (
 )
 from loadbalancer.proxy.head import Header
 
-WINDOW = 256 * 1024
+WINDOW: Final = 256 * 1024
 """Maximum bytes of a body that a peer may send before the other side takes them: at a round trip of 50 ms, an
 upload gets 5 MB/s."""
 
-HELD_ABOVE = 64 * 1024
+HELD_ABOVE: Final = 64 * 1024
 """Bytes of a body that wait for the peer above which no more are read from the other side."""
 
 
@@ -55,7 +55,6 @@ class Stream:
         number: Its number.
         send_window: Bytes that the peer takes.
         receive_window: Bytes that the peer may send.
-        headed: Whether the head from the peer has come.
         ready: The streams of the connection that have something to send. The stream adds itself.
     """
 
@@ -79,16 +78,11 @@ class Stream:
     )
 
     def __init__(
-        self,
-        number: int,
-        send_window: int,
-        receive_window: int,
-        ready: dict[int, "Stream"],
-        *,
-        headed: bool = True,
+        self, number: int, send_window: int, receive_window: int, ready: dict[int, "Stream"]
     ) -> None:
         self.state = OPEN
-        self.headed = headed
+        self.headed = True
+        """Whether the head from the peer has come."""
         self.number = number
         self.send_window = send_window
         self.receive_window = receive_window

@@ -56,17 +56,10 @@ class Streams:
         self._unreturned = 0
         output.control.append(window_update(0, self._window - FIRST_WINDOW))
 
-    def add(self, number: int, *, headed: bool = True) -> Stream:
-        """Open a stream.
-
-        Args:
-            number: Its number.
-            headed: Whether the head from the peer has come.
-        """
+    def add(self, number: int) -> Stream:
+        """Open the stream with a number."""
         output = self._output
-        stream = self.open[number] = Stream(
-            number, output.first_window, self._first_window, output.ready, headed=headed
-        )
+        stream = self.open[number] = Stream(number, output.first_window, self._first_window, output.ready)
         return stream
 
     # -- windows -----------------------------------------------------------------------------------------
@@ -142,7 +135,7 @@ class Streams:
     def drop(self, stream: Stream, *, ends: bool) -> None:
         """Drop what has come of a request that is answered. `ends`: whether that was the last of it."""
         if ends:
-            self._forget(stream, _End.WHOLE)
+            self._forget(stream, _WHOLE)
         else:
             self.consumed(stream, stream.unread)
 

@@ -56,6 +56,18 @@ async def test_a_replica_that_sends_at_full_speed_is_read_once_in_a_turn() -> No
         assert (paused, replica.paused) == (True, False)
 
 
+async def test_a_large_first_read_that_begins_http2_pauses_its_socket_once() -> None:
+    sent = BEGIN + frames.frame(0xEE, 0, 0, bytes(16_000)) * 16  # of a type that is ignored
+    async with rig() as lane:
+        client = lane.client()
+        client.send(sent)  # A wire fails if it is paused or resumed twice.
+        for _ in range(len(sent) // SHARE):
+            assert client.paused
+            await asyncio.sleep(0)
+        await lane.settle()
+        assert (client.paused, client.closed, lane.lane.tallies.received) == (False, False, len(sent))
+
+
 async def held_after(lane: Rig, request: bytes, clients: int = 20) -> float:
     """Return the bytes that an idle connection holds after a request."""
     gc.collect()

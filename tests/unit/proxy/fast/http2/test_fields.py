@@ -5,12 +5,16 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from loadbalancer.errors import LoadBalancerError
+from loadbalancer.proxy.fast.http2.fields import MalformedError
 from loadbalancer.proxy.fast.http2.frames import PREFACE
+from loadbalancer.proxy.fast.http2.request import Http2Reader
 from loadbalancer.proxy.head import Header
+from loadbalancer.proxy.request_head import RequestReader
 from tests.unit.fleet.fakes import run
 from tests.unit.proxy.fast.http2.frames import GET, SETTINGS, Seen, frame, headers, read
 from tests.unit.proxy.fast.messages import LINES, Message, read_messages
-from tests.unit.proxy.fast.rig import IDS, rig
+from tests.unit.proxy.fast.rig import IDS, LIMITS, make_peer, rig
 
 CHROME: list[Header] = [
     (b":method", b"GET"),
@@ -140,3 +144,35 @@ def test_nor_do_several(added: list[Header]) -> None:
 def test_nor_does_control_data(fields: dict[bytes, bytes], order: list[int], added: list[Header]) -> None:
     pseudo = [*fields.items()]
     check([*(pseudo[place] for place in order), *added])
+
+
+def made(reader: Http2Reader, fields: list[Header], whole: bool) -> object:
+    try:
+        request = reader.read(fields, whole)
+    except (MalformedError, LoadBalancerError) as error:
+        return repr(error)
+    by_text = RequestReader(make_peer(), LIMITS, IDS).make(request.head, request.method, request.target, "2")
+    assert request.outgoing == by_text.outgoing
+    return request.outgoing, request.length, request.chunked, request.idempotent, request.admin
+
+
+paths = [b"/b", b"/lb/x", b"/a b", b"/a\r\nx: y", b"*", b"", b"/#", b"/\xe4", b"/" * (LIMITS.target + 1)]
+in_its_place = st.sampled_from([*[(b":path", path) for path in paths], (b"x", b"/a"), (b":method", b"/a")])
+
+
+@given(more, st.lists(st.tuples(in_its_place, st.booleans()), max_size=5))
+def test_a_request_that_differs_in_its_path_alone_is_read_like_a_first_one(
+    others: list[Header], changes: list[tuple[Header, bool]]
+) -> None:
+    used = Http2Reader(RequestReader(make_peer(), LIMITS, IDS))
+    for field, whole in changes:
+        for fields, ends in ((CHROME + others, True), ([*CHROME[:3], field, *CHROME[4:], *others], whole)):
+            alone = made(Http2Reader(RequestReader(make_peer(), LIMITS, IDS)), fields, ends)
+            assert made(used, fields, ends) == alone
+
+
+def test_requests_of_a_connection_share_their_terms() -> None:
+    reader = Http2Reader(RequestReader(make_peer(), LIMITS, IDS))
+    first = reader.read(CHROME, True)
+    for fields in (CHROME, CHROME[:-1], CHROME):
+        assert reader.read(fields, True).terms is first.terms
