@@ -50,6 +50,16 @@ def test_curl_gets_the_status(lb: LoadBalancer, tmp_path: Path, path: str, size:
         assert (done.stdout, done.stderr) == (f"2 {status}", "")
 
 
+def test_curl_gets_the_end_of_an_early_answer_without_a_length(lb: LoadBalancer, tmp_path: Path) -> None:
+    refusal = b"HTTP/1.1 401 Unauthorized\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nno\r\n0\r\n\r\n"
+    (tmp_path / "upload").write_bytes(bytes(5_000_000))
+    curl = ["curl", "-sSk", "--noproxy", "*", "--http2", "-T", str(tmp_path / "upload")]
+    curl += ["-H", f"X-Say: {refusal.hex()}", "-H", "X-When: at-once", f"https://127.0.0.1:{lb.port}/x"]
+    for _ in range(5 * TIMES):
+        done = subprocess.run(curl, capture_output=True, text=True, timeout=PATIENCE)
+        assert (done.stdout, done.stderr) == ("no", "")
+
+
 @pytest.mark.parametrize("version", ["--http1.1", "--http2"])
 @pytest.mark.parametrize("path", ["/internal", "/rep", "/lb/nothing"])
 def test_our_own_answers_keep_browsers_on_https(lb: LoadBalancer, version: str, path: str) -> None:

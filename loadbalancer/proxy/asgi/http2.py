@@ -11,6 +11,7 @@ from hypercorn.protocol.h2 import H2Protocol, StreamBuffer
 
 from loadbalancer.errors import LoadBalancerError
 from loadbalancer.proxy.asgi.stream import Head, HypercornStream, Owner, hypercorn_parts
+from loadbalancer.proxy.fast.client import NONE
 from loadbalancer.proxy.fast.http2.abuse import Tokens
 from loadbalancer.proxy.fast.http2.fields import MalformedError
 from loadbalancer.proxy.fast.http2.frames import ConnectionFailedError, ErrorCode, goaway
@@ -124,6 +125,10 @@ class Http2(H2Protocol):
     async def stream_send(self, event: Event) -> None:
         """Send an event of a stream, and return when the client has taken a part of a body."""
         number = event.stream_id
+        stream, known = self.streams.get(number), self.connection.streams.get(number)
+        if stream is not None and known is not None and stream.stage is NONE:
+            # No replica gets the rest, and a client may end its request early as soon as it has the head.
+            known._expected_content_length = None
         if isinstance(event, Head):
             fields = [(b":status", b"%d" % event.status_code), *event.headers]
             # Errors of gRPC are heads that end the stream.
@@ -151,7 +156,6 @@ class Http2(H2Protocol):
         if known is None or known.closed or stream.is_tunnel:
             self.reset(stream, ErrorCode.NO_ERROR)
         else:
-            known._expected_content_length = None  # Clients end their requests early now.
             stream.sent = True
             stream.moved(False)
 

@@ -6,6 +6,8 @@ from typing import Final
 from loadbalancer.proxy.fast.http2.frames import (
     ConnectionFailedError,
     ErrorCode,
+    FrameType,
+    frame,
     rst_stream,
     window_update,
     wrong,
@@ -136,6 +138,8 @@ class Streams:
         """Drop what has come of a request that is answered. `ends`: whether that was the last of it."""
         if ends:
             self._forget(stream, _WHOLE)
+            # curl 7 notices the end of an answer without a length only when it reads again.
+            self._output.control.append(frame(FrameType.PING, 0, 0, bytes(8)))
         else:
             self.consumed(stream, stream.unread)
 
