@@ -78,6 +78,18 @@ services:
       LB_HASH_ON:
       LB_STICKY:
       LB_PRIVATE: # one value a line
+      LB_REDIRECT_HOST: # one value a line
+      LB_ALLOW: # one value a line
+      LB_RATE_LIMIT:
+      LB_RATE_BURST:
+      LB_BASIC_AUTH: # one value a line
+      LB_BASIC_AUTH_FILE:
+      LB_FORWARD_AUTH:
+      LB_FORWARD_AUTH_HEADER: # one value a line
+      LB_REQUEST_HEADER: # one value a line
+      LB_ANSWER_HEADER: # one value a line
+      LB_COMPRESS:
+      LB_ERROR_PAGES:
       LB_ADMIN_PATHS:
       LB_ADMIN_LISTEN:
       LB_TRUSTED_PROXIES: # one value a line

@@ -1,8 +1,10 @@
 """Answers of the load balancer itself: an error or a message, rendered as HTTP."""
 
 import json
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from email.utils import formatdate
+from typing import Self
 
 from loadbalancer.errors import LoadBalancerError
 
@@ -16,6 +18,14 @@ class Answer:
     headers: tuple[tuple[str, str], ...] = field(default=())
     sentence: str = ""
     """The reason of a failure, for clients that want another form than JSON."""
+
+    @classmethod
+    def of(cls, status: int, headers: Iterable[tuple[bytes, bytes]], body: bytes) -> Self:
+        """Make an answer of the parts of a message. It gets its own length and date: see `encode`."""
+        kept = [one for one in headers if one[0].lower() not in (b"content-length", b"date")]
+        return cls(
+            status, body, tuple((name.decode(), value.decode(errors="replace")) for name, value in kept)
+        )
 
 
 def answer(error: BaseException) -> Answer:

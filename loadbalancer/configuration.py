@@ -29,7 +29,8 @@ class ServiceSettings:
     Args:
         name: Its name.
         settings: Its options, and those of the load balancer as a whole.
-        hosts: The hosts that it serves, such as `example.com` and `*.example.com`; none: every host.
+        hosts: The hosts that it serves, such as `example.com` and `*.example.com`; none: every host. Those
+            of `redirect-host` are among them.
         paths: The paths that it serves, with all paths below them; none: every path.
         strip_path: Whether replicas get the path without the part that is in `paths`.
         described: Whether it has replicas. Without any option of its own, `default` has none beside others.
@@ -48,6 +49,18 @@ class ServiceSettings:
     def addresses(self) -> list[Place]:
         """Where requests reach it."""
         return places(self.hosts, self.paths, self.without) if self.described else []
+
+    @property
+    def own_hosts(self) -> tuple[str, ...]:
+        """The hosts that it is known to answer for, and does not redirect."""
+        hosts = self.hosts or self.settings.acme_host
+        return tuple(host for host in hosts if host not in self.settings.redirect_host)
+
+    @property
+    def main_host(self) -> str:
+        """The first of them that is no wildcard; empty: there is none."""
+        host = next((host for host in self.own_hosts if not host.startswith("*")), "")
+        return f"[{host}]" if ":" in host and not host.startswith("[") else host
 
     def within(self, settings: Settings) -> Self:
         """Return the service in a load balancer that has these options as a whole."""
@@ -91,7 +104,8 @@ def hosts_of(settings: Settings, services: Iterable[ServiceSettings]) -> list[st
 
     A wildcard cannot be had by the challenges that a load balancer can answer.
     """
-    routed = (host for service in services for host in service.hosts if not host.startswith(("*", "[")))
+    named = (host for service in services for host in service.hosts or service.settings.redirect_host)
+    routed = (host for host in named if not host.startswith(("*", "[")))
     return [*dict.fromkeys((*settings.acme_host, *routed))]
 
 

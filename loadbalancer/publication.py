@@ -1,7 +1,7 @@
 """The snapshot that requests go by, and the news that there is another.
 
 A pause replaces the snapshot by one that picks no upstream. So a pause costs requests nothing while there is
-none, and all that wait for a replica wait for its end. It ends by itself.
+none, and all that wait for a replica wait for its end. It ends by itself, unless it is for maintenance.
 """
 
 import asyncio
@@ -53,8 +53,8 @@ class Publication:
         self._unpaused = snapshot
         if snapshot.upstreams:
             self.asleep = False
-        until = self.snapshot.paused_until
-        self._show(snapshot.pause(until) if until else snapshot)
+        now = self.snapshot
+        self._show(snapshot.pause(now.paused_until, maintenance=now.maintenance) if now.paused else snapshot)
 
     def pause(self, until: float, when_over: Callable[[], None] = lambda: None) -> None:
         """Send no request to an upstream until a time, or until `resume`.
@@ -72,8 +72,14 @@ class Publication:
         self._pause_end = asyncio.get_running_loop().call_at(until, over)
         self._show(self._unpaused.pause(until))
 
+    def begin_maintenance(self) -> None:
+        """Refuse all requests until `resume`, in place of any pause."""
+        self._cancel_end()
+        if not self.snapshot.maintenance:
+            self._show(self._unpaused.pause(0.0, maintenance=True))
+
     def resume(self) -> None:
-        """End the pause, if there is one."""
+        """End the pause or the maintenance, if there is one."""
         self._cancel_end()
         if self.snapshot.paused:
             self._show(self._unpaused)
@@ -142,7 +148,7 @@ class Switch:
         self._shown.on_change.remove(self._update)
         self._shown = publication
         self._attach()
-        if publication.snapshot.upstreams:
+        if publication.snapshot.upstreams or publication.snapshot.maintenance:
             self._update()
 
     def request_waits(self) -> None:

@@ -37,6 +37,7 @@ from loadbalancer.option_types import (
     holds_secret,
 )
 from loadbalancer.routing.own_ring import OwnRing
+from loadbalancer.service.front import FrontOptions
 from loadbalancer.service.options import ServiceOptions
 from loadbalancer.service.version import HEARTBEAT, ServiceSpec
 
@@ -49,8 +50,8 @@ SERVICE_PREFIX = f"{ENV_PREFIX}SERVICE_"
 """How the variables of further services begin: `LB_SERVICE_API_REPLICAS` is `replicas` of `api`."""
 
 
-class Settings(ServiceOptions):
-    """The options of `serve`, validated: those of the service (see `service.options`), and all others."""
+class Settings(FrontOptions, ServiceOptions):
+    """The options of `serve`, validated: those of `service.options` and `service.front`, and all others."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
@@ -334,12 +335,17 @@ class Settings(ServiceOptions):
         return bool(self.tls_cert or self.acme_email or self.tls_local)
 
     def without_secrets(self) -> dict[str, Any]:
-        """Return the options for a worker, which needs no secret, as values that JSON can represent."""
-        return self.model_dump(mode="json", exclude=set(SECRETS), exclude_defaults=True)
+        """Return the options for a worker as JSON values. Of the secrets it gets those of its rules alone."""
+        unneeded = {*SECRETS} - FrontOptions.model_fields.keys()
+        return self.model_dump(mode="json", exclude=unneeded, exclude_defaults=True)
 
     def own_options(self) -> dict[str, Any]:
-        """Return the options of the service alone, for another load balancer that may start its replicas."""
-        return self.model_dump(mode="json", exclude=set(SHARED))
+        """Return the options of the service alone, for another load balancer that may start its replicas.
+
+        That may be of an earlier release, so the rules in front of the service are named only if it has them.
+        """
+        unset = FrontOptions.model_fields.keys() - self.front_options().keys()
+        return self.model_dump(mode="json", exclude={*SHARED, *unset})
 
 
 SHARED = frozenset(

@@ -29,6 +29,7 @@ class State(StrEnum):
     ASLEEP = "asleep"
     STARTING = "starting"
     PAUSED = "paused"
+    MAINTENANCE = "maintenance"
     BUSY = "busy"
     IMPAIRED = "impaired"
     """Clients are served, and something needs attention."""
@@ -88,7 +89,7 @@ class Facts:
         service: Its name; empty: it is the one without a name.
         wanted: N.
         up: Replicas in rotation.
-        waits: Why requests wait: `PAUSED`, `BUSY` or `ASLEEP`; None: for none of these.
+        waits: Why requests wait: `PAUSED`, `BUSY` or `ASLEEP`; or `MAINTENANCE`; None: none of these.
         obstacle: Why no replica can be started or replaced; empty: nothing is known.
         faults: Its replicas with a fault.
         traffic: The requests of the last minute.
@@ -150,6 +151,8 @@ _REMEDIES = (
 
 def judge(facts: Facts) -> Condition:
     """Tell how a service is. Of several troubles, the worst one counts."""
+    if facts.waits is State.MAINTENANCE and (facts.up or not _worst(facts)):
+        return Condition(State.MAINTENANCE, "requests get 503", f"{facts.command('resume')} lets them in")
     if not facts.up and facts.waits is not State.BUSY:
         return _without_replicas(facts)
     if facts.waits is State.PAUSED:
@@ -206,15 +209,22 @@ def _of_requests(facts: Facts) -> Condition | None:
     if last is None or traffic.errors < max(FEWEST_ERRORS, NOTABLE * traffic.requests):
         return None
     trouble = f"{traffic.errors} of {traffic.requests} requests of the last minute have failed, the last"
+    if not last.replica and last.status == HTTPStatus.BAD_GATEWAY:
+        reason = f"{trouble} because the authentication service did not answer"
+        return Condition(
+            _state_of(traffic), reason, "start it, or mend --forward-auth; the log has the reason"
+        )
     if not last.replica:
         return Condition(State.IMPAIRED, f"{trouble} because no replica was free", _more(facts))
     remedy = _remedy(facts, facts.output, last.replica)
     if last.status == HTTPStatus.GATEWAY_TIMEOUT:
         remedy = f"it answers too late: see --response-timeout; {remedy}"
-    state = State.FAILING if 2 * traffic.errors > traffic.requests else State.IMPAIRED
-    return Condition(
-        state, f"{trouble} with {last.status} at {last.replica}", remedy, last.replica, facts.output
-    )
+    trouble += f" with {last.status} at {last.replica}"
+    return Condition(_state_of(traffic), trouble, remedy, last.replica, facts.output)
+
+
+def _state_of(traffic: Traffic) -> State:
+    return State.FAILING if 2 * traffic.errors > traffic.requests else State.IMPAIRED
 
 
 def _more(facts: Facts) -> str:

@@ -34,6 +34,8 @@ def health_of(source: SnapshotSource, trouble: str = "") -> Readiness:
         trouble: Why no replica can be replaced, or none is in rotation; empty: nothing is known.
     """
     snapshot = source.snapshot
+    if snapshot.maintenance:  # Whoever is in front has to send clients, or they would not get the page.
+        return Readiness(True, "maintenance: requests get 503")
     if snapshot.upstreams and snapshot.paused:
         left = max(0.0, snapshot.paused_until - asyncio.get_running_loop().time())
         return Readiness(True, f"paused: requests wait, at most {left:.0f} s more")

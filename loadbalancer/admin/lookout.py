@@ -94,6 +94,7 @@ class Lookout:
         fleet, snapshot = self._fleet, self._fleet.snapshot
         members = fleet.board.members()
         waits = {
+            State.MAINTENANCE: snapshot.maintenance,
             State.ASLEEP: fleet.publication.asleep,
             State.PAUSED: snapshot.paused,
             State.BUSY: snapshot.busy,

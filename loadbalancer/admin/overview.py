@@ -1,7 +1,7 @@
 """Does the load balancer as a whole work? One verdict, then each problem with its remedy. Pure."""
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from difflib import get_close_matches
 from enum import StrEnum
@@ -12,7 +12,7 @@ from loadbalancer.certificates.standing import CertificateState
 from loadbalancer.configuration import ServiceSettings
 from loadbalancer.hostnames import covers
 from loadbalancer.telemetry.rates import Traffic
-from loadbalancer.telemetry.tallies import Stray
+from loadbalancer.telemetry.tallies import MAINTENANCE, REFUSERS, Stray
 
 ALIKE = 0.8
 """From which similarity on an address that no service has is taken for a mistake in that of a service."""
@@ -42,6 +42,15 @@ class Problem:
 
 
 @dataclass(frozen=True, slots=True)
+class RuleRow:
+    """A rule in front of a service. `refused` counts since the start; None: the rule refuses nothing."""
+
+    rule: str
+    value: str
+    refused: int | None
+
+
+@dataclass(frozen=True, slots=True)
 class ServiceRow:
     """A service at a glance. `traffic` is that of the last minute; `certificate` is its worst one."""
 
@@ -54,6 +63,19 @@ class ServiceRow:
     version: int
     traffic: Traffic
     certificate: CertificateState | None
+    front: tuple[RuleRow, ...] = ()
+
+
+def front_of(
+    service: ServiceSettings, refusals: Mapping[str, int], *, maintenance: bool
+) -> tuple[RuleRow, ...]:
+    """List what stands in front of a service, in the order in which requests pass it."""
+    rules = [*service.settings.front_in_words()]
+    if maintenance:
+        rules.append((MAINTENANCE, "until resume"))
+    return tuple(
+        RuleRow(name, words, refusals.get(name, 0) if name in REFUSERS else None) for name, words in rules
+    )
 
 
 def level_of(state: State) -> Level:
@@ -120,7 +142,8 @@ def verdict_of(rows: Sequence[ServiceRow], problems: Sequence[Problem]) -> tuple
     """Answer in one line whether it works."""
     level = problems[0].level if problems else Level.GOOD
     broken = {name for one in problems if one.level is Level.BAD for name in one.services}
-    broken.update(row.service for row in rows if row.state in (State.STARTING, State.STOPPED, State.PAUSED))
+    idle = (State.STARTING, State.STOPPED, State.PAUSED, State.MAINTENANCE)
+    broken.update(row.service for row in rows if row.state in idle)
     but = "" if level is Level.GOOD else ", but something needs attention"
     if len(rows) == 1:
         (row,) = rows

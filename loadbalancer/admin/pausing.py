@@ -18,7 +18,7 @@ DEFAULT_PAUSE = 30.0
 
 
 class PauseRequest(BaseModel):
-    """The length of a pause."""
+    """The length of a pause, or that it is for maintenance."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
@@ -30,32 +30,39 @@ class PauseRequest(BaseModel):
         allow_inf_nan=False,
         description="seconds after which the pause ends, and for which a request waits at most",
     )
+    maintenance: bool = Field(
+        False, strict=True, description="answer 503 at once instead, until /lb/resume; not with seconds"
+    )
 
 
 _SECONDS = f"seconds must be a number above 0 and up to {LONGEST_PAUSE:.0f}, not {{value}}"
 _SENTENCES = {
-    "extra_forbidden": "'{field}' is unknown: there is seconds",
+    "extra_forbidden": "'{field}' is unknown: there is seconds, and maintenance",
+    "bool_type": "maintenance must be true or false, not {value}",
     **dict.fromkeys(("float_type", "greater_than", "less_than_equal", "finite_number"), _SECONDS),
 }
 
 
-def read_pause(body: bytes) -> float:
+def read_pause(body: bytes) -> float | None:
     """Read and check a request to pause.
 
     Args:
-        body: A JSON object with `seconds`; empty: the default length.
+        body: A JSON object with `seconds` or `maintenance`; empty: the default length.
 
     Returns:
-        The length in seconds.
+        The length in seconds; None: it is for maintenance.
 
     Raises:
         BadRequestError: The request is not of that form. The text names the offender.
     """
     fields = read_json(body, example='{"seconds": 30}') if body.strip() else {}
     try:
-        return PauseRequest.model_validate(fields).seconds
+        asked = PauseRequest.model_validate(fields)
     except ValidationError as error:
         raise BadRequestError(sentence_for(error.errors(), _SENTENCES)) from None
+    if asked.maintenance and "seconds" in fields:
+        raise BadRequestError("maintenance has no seconds: it lasts until resume")
+    return None if asked.maintenance else asked.seconds
 
 
 def add_pause_routes(app: Quart) -> None:
@@ -66,9 +73,13 @@ def add_pause_routes(app: Quart) -> None:
     @document_response(SentenceAnswer)
     @document_response(FailureAnswer, 400)
     @document_response(FailureAnswer, 403)
+    @document_response(FailureAnswer, 409)
     async def pause() -> Response:
         """Let requests wait, and send none to replicas, for some seconds or until `/lb/resume`."""
         seconds = read_pause(await request.body)
+        if seconds is None:
+            await meant().fleet.pauser.begin_maintenance()
+            return success("requests get 503 for maintenance, until resume")
         await meant().fleet.pauser.pause(seconds)
         return success(f"requests are paused for {seconds:g} s")
 
@@ -76,6 +87,7 @@ def add_pause_routes(app: Quart) -> None:
     @document_response(SentenceAnswer)
     @document_response(FailureAnswer, 403)
     async def resume() -> Response:
-        """End the pause."""
-        ended = meant().fleet.pauser.resume("as asked for")
+        """End the pause, or the maintenance."""
+        pauser = meant().fleet.pauser
+        ended = pauser.resume("as asked for") or await pauser.end_maintenance()
         return success("requests go on" if ended else "requests were not paused")

@@ -49,6 +49,8 @@ class Recorder:
     def __init__(self, fleet: Fleet, metrics: Metrics, clock: Callable[[], float] | None = None) -> None:
         self.fleet = fleet
         self._metrics = metrics
+        self.refusals = metrics.tallies.refusals
+        """The requests that were refused in front of the service, by rule."""
         loop = asyncio.get_running_loop()
         self._clock = clock or loop.time
         self.rates = Rates(None if metrics.totals() else self._clock())  # A standby has counted before.

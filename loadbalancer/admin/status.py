@@ -102,4 +102,5 @@ def _row(
         version=fleet.deployer.version.number,
         traffic=recorder.rates.traffic(),
         certificate=certificate,
+        front=overview.front_of(service, recorder.refusals, maintenance=fleet.snapshot.maintenance),
     )

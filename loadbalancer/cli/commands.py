@@ -24,6 +24,7 @@ from loadbalancer.cli.serve_options import TOPICS, WithServeOptions
 from loadbalancer.cli.sources import SettingsError, load_all
 from loadbalancer.cli.systemd import Unit
 from loadbalancer.listening import CannotListenError
+from loadbalancer.service import passwords
 
 GROUPS = {
     "Run": ("serve", "unit"),
@@ -167,6 +168,24 @@ def unit(config: Path | None, **options: Any) -> None:
     print(made.text())
     for note in made.notes():
         print(f"loadbalancer unit: {note}", file=sys.stderr)
+
+
+@commands.command()
+@click.argument("name")
+def password(name: str) -> None:
+    """Ask for the password of the user NAME, and print the line for --basic-auth.
+
+    Without a terminal, the password is the first line of standard input.
+    """
+    try:
+        passwords.check_name(name)
+        if sys.stdin.isatty():
+            secret = click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True).encode()
+        else:
+            secret = sys.stdin.buffer.readline().rstrip(b"\r\n")
+        print(passwords.make_line(name, secret))
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
 
 
 @commands.command("help", context_settings={"ignore_unknown_options": True})

@@ -440,19 +440,20 @@ def client(service: str, url: str) -> None:
 
 
 @operator_commands.command()
-@click.option(
-    "--seconds", type=float, default=30.0, show_default=True, help="Seconds after which the pause ends."
-)
+@click.option("--seconds", type=float, help="Seconds after which the pause ends.  [default: 30]")
+@click.option("--maintenance", is_flag=True, help="Answer 503 and maintenance.html at once, until `resume`.")
 @_of_service
-def pause(seconds: float, url: str, token: str | None) -> None:
+def pause(seconds: float | None, maintenance: bool, url: str, token: str | None) -> None:
     """Let all requests wait, and send none to a replica."""
-    print(admin_client.call(url, "POST", "/lb/pause", token, {"seconds": seconds}))
+    given = {"seconds": seconds, "maintenance": maintenance or None}
+    body = {name: value for name, value in given.items() if value is not None}
+    print(admin_client.call(url, "POST", "/lb/pause", token, body))
 
 
 @operator_commands.command()
 @_of_service
 def resume(url: str, token: str | None) -> None:
-    """End a pause."""
+    """End a pause, or maintenance."""
     print(admin_client.call(url, "POST", "/lb/resume", token))
 
 

@@ -32,6 +32,7 @@ TOPICS = {
     "routing": "policy weights ring load-factor hash-on sticky",
     "scaling": "*-replicas target-* *-window sleep-* wake-*",
     "access": "host port admin-* private trusted-* proxy-* via",
+    "front": "redirect-* allow rate-* basic-* forward-* *-header compress error-*",
     "docker": "image pull replica-port volume tmpfs read-only memory cpus pids-* user label log-opt network "
     "fleet standby placement swarm-*",
     "limits": "*-timeout max-* queue-* half-close",

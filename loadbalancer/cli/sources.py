@@ -14,11 +14,12 @@ from typing import Any
 
 from pydantic import ValidationError
 
-from loadbalancer.cli import further_services
+from loadbalancer.cli import front_options, further_services
 from loadbalancer.cli.distribution import read_ring, try_ring
 from loadbalancer.cli.origins import Origin, Source, nearest, with_field_names
 from loadbalancer.cli.origins import SettingsError as SettingsError
 from loadbalancer.configuration import DEFAULT, Configuration, ServiceSettings, conflict
+from loadbalancer.service.front import FrontOptions
 from loadbalancer.service.options import FOR_CONTAINERS, FOR_SWARM
 from loadbalancer.service.text_file import MissingFileError, read_toml
 from loadbalancer.service.words import NO_TEXT, check_mounts, is_text
@@ -85,7 +86,9 @@ def load_top(
     options: Mapping[str, Any], config: Path, environ: Mapping[str, str], top: Mapping[str, Any]
 ) -> Configuration:
     """Read the options of the load balancer as a whole, with a copy of the top of its file."""
-    known = {name: value for name, value in top.items() if name in Settings.model_fields}
+    # The plan has the rules in front of the services, and a file that they name may be the mistake.
+    names = Settings.model_fields.keys() - FrontOptions.model_fields.keys()
+    known = {name: value for name, value in top.items() if name in names}
     settings = _read(_sources(options, environ, known, f"{config} as it ran last"), environ, [])
     read = partial(_again, options, config, environ, bool(top.keys() - SHARED))
     return Configuration(settings, (ServiceSettings(DEFAULT, settings),), read, config)
@@ -132,16 +135,16 @@ def _loading(
     described = any(values.keys() - SHARED for _, values in sources)
     read = partial(_again, options, config, environ, described or bool(tables))
     if not tables:
-        alone = (ServiceSettings(DEFAULT, settings),)
+        alone = (front_options.with_redirects(ServiceSettings(DEFAULT, settings)),)
         return _checked(Configuration(settings, alone, read, config, describes_replicas=described))
     if described and not file.keys() - SHARED:
         told = next(describe(name) for describe, values in sources for name in values if name not in SHARED)
         notes.append(f"{told}: makes a service 'default' for all requests that have no other service")
     shared = {name: getattr(settings, name) for name in SHARED}
-    services = [ServiceSettings(DEFAULT, settings, described=described)]
+    services = [front_options.with_redirects(ServiceSettings(DEFAULT, settings, described=described))]
     for name, own in tables.items():
         service = further_services.with_addresses(name, _read(own, environ, notes, shared), own)
-        services.append(service.within(settings))
+        services.append(front_options.with_redirects(service.within(settings)))
         yield
     if reason := conflict(services):
         raise SettingsError(reason)
@@ -152,6 +155,7 @@ def _checked(configuration: Configuration) -> Configuration:
     """Refuse what is wrong about all services together."""
     if configuration.settings.acme_email and not configuration.hosts:
         raise SettingsError("--acme-email: needs --acme-host, the host that gets a certificate")
+    front_options.check_auth_services(configuration.services)
     return configuration
 
 
@@ -184,6 +188,7 @@ def _read(
         raise SettingsError(f"{origin('ring')}: {error}{_where(error)}") from None
     _check_together(settings, origin)
     _check_service(settings, origin, notes)
+    settings = front_options.completed(settings, given, origin)
     try:
         # Files are read once, here: a worker, or a start of a replica, may not find them any more.
         variables_of_replicas = settings.read_environment(environ, notes)

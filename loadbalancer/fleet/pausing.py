@@ -2,6 +2,9 @@
 
 Requests that are already at a replica, and open tunnels, continue. Heartbeats continue too. A pause ends when
 its time is up or on command, whichever comes first.
+
+In maintenance, requests are refused and do not wait. It is a part of the plan and ends on command only: a
+restart must not let clients at a database that is half migrated.
 """
 
 import asyncio
@@ -9,7 +12,11 @@ from typing import Protocol
 
 import structlog
 
-from loadbalancer.publication import Publication
+from loadbalancer.errors import ConflictError
+from loadbalancer.fleet.board import Board
+from loadbalancer.fleet.ledger import Ledger
+from loadbalancer.fleet.names import command
+from loadbalancer.fleet.plan import FleetPlan
 
 OBEYED_WITHIN = 1.0
 """Maximum seconds to wait for the workers. A worker usually obeys within a few milliseconds."""
@@ -28,17 +35,20 @@ class Pauser:
     """Begins and ends pauses.
 
     Args:
-        publication: Publishes the snapshots that requests use.
+        board: Publishes the snapshots that requests use.
+        ledger: Holds the plan.
         observer: Hears of each beginning and each end of a pause.
     """
 
-    def __init__(self, publication: Publication, observer: PauseObserver) -> None:
-        self._publication = publication
+    def __init__(self, board: Board, ledger: Ledger[FleetPlan], observer: PauseObserver) -> None:
+        self._board = board
+        self._publication = board.publication
+        self._ledger = ledger
         self._observe = observer.pause_event
 
     @property
     def left(self) -> float:
-        """Seconds until the pause ends; 0: requests are not paused."""
+        """Seconds until the pause ends; 0: requests do not wait."""
         snapshot = self._publication.snapshot
         if not snapshot.paused:
             return 0.0
@@ -49,10 +59,43 @@ class Pauser:
 
         Args:
             seconds: Seconds from now after which the pause ends.
+
+        Raises:
+            ConflictError: The service is down for maintenance.
         """
+        if self._publication.snapshot.maintenance:
+            raise ConflictError(
+                f"the service is down for maintenance: `{command('resume', self._board.name)}` ends it"
+            )
         until = asyncio.get_running_loop().time() + seconds
         self._publication.pause(until, lambda: self._observe("resumed", "the time is up"))
         self._observe("paused", f"for at most {seconds:g} s")
+        await self._obeyed()
+
+    async def begin_maintenance(self) -> None:
+        """Refuse all requests, and return when all workers do. Raises as `Board.check_open`."""
+        self._board.check_open()
+        await self._ledger.edit(lambda plan: plan.in_maintenance(True))
+        await self._obeyed()
+
+    async def end_maintenance(self) -> bool:
+        """Let requests in again, and return whether they were refused."""
+        if not self._ledger.plan.maintenance:
+            return False
+        await self._ledger.edit(lambda plan: plan.in_maintenance(False))
+        await self._obeyed()
+        return True
+
+    def obey(self, plan: FleetPlan) -> None:
+        """Begin or end maintenance, as a plan says."""
+        if plan.maintenance and not self._publication.snapshot.maintenance:
+            self._publication.begin_maintenance()
+            self._observe("paused", "for maintenance")
+        elif self._publication.snapshot.maintenance and not plan.maintenance:
+            self._publication.resume()
+            self._observe("resumed", "the maintenance is over")
+
+    async def _obeyed(self) -> None:
         try:
             async with asyncio.timeout(OBEYED_WITHIN):
                 await self._publication.obeyed()
@@ -60,12 +103,12 @@ class Pauser:
             log.warning("pause late", reason=f"a worker does not obey it after {OBEYED_WITHIN:g} s")
 
     def resume(self, reason: str) -> bool:
-        """End the pause, and return whether requests were paused.
+        """End the pause, and return whether requests were paused. Maintenance goes on.
 
         Args:
             reason: The reason in words.
         """
-        if not self._publication.snapshot.paused:
+        if not self._publication.snapshot.paused_until:
             return False
         self._publication.resume()
         self._observe("resumed", reason)

@@ -40,7 +40,7 @@ class Accounting:
         metrics, seconds = self.metrics, self.clock() - entry.began
         metrics.in_flight -= 1
         metrics.count(entry.replica, entry.status, seconds)
-        if entry.status >= 500:
+        if entry.status >= 500 and not entry.planned:
             path = request.target.partition(b"?")[0]
             metrics.tallies.fail(request.method.decode(), path, entry.status, entry.replica, seconds)
         if self.records is not None:

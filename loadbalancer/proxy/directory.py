@@ -14,6 +14,7 @@ from typing import Any
 
 from loadbalancer.configuration import DEFAULT, ServiceSettings, hosts_of
 from loadbalancer.proxy.accounting import Accounting, AccountingByVersion
+from loadbalancer.proxy.front.front import front_of
 from loadbalancer.proxy.prefix import Prefix
 from loadbalancer.proxy.records import Records
 from loadbalancer.proxy.router import Router
@@ -55,12 +56,16 @@ class Served:
         self.switch = Switch(Publication(snapshots(service.settings, rng)(()), lambda: service.described))
         """Its snapshots."""
         self._proxied: dict[str, Service] = {}
+        self._front = front_of(service)
         self._label = "" if service.name == DEFAULT else service.name
 
     def change(self, service: ServiceSettings) -> None:
         """Go by other options from now on."""
-        if service.settings is not self.service.settings and service.settings != self.service.settings:
-            self._proxied = {}
+        same = service.settings is self.service.settings or service.settings == self.service.settings
+        if not same or service.hosts != self.service.hosts:
+            front = front_of(service, self._front)
+            if not same or front is not self._front:
+                self._proxied, self._front = {}, front
         self.service = service
 
     def proxied(self, path: str, records: Records | None) -> Service:
@@ -81,6 +86,7 @@ class Served:
                 accounting(self.metrics, records and replace(records, service=self._label)),
                 self.service.name,
                 Prefix(stripped) if stripped else None,
+                self._front,
             )
         return self._proxied[stripped]
 

@@ -1,14 +1,24 @@
 """Failures of the load balancer as a page for browsers. Programs get JSON.
 
-The page needs nothing else, because the service that could send a picture or a style sheet may be down.
+Our page needs nothing else, because the service that could send a picture or a style sheet may be down.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable
 from html import escape
 from http import HTTPStatus
+from pathlib import Path
+
+import structlog
 
 from loadbalancer.answers import Answer
-from loadbalancer.proxy.head import Header
+from loadbalancer.proxy.head import values, weights
+from loadbalancer.telemetry.bounded_log import BoundedLog
+
+FRESH = 1.0
+"""Seconds for which what was read of a folder is used."""
+
+LONGEST = 256 * 1024
+"""Maximum bytes of a page in a folder. Any stranger can have it sent, and the event loop reads it."""
 
 _PAGE = """<!DOCTYPE html>
 <html lang="en">
@@ -35,50 +45,97 @@ p + p {{ margin-top: 2rem; padding-top: 1rem; border-top: 1px solid #8886; font-
 </html>
 """
 
-_HEADERS = (
-    ("Content-Type", "text/html; charset=utf-8"),
-    ("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'; img-src data:"),
-)
+_KNOWN = {
+    401: ("This site needs a password", "Please load the page again, and enter your name and password."),
+    403: ("This site is not open to you", "It may be open from another network, such as that of an office."),
+    404: ("There is nothing at this address", "Please check its spelling."),
+    429: ("There were too many requests", "Please wait a moment, and try again."),
+    503: ("This site is not available right now", "Please try again in a moment."),
+}
+_MAINTENANCE = "This site is down for maintenance", "Please come back a little later."
+
+_HTML = ("Content-Type", "text/html; charset=utf-8")
+_POLICY = ("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'; img-src data:")
 _VARY = ("Vary", "Accept")
 
+log = structlog.get_logger("loadbalancer.proxy")
 
-def as_accepted(failure: Answer, headers: Iterable[Header]) -> Answer:
+
+class Pages:
+    """The pages of a folder (`--error-pages`). An edit shows after `FRESH` seconds.
+
+    Args:
+        folder: The folder.
+        clock: Returns the time in seconds.
+    """
+
+    def __init__(self, folder: str, clock: Callable[[], float]) -> None:
+        self._folder = Path(folder)
+        self._clock = clock
+        self._read: dict[str, tuple[float, bytes | None]] = {}
+        """For each name, when it was looked for, and what was found."""
+        self._unusable = BoundedLog(log.warning, "error page not used", most=1)
+
+    def find(self, status: int, *, maintenance: bool) -> bytes | None:
+        """Return the page that fits best: `maintenance.html`, `503.html`, `5xx.html`; None: there is none."""
+        names = ["maintenance"] * maintenance + [str(status), f"{status // 100}xx"]
+        return next((page for name in names if (page := self._page(f"{name}.html")) is not None), None)
+
+    def _page(self, name: str) -> bytes | None:
+        now = self._clock()
+        if name not in self._read or now - self._read[name][0] >= FRESH:
+            self._read[name] = now, self._load(self._folder / name)
+        return self._read[name][1]
+
+    def _load(self, path: Path) -> bytes | None:
+        try:
+            if not path.is_file():
+                return None
+            if path.stat().st_size <= LONGEST:
+                return path.read_bytes()
+            reason = f"it is longer than {LONGEST} bytes"
+        except OSError as error:
+            reason = error.strerror or str(error)
+        self._unusable.tell(file=str(path), reason=reason)
+        return None
+
+
+def as_accepted(
+    failure: Answer, head: bytes, pages: Pages | None = None, *, maintenance: bool = False
+) -> Answer:
     """Return a failure in the form that the client prefers.
 
     Args:
         failure: An answer that `answers.failure` has made.
-        headers: The headers of the request, names in lower case.
+        head: The head of the request.
+        pages: The pages of its service; None: it has none.
+        maintenance: Whether the failure is that of maintenance.
     """
-    if not prefers_html(b",".join(value for name, value in headers if name == b"accept")):
+    if not prefers_html(b",".join(values(head, b"accept"))):
         return Answer(failure.status, failure.body, (*failure.headers, _VARY), failure.sentence)
-    heading, advice = _for_visitors(failure.status)
+    headers = (*[header for header in failure.headers if header[0] != "Content-Type"], _VARY)
+    if pages is not None and (own := pages.find(failure.status, maintenance=maintenance)) is not None:
+        # A page that names its encoding knows it best, and a mark at its beginning counts in any case.
+        kind = ("Content-Type", "text/html") if b"charset" in own[:1024].lower() else _HTML
+        return Answer(failure.status, own, (kind, *headers), failure.sentence)
+    heading, advice = _MAINTENANCE if maintenance else _for_visitors(failure.status)
     status = f"{failure.status} {HTTPStatus(failure.status).phrase}"
     page = _PAGE.format(status=status, heading=heading, advice=advice, sentence=escape(failure.sentence))
-    kept = [header for header in failure.headers if header[0] != "Content-Type"]
     body = page.encode(errors="backslashreplace")
-    return Answer(failure.status, body, (*_HEADERS, *kept, _VARY), failure.sentence)
+    return Answer(failure.status, body, (_HTML, _POLICY, *headers), failure.sentence)
 
 
 def prefers_html(accept: bytes) -> bool:
     """Whether a value of `Accept` names HTML, and gives JSON less weight (RFC 9110, section 12.5.1)."""
-    weights: dict[bytes, float] = {}
-    for choice in accept.lower().replace(b" ", b"").split(b","):
-        try:
-            weights[choice.partition(b";")[0]] = float(choice.partition(b";q=")[2] or 1)
-        except ValueError:
-            continue
-    json = next(
-        (weights[kind] for kind in (b"application/json", b"application/*", b"*/*") if kind in weights), 0
-    )
-    return weights.get(b"text/html", 0) > json
+    told = weights(accept)
+    json = next((told[kind] for kind in (b"application/json", b"application/*", b"*/*") if kind in told), 0)
+    return told.get(b"text/html", 0) > json
 
 
 def _for_visitors(status: int) -> tuple[str, str]:
     """Tell what a status means to a visitor of the site, and what the visitor can do."""
-    if status == HTTPStatus.NOT_FOUND:
-        return "There is nothing at this address", "Please check its spelling."
-    if status == HTTPStatus.SERVICE_UNAVAILABLE:
-        return "This site is not available right now", "Please try again in a moment."
+    if status in _KNOWN:
+        return _KNOWN[status]
     if status >= HTTPStatus.INTERNAL_SERVER_ERROR:
         return "This site did not answer", "Please try again. If you have sent a form, it may have arrived."
     return "This request was refused", "The reason stands below."

@@ -88,8 +88,8 @@ class Identity(NamedTuple):
     via: str
 
 
-class TrustedProxies:
-    """The trusted proxies: the load balancer uses their forwarding headers.
+class Networks:
+    """Some networks.
 
     Args:
         networks: Addresses, and networks in CIDR notation.
@@ -101,12 +101,12 @@ class TrustedProxies:
     def __init__(self, networks: Iterable[str]) -> None:
         self._networks = tuple(_plain_network(ip_network(text, strict=False)) for text in networks)
 
-    def trusts(self, address: str) -> bool:
-        """Whether a peer is a trusted proxy.
+    def has(self, address: str) -> bool:
+        """Whether an address is in one of them.
 
         Args:
-            address: Address of the peer. IPv4 in IPv6 form counts as IPv4, and an IPv6 zone is ignored. The
-                peer of a Unix socket has the address "" and is not trusted.
+            address: IPv4 in IPv6 form counts as IPv4, and an IPv6 zone is ignored. The peer of a Unix socket
+                has the address "", which is in none.
         """
         if not self._networks:
             return False
@@ -115,6 +115,17 @@ class TrustedProxies:
         except ValueError:
             return False
         return any(parsed in network for network in self._networks)
+
+
+class TrustedProxies:
+    """The trusted proxies: the load balancer uses their forwarding headers. See `Networks`."""
+
+    def __init__(self, networks: Iterable[str]) -> None:
+        self._networks = Networks(networks)
+
+    def trusts(self, address: str) -> bool:
+        """Whether a peer is a trusted proxy."""
+        return self._networks.has(address)
 
     def client(self, peer: str, hops: Iterable[bytes]) -> str:
         """Return the address of the client behind a trusted proxy.

@@ -42,6 +42,17 @@ def words(lists: Iterable[bytes]) -> list[bytes]:
     return [word.strip() for one in lists for word in one.lower().split(b",")]
 
 
+def weights(choices: bytes) -> dict[bytes, float]:
+    """Return the weight of each choice in a value such as that of `Accept` (RFC 9110, section 12.4.2)."""
+    found: dict[bytes, float] = {}
+    for choice in choices.lower().translate(None, b" \t").split(b","):
+        try:
+            found[choice.partition(b";")[0]] = float(choice.partition(b";q=")[2] or 1)
+        except ValueError:
+            continue
+    return found
+
+
 def fields(head: bytes) -> list[Header]:
     """Return all headers, with their names as they are written."""
     parts = [line.partition(b":") for line in head.split(b"\r\n")[1:] if line]

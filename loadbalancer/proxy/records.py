@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from loadbalancer.proxy.front.rule import Passage
 from loadbalancer.proxy.head import lines_named
 from loadbalancer.proxy.ids import given_trace
 from loadbalancer.proxy.request_head import Request
@@ -24,7 +25,7 @@ _REFERER: Final = lines_named(b"referer").search
 class Entry:
     """What has become of a request, which the lane fills in: see `RequestRecord`."""
 
-    __slots__ = ("began", "complete", "over", "replica", "sent", "status", "timeline")
+    __slots__ = ("began", "complete", "over", "passage", "planned", "replica", "sent", "status", "timeline")
 
     def __init__(self, began: float) -> None:
         self.began = began
@@ -35,6 +36,10 @@ class Entry:
         self.timeline: Timeline | None = None
         self.over = False
         """Whether a replica's answer has ended, so that no further attempt follows."""
+        self.passage: Passage | None = None
+        """Its way past the rules in front of its service; None: there are none."""
+        self.planned = False
+        """Whether its status is that of maintenance, and tells of no fault."""
 
     def answered(self, status: int) -> None:
         """The head of a replica's answer has come."""

@@ -1,8 +1,10 @@
 """The body of a request on its way to a replica, and perhaps to a second one. Pure."""
 
+from collections.abc import Iterable
 from typing import Final
 
 from loadbalancer.errors import DefectError
+from loadbalancer.proxy.forwarding import folded
 from loadbalancer.proxy.head import Header
 
 REPLAYED: Final = 64 * 1024
@@ -12,7 +14,7 @@ REPLAYED: Final = 64 * 1024
 class RequestBody:
     """What has come of a body. Its beginning is kept for another attempt."""
 
-    __slots__ = ("_kept", "_sending", "received", "repeatable", "trailers")
+    __slots__ = ("_kept", "_sending", "_withheld", "received", "repeatable", "trailers")
 
     def __init__(self) -> None:
         self.received = 0
@@ -24,10 +26,18 @@ class RequestBody:
         self._sending = False
         """Whether a replica gets the parts as they come."""
         self._kept: list[bytes] = []
+        self._withheld: tuple[bytes, ...] = ()
+
+    def withhold(self, names: Iterable[bytes]) -> None:
+        """Drop the trailers with these `folded` names, whether they have come or will come."""
+        self._withheld += tuple(names)
+        self.add(b"", self.trailers)
 
     def add(self, data: bytes, trailers: list[Header] | None = None) -> None:
         """Keep a part that has come: all of it until there is a replica, then as much as may be repeated."""
         self.received += len(data)
+        if trailers:
+            trailers = [one for one in trailers if folded(one[0]) not in self._withheld]
         self.trailers = trailers
         if self._sending and self.received > REPLAYED:
             self.repeatable, self._kept = False, []

@@ -11,9 +11,10 @@ from typing import Self
 from urllib.parse import unquote_to_bytes
 
 from loadbalancer.answers import Answer, answer
-from loadbalancer.configuration import DEFAULT
+from loadbalancer.configuration import DEFAULT, ServiceSettings
 from loadbalancer.hostnames import named_in
 from loadbalancer.proxy.accounting import Accounting
+from loadbalancer.proxy.front.front import Front, front_of
 from loadbalancer.proxy.limits import Limits
 from loadbalancer.proxy.prefix import Prefix
 from loadbalancer.proxy.private_paths import PrivatePaths
@@ -37,6 +38,7 @@ class Service:
         private: The paths that no client reaches; None: there are none.
         accounting: Counts and records its requests.
         prefix: What its replicas do not get of a path; None: they get all.
+        front: The rules that stand in front of it; None: there are none.
     """
 
     name: str
@@ -46,6 +48,7 @@ class Service:
     private: PrivatePaths | None
     accounting: Accounting
     prefix: Prefix | None = None
+    front: Front | None = None
     key: KeyFinder | None = field(init=False)
     """Finds the key in the bytes of a head, as `rule` does in its headers; None: it is the request's id."""
 
@@ -79,6 +82,7 @@ class Service:
         accounting: Accounting,
         name: str = DEFAULT,
         prefix: Prefix | None = None,
+        front: Front | None = None,
     ) -> Self:
         """Make a service.
 
@@ -88,6 +92,7 @@ class Service:
             accounting: Counts and records its requests.
             name: Its name.
             prefix: What its replicas do not get of a path; None: they get all.
+            front: Its rules, if they are made already.
         """
         return cls(
             name,
@@ -97,6 +102,7 @@ class Service:
             PrivatePaths.of(settings.private, settings.members_path, prefix),
             accounting,
             prefix,
+            front or front_of(ServiceSettings(name, settings)),
         )
 
 
@@ -123,7 +129,7 @@ class Services:
         ValueError: Two services have the same address.
     """
 
-    __slots__ = ("_hosts", "_over_https", "_wildcards", "alone", "every")
+    __slots__ = ("_hosts", "_named", "_over_https", "_wildcards", "alone", "every")
 
     def __init__(self, table: Iterable[tuple[Address, Service]]) -> None:
         hosts: dict[bytes, dict[bytes, Service]] = {}
@@ -136,6 +142,7 @@ class Services:
         self._wildcards = any(host.startswith(b"*") for host in hosts)
         self.every = tuple({service: None for paths in hosts.values() for service in paths.values()})
         """All services."""
+        self._named = {service.name: service for service in self.every}
         told = [service.router.over_https for service in self.every]
         self._over_https = tuple(one for one in (told[0] if told else ()) if all(one in of for of in told))
         """What all services tell browsers. It holds where the host is unknown."""
@@ -162,6 +169,10 @@ class Services:
             return self.alone
         paths = self._hosts.get(host) or self._paths_of(host)  # The usual spelling has no port.
         return paths.whole or paths.find(target)
+
+    def named(self, name: str) -> Service | None:
+        """Return a service by its name; None: there is none, or it has no address."""
+        return self._named.get(name)
 
     def at(self, host: bytes, target: bytes) -> Service | None:
         """Return the service whose `--hsts` holds for an answer of our own; None: there is none.

@@ -86,5 +86,9 @@ class EngineLookout:
             for one in chosen
         ]
         return Rotation(
-            service=name, expects_upstream=bool(running), paused_until=snapshot.paused_until, members=members
+            service=name,
+            expects_upstream=bool(running),
+            paused_until=snapshot.paused_until,
+            maintenance=snapshot.maintenance,
+            members=members,
         )

@@ -23,6 +23,11 @@ KINDS = ("http1", "http2", "http3", "tunnel", "replica")
 REASONS = ("refused", "closed", "left", "stale", "declined")
 """Why a request was sent to a replica again: see `proxy.router`."""
 
+MAINTENANCE = "maintenance"
+
+REFUSERS = ("redirect-host", "allow", "rate-limit", "basic-auth", "forward-auth", MAINTENANCE)
+"""What may answer a request in front of its service: see `proxy.front`."""
+
 LAG_BUCKETS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
 """Upper bounds of the buckets of the lag, in seconds."""
 
@@ -85,6 +90,7 @@ class Tally:
         failures: The last failed requests.
         strays: The last requests that were for no service.
         versions: Ended requests, by their version of HTTP.
+        refusals: Requests that were refused in front of the service, by rule.
     """
 
     received: int
@@ -98,6 +104,7 @@ class Tally:
     failures: list[Failure] = field(default_factory=list)
     strays: list[Stray] = field(default_factory=list)
     versions: Mapping[str, int] = field(default_factory=dict)
+    refusals: Mapping[str, int] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
@@ -134,6 +141,8 @@ class Tallies:
         """Ended gRPC calls, by status."""
         self.versions: Counter[str] = Counter()
         """Ended requests, by their version of HTTP. They are counted with `--http3` only."""
+        self.refusals: Counter[str] = Counter()
+        """Requests that were refused in front of the service, by rule."""
         self.open: Counter[str] = Counter()
         """Open connections by kind."""
         self.failures: deque[Failure] = deque(maxlen=FAILURES)
@@ -195,6 +204,7 @@ class Tallies:
             list(self.failures),
             list(self.strays),
             dict(self.versions),
+            dict(self.refusals),
         )
         self.versions.clear()
         self.strays.clear()
@@ -202,6 +212,7 @@ class Tallies:
         self.received = self.sent = self.denied = 0
         self.retries.clear()
         self.calls.clear()
+        self.refusals.clear()
         self._told = self.open.copy()
         self._lags[MAIN] = Lag()
         return tally
@@ -214,6 +225,7 @@ class Tallies:
         self.retries.update(tally.retries)
         self.calls.update(tally.calls)
         self.versions.update(tally.versions)
+        self.refusals.update(tally.refusals)
         self.open.update(tally.opened)
         self._lags[WORKER].add(tally.lags, tally.lagged)
         self.failures.extend(tally.failures)
@@ -252,6 +264,14 @@ class Tallies:
         for version, count in self.versions.items():
             versions.add_metric([version], count)
         yield versions
+        refusals = CounterMetricFamily(
+            "lb_refused_requests",
+            "Requests that were answered in front of the service, by rule.",
+            labels=["rule"],
+        )
+        for rule, count in self.refusals.items():
+            refusals.add_metric([rule], count)
+        yield refusals
         yield CounterMetricFamily(
             "lb_retries_denied",
             "Failed requests that were not sent again, because too many were already.",

@@ -16,6 +16,7 @@ from tests.docker.conftest import containers, docker, forget
 from tests.docker.witness import Witness
 from tests.harness import LoadBalancer, eventually
 from tests.integration import agent
+from tests.integration.front import ANN, AS_ANN
 from tests.integration.test_every_task import order
 from tests.integration.test_workers import loading, workers
 
@@ -247,3 +248,22 @@ def test_other_options_of_a_standby_come_out_and_stay_after_its_takeover(fleet: 
         second.wait_for("active")
         assert second.ids() == before
         assert second.call("GET", "/lb/deploy").json["message"]["id"] == 1
+
+
+def test_rules_and_maintenance_hold_at_the_standby_and_after_it_takes_over(fleet: str) -> None:
+    def outcomes(lb: LoadBalancer) -> list[int]:
+        return [lb.call("GET", "/home", None, headers).status for headers in ({}, AS_ANN)]
+
+    with pair(fleet, "--basic-auth", ANN) as (first, second):
+        assert outcomes(first) == outcomes(second) == [401, 200]
+        assert second.call("POST", "/lb/pause", {"maintenance": True}).status == 200
+        assert outcomes(first) == outcomes(second) == [401, 503]
+        first.kill()
+
+        def has_taken_over() -> bool:
+            assert outcomes(second) == [401, 503]
+            return health(second) == "maintenance: requests get 503 (active)"
+
+        eventually(has_taken_over, "the second one takes over")
+        assert second.call("POST", "/lb/resume").status == 200
+        assert outcomes(second) == [401, 200]

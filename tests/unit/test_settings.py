@@ -175,7 +175,7 @@ def test_a_host_that_can_be_looked_up_is_accepted(tmp_path: Path, host: str) -> 
 
 
 def test_the_type_of_an_option_tells_that_its_values_are_secrets() -> None:
-    assert {"admin_token", "webhook", "env"} == SECRETS
+    assert {"admin_token", "webhook", "env", "basic_auth", "request_header"} == SECRETS
 
 
 def test_the_page_of_options_repeats_the_help_of_each() -> None:

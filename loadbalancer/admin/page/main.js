@@ -75,7 +75,7 @@ function showPause() {
   const paused = state.pauseLeft > 0;
   const notice = document.getElementById("pause");
   notice.hidden = !paused;
-  button("resume").hidden = !paused;
+  button("resume").hidden = !paused && !state.maintenance;
   if (paused) setText(notice, `Requests are paused and wait, at most ${Math.ceil(state.pauseLeft)} s more.`);
 }
 
@@ -154,7 +154,8 @@ function takeEvent(event, id) {
   if (event.event === "deployment") deployment.refresh(0);
   else if (event.event === "scaling") scaling.refresh();
   else if (event.event === "paused" || event.event === "resumed") {
-    state.pauseLeft = event.event === "paused" ? Math.max(state.pauseLeft, 1) : 0;
+    state.maintenance = event.reason === "for maintenance";
+    state.pauseLeft = event.event === "paused" && !state.maintenance ? Math.max(state.pauseLeft, 1) : 0;
   } else if (event.replica !== undefined) {
     const { rotates, tellsMore } = state.apply(event);
     if (rotates) ring.refresh();
@@ -266,4 +267,7 @@ const first = await session().catch(() => ({ required: false, valid: true }));
 if (!first.valid) await signIn();
 button("sign-out").hidden = !first.required;
 follow(hear);
-showServices();
+showServices((maintenance) => {
+  state.maintenance = maintenance;
+  show();
+});

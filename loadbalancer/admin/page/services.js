@@ -10,26 +10,28 @@ const COLUMNS = {
   Service: (one) => element("a", { href: `/lb/services/${one.service}/`, text: one.service }),
   State: (one) => element("span", { class: "badge", "data-level": one.level, text: one.state }),
   Address: address,
+  "In front": ({ front }) => front.map((one) => one.rule).join(", ") || "nothing",
   Replicas: (one) => `${one.up} of ${one.N}`,
   Requests: (one) => number(one.traffic.requests),
   Errors: ({ traffic: { errors } }) => element("span", { class: errors > 0 && "bad", text: number(errors) }),
+  Refused: ({ front }) => number(front.reduce((sum, one) => sum + (one.refused ?? 0), 0)),
   Version: (one) => one.version,
   Certificate: certificate,
 };
 
 const find = (selector) => document.querySelector(selector);
 
-/** Show it from now on. */
-export async function showServices() {
+/** Show it from now on. `hear` is told at each look whether the service of the page is down for maintenance. */
+export async function showServices(hear) {
   try {
-    show(await call("GET", "/lb/status"));
+    show(await call("GET", "/lb/status"), hear);
   } catch (error) {
     showVerdict("bad", `${sentence(error.message)} What stands below is old.`, []);
   }
-  setTimeout(showServices, EVERY);
+  setTimeout(showServices, EVERY, hear);
 }
 
-function show(status) {
+function show(status, hear) {
   const { services } = status;
   const several = services.length > 1;
   const overview = several && !service;
@@ -39,6 +41,7 @@ function show(status) {
   find("#services").hidden = !overview;
   if (overview) showTable(services);
   else if (own) showPlace(own, several);
+  if (own) hear(own.front.some((one) => one.rule === "maintenance"));
 }
 
 function showPlace(own, several) {
@@ -48,6 +51,13 @@ function showPlace(own, several) {
   setChildren(find("#place"), place);
   find("#place").hidden = !place.length;
   setText(find("[data-value=failed]"), number(own.traffic.errors));
+  setChildren(find("#rules"), own.front.map(rule));
+  find("#front").hidden = !own.front.length;
+}
+
+function rule({ rule: name, value, refused }) {
+  const count = refused === null ? "" : element("span", { text: `${number(refused)} ${name === "redirect-host" ? "sent on" : "refused"}` });
+  return element("li", {}, element("p", {}, element("b", { text: name }), element("code", { text: value })), count);
 }
 
 function showVerdict(level, text, problems) {

@@ -13,6 +13,7 @@ export class State {
     /** Rows by hostname. */
     this.replicas = new Map();
     this.pauseLeft = 0;
+    this.maintenance = false;
     /** The load of all replicas: [in flight, requests/s, errors/s, p50, p99]. */
     this.whole = [0, 0, 0, null, null];
     /** The load of each replica, by hostname. */

@@ -80,6 +80,7 @@ class FastLane(Common):
         for task in tasks:
             self.cancel(task)
         await asyncio.gather(*tasks, return_exceptions=True)
+        await self.auth_client.close()
         await self._deadlines.stop()
 
     def serve(self, services: Services) -> None:

@@ -11,6 +11,7 @@ import pytest
 from loadbalancer.control.plan import OWN
 from loadbalancer.fleet.announcer import MembersClient
 from loadbalancer.routing.keys import KeyRule
+from tests.integration.front import ANN
 from tests.unit.control.rig import World, scenario, table
 from tests.unit.fleet.fakes import pass_time
 
@@ -70,10 +71,21 @@ OPTIONS: dict[str, tuple[Any, dict[str, Any]]] = {
     "max_concurrency": (43, {"snapshot.limit": 43}),
     "queue_timeout": (44, {"service.router._timeout": 44}),
     "queue_size": (45, {"service.router._size": 45}),
+    "redirect_host": (["www.shop"], {"front.redirect_host._hosts": {"www.shop"}}),
+    "allow": (["0.0.0.0/0"], {"front.allow.name": "allow"}),
+    "rate_limit": ("2/s", {"front.rate_limit._interval": 0.5}),
+    "rate_burst": (47, {"front.rate_limit._ahead": pytest.approx(23, abs=0.1)}),
+    "basic_auth": ([ANN], {"front.basic_auth._hashes": {b"ann": ANN[4:].encode()}}),
+    "forward_auth": ("http://auth/", {"front.forward_auth._url.host": "auth"}),
+    "forward_auth_header": (["X-Who"], {"front.forward_auth._passed": {b"x-who"}}),
+    "request_header": (["A: 1"], {"front.request_header._headers": [(b"A", b"1")]}),
+    "answer_header": (["B: 2"], {"front.answer_header": b"B: 2\r\n"}),
+    "compress": (True, {"front.compress.name": "compress"}),
+    "error_pages": ("/", {"service.front._pages._folder.root": "/"}),
 }
 """For each option: its value, and what then holds in the parts that `parts` names."""
 
-APART = {"policy", "members_path", "env_file", "folder"}
+APART = {"policy", "members_path", "env_file", "folder", "basic_auth_file"}
 """These exclude some of the others, and have tests of their own: `folder` in `test_shipping`."""
 
 every_way = pytest.mark.parametrize("by", ["start", "apply", "SIGHUP", "restart", "apply and reboot"])
@@ -113,6 +125,11 @@ async def parts(world: World) -> SimpleNamespace:
         service=service,
         sticky=service.router.sticky is not None,
         private=service.private is not None,
+        front=service.front
+        and SimpleNamespace(
+            **{rule.name.replace("-", "_"): rule for rule in service.front.for_requests},
+            answer_header=attrgetter("_lines")(service.front._for_answers[0]),
+        ),
     )
 
 
@@ -130,8 +147,9 @@ async def test_each_option_reaches_its_part_and_leaves_it_again(world: World, by
     await world.apply(table("shop"))
     await world.rest()
     seen = await parts(world)
-    assert seen.rules is None
-    assert not [at for at, value in expected.items() if "rules" not in at and attrgetter(at)(seen) == value]
+    assert seen.rules is seen.front is None
+    left = {at: value for at, value in expected.items() if "rules" not in at and "front" not in at}
+    assert not [at for at, value in left.items() if attrgetter(at)(seen) == value]
 
 
 @every_way

@@ -1,0 +1,25 @@
+"""What stands in front of a service: the rules that a request passes, and its answer on the way back.
+
+Each rule is a small value with one method. `proxy.fast.serve` asks them, in the order of `front`. A service
+without any has no `Front`, and its requests pay nothing.
+
+The modules, in reading order:
+
+- `rule`: the two kinds of rules, and one request as they see it.
+- `front`: the rules of one service, in their order.
+
+For requests:
+
+- `redirect`: sends clients to the main host.
+- `addresses`: lets in the clients of some networks.
+- `rate`: limits the requests of each client.
+- `passwords`: lets in who knows one.
+- `forward_auth`: lets in whom an authentication service lets in.
+- `auth_client`: carries the question to that service.
+
+For answers, and for the requests that belong to them:
+
+- `headers`: sets and removes headers.
+- `compression`: which answers are compressed, and their tags.
+- `codings`: zstd, br and gzip, and which of them a client gets.
+"""

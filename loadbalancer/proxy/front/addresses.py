@@ -1,0 +1,25 @@
+"""Lets in the clients of some networks alone (`--allow`)."""
+
+from collections.abc import Iterable
+
+from loadbalancer.answers import Answer, failure
+from loadbalancer.proxy.forwarding import Networks
+from loadbalancer.proxy.front.rule import Passage, RequestRule
+
+
+class Allow(RequestRule):
+    """Refuses all other clients with 403. Behind a trusted proxy the client counts, and not the proxy.
+
+    Args:
+        networks: Addresses, and networks in CIDR notation.
+    """
+
+    name = "allow"
+
+    def __init__(self, networks: Iterable[str]) -> None:
+        self._networks = Networks(networks)
+
+    def admit(self, passage: Passage) -> Answer | None:
+        """See `RequestRule.admit`."""
+        client = passage.request.identity.client
+        return None if self._networks.has(client) else failure(403, f"the address {client} is not let in")

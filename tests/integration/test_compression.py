@@ -1,0 +1,156 @@
+"""`--compress`: what clients get, and what stays as it is."""
+
+import gzip
+import http.client
+import subprocess
+import zlib
+from collections.abc import Callable, Iterator
+from contextlib import closing
+
+import brotli
+import pytest
+
+from loadbalancer.proxy.front.codings import zstd  # type: ignore[attr-defined]
+from tests.harness import PATIENCE, Reply, replica
+from tests.integration.front import BROWSER, Sites
+from tests.integration.test_sticky import VARIANTS
+from tests.raw import talk
+from tests.replicas.shop import PROSE
+
+DECODERS: dict[str, Callable[[], Callable[[bytes], bytes]]] = {
+    "gzip": lambda: zlib.decompressobj(31).decompress,
+    "br": lambda: brotli.Decompressor().process,
+    "zstd": lambda: zstd.ZstdDecompressor().decompress,
+}
+WHOLE: dict[str, Callable[[bytes], bytes]] = {
+    "gzip": gzip.decompress,
+    "br": brotli.decompress,
+    "zstd": zstd.decompress,
+}
+GZIP = {"Accept-Encoding": "gzip"}
+
+every_coding = pytest.mark.parametrize("coding", DECODERS)
+
+
+@pytest.fixture(scope="module", params=VARIANTS)
+def lb(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sites]:
+    services = {
+        "shop": {"compress": True, "private": ["/inner"]},
+        "odd": {"compress": True, "command": replica("scripted")},
+    }
+    with Sites(tmp_path_factory.mktemp("compress"), services, *VARIANTS[request.param]) as running:
+        yield running
+    assert "Traceback" not in str(running.records)
+
+
+def said(lb: Sites, *lines: str, status: int = 200, **more: str) -> Reply:
+    """Return what a client gets of an answer of 1,000 bytes with these headers."""
+    answer = "\r\n".join([f"HTTP/1.1 {status} X", "Content-Length: 1000", *lines, "", "x" * 1000])
+    return lb.get("odd", "/", {"X-Say": answer.encode().hex(), **GZIP, **more})
+
+
+@every_coding
+@pytest.mark.parametrize("size", [512, 20_000, 1 << 20])
+def test_text_is_compressed_and_head_tells_the_same(lb: Sites, coding: str, size: int) -> None:
+    headers = {"Host": "shop.example", "Accept-Encoding": coding}
+    reply, head = (lb.call(method, f"/text/{size}", None, headers) for method in ("GET", "HEAD"))
+    assert WHOLE[coding](reply.body) == PROSE[:size]
+    assert len(reply.body) < 0.7 * size
+    for one in (reply, head):
+        told = [one.headers[name] for name in ("Content-Encoding", "Vary", "ETag", "Accept-Ranges")]
+        assert told == [coding, "Accept-Encoding", f'"{size}-lb-{coding}"', None]
+        assert one.headers["Content-Length"] in (None, str(len(reply.body)))
+
+
+def test_short_text_and_text_for_other_clients_stay_as_they_are(lb: Sites) -> None:
+    short, plain = lb.get("shop", "/text/511", GZIP), lb.get("shop", "/text/2000")
+    assert (short.body, short.headers["Vary"]) == (PROSE[:511], None)
+    assert (plain.body, plain.headers["Vary"], plain.headers["ETag"]) == (
+        PROSE[:2000],
+        "Accept-Encoding",
+        '"2000"',
+    )
+    assert lb.get("shop", "/text/2000", {**GZIP, "Cache-Control": "no-transform"}).body == PROSE[:2000]
+
+
+@pytest.mark.parametrize(
+    "kind", ["TEXT/CSS", "application/json;charset=utf-8", "image/svg+xml", "application/ld+json", "font/ttf"]
+)
+def test_these_kinds_are_compressed(lb: Sites, kind: str) -> None:
+    reply = said(lb, f"Content-Type: {kind}", "Vary: Cookie", 'ETag: W/"1"', status=404)
+    assert gzip.decompress(reply.body) == b"x" * 1000
+    assert (reply.headers.get_all("Vary"), reply.headers["ETag"]) == (["Cookie", "Accept-Encoding"], 'W/"1"')
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        [],
+        *[
+            [f"Content-Type: {one}"]
+            for one in ("image/png", "font/woff2", "application/grpc+json", "application/jsonx")
+        ],
+        ["Content-Type: text/html", "Content-Encoding: br"],
+        ["Content-Type: text/html", "Content-Range: bytes 0-999/2000"],
+        ["Content-Type: text/html", "Cache-Control: public, No-Transform"],
+        ["Content-Type: text/html", "Content-Digest: sha-256=:x:"],
+    ],
+)
+def test_these_answers_are_not(lb: Sites, lines: list[str]) -> None:
+    reply = said(lb, *lines)
+    assert (reply.body, reply.headers["Vary"]) == (b"x" * 1000, None)
+
+
+def test_the_tag_of_a_compressed_answer_matches_on_the_way_back(lb: Sites) -> None:
+    tag = lb.get("shop", "/text/900", GZIP).headers["ETag"]
+    fresh = lb.get("shop", "/text/900", {**GZIP, "If-None-Match": f'"other", {tag}'})
+    assert (fresh.status, fresh.headers["ETag"], fresh.headers["Vary"]) == (304, tag, "Accept-Encoding")
+    assert lb.get("shop", "/text/900", {**GZIP, "If-None-Match": '"900"'}).headers["ETag"] == '"900"'
+    # A cache that has the gzip alone must not hand it to a client that cannot read it.
+    assert lb.get("shop", "/text/900", {"If-None-Match": tag}).body == PROSE[:900]
+    assert lb.get("shop", "/text/900", {"If-Match": tag}).status == 200
+    assert lb.get("shop", "/text/901", {"If-Match": tag}).status == 412
+
+
+@every_coding
+@pytest.mark.parametrize("kind", ["event-stream", "html"])
+def test_nothing_is_held_back(lb: Sites, coding: str, kind: str) -> None:
+    with closing(http.client.HTTPConnection("127.0.0.1", lb.port, timeout=PATIENCE)) as connection:
+        connection.request("GET", f"/parts/{kind}", None, {"Host": "shop.example", "Accept-Encoding": coding})
+        answer, text = connection.getresponse(), b""
+        assert answer.headers["Content-Encoding"] == (coding if kind == "html" else None)
+        decode = DECODERS[coding]() if kind == "html" else bytes
+        while text != b"data: first\n\n":  # The replica sends no more before `/go`.
+            text += decode(answer.read1() or pytest.fail("the answer has ended"))
+        lb.get("shop", "/go")
+        assert decode(answer.read()) == b"data: last\n\n"
+
+
+@every_coding
+def test_a_large_download_is_whole_and_takes_no_memory(lb: Sites, coding: str) -> None:
+    before = lb.peak_memory()
+    reply = lb.get("shop", "/download/24", {"Accept-Encoding": coding})
+    assert WHOLE[coding](reply.body) == PROSE * 24
+    assert lb.peak_memory() - before < 12
+
+
+def test_an_answer_that_breaks_off_is_not_taken_for_whole(lb: Sites) -> None:
+    begun = b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: 100000\r\n\r\n" + b"x" * 999
+    with pytest.raises((http.client.IncompleteRead, ConnectionError)):
+        lb.get("odd", "/", {"X-Say": begun.hex(), "X-Then": "0.2", **GZIP})
+
+
+def test_clients_with_other_versions_of_http_and_our_own_pages(lb: Sites) -> None:
+    old = talk(lb, b"GET /download/1 HTTP/1.0\r\nHost: shop.example\r\nAccept-Encoding: gzip\r\n\r\n")
+    assert gzip.decompress(old.partition(b"\r\n\r\n")[2]) == PROSE
+    for path, expected in (("/download/2", PROSE * 2), ("/text/600", PROSE[:600])):
+        command = [
+            "curl",
+            "-sf",
+            "--http2-prior-knowledge",
+            "-HHost: shop.example",
+            "-HAccept-Encoding: gzip",
+        ]
+        got = subprocess.check_output([*command, f"127.0.0.1:{lb.port}{path}"], timeout=PATIENCE)
+        assert gzip.decompress(got) == expected
+    assert b"nothing at this address" in gzip.decompress(lb.get("shop", "/inner", {**GZIP, **BROWSER}).body)

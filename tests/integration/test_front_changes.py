@@ -1,0 +1,157 @@
+"""Rules that change while requests come, restarts, maintenance, and the pages for browsers."""
+
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from tests.harness import Reply, eventually, loadbalancer
+from tests.integration.front import ANN, AS_ANN, BROWSER, Sites, basic, seen, user
+from tests.integration.test_sticky import VARIANTS
+
+every_variant = pytest.mark.parametrize("variant", VARIANTS)
+
+
+def wait_in_a_pause(lb: Sites, count: int) -> None:
+    line = b'lb_requests_waiting{service="shop"} %d.0' % count
+    eventually(lambda: line in lb.call("GET", "/lb/metrics").body, "the requests wait")
+
+
+@every_variant
+def test_rules_come_change_and_go_without_a_lost_request(tmp_path: Path, variant: str) -> None:
+    steps = [
+        {"basic_auth": [ANN, user("bob", "old")], "compress": True, "redirect_host": ["www.shop.example"]},
+        {"basic_auth": [ANN, user("bob", "new")], "rate_limit": "100000/s", "allow": ["127.0.0.0/8"]},
+        {},
+    ]
+    with Sites(tmp_path, {"shop": {}}, *VARIANTS[variant]) as lb, ThreadPoolExecutor(3) as pool:
+        before, over = lb.state(), False
+
+        def load() -> set[int]:
+            return {lb.get("shop", "/", AS_ANN).status for _ in range(50_000) if not over}
+
+        def outcomes() -> list[int]:
+            by_password = [lb.get("shop", "/", basic("bob", one)).status for one in ("old", "new")]
+            return [*by_password, lb.get("www.shop").status]
+
+        loads = [pool.submit(load) for _ in range(3)]
+        try:
+            for options, expected in zip(
+                steps, ([200, 401, 308], [401, 200, 404], [200, 200, 404]), strict=True
+            ):
+                lb.apply({"shop": options})  # type: ignore[dict-item]
+                assert all(outcomes() == expected for _ in range(4))
+        finally:
+            over = True
+        assert [one.result() for one in loads] == [{200}] * 3
+        assert [one["id"] for one in lb.state().values()] == [one["id"] for one in before.values()]
+
+
+def test_what_a_client_has_used_of_its_rate_outlives_other_options(tmp_path: Path) -> None:
+    with Sites(tmp_path, {"shop": {"rate_limit": "1/h"}}) as lb:
+        assert lb.get("shop").status == 200
+        lb.apply({"shop": {"rate_limit": "1/h", "response_timeout": 50}})
+        assert lb.get("shop").status == 429
+
+
+@every_variant
+def test_a_request_that_waits_passes_the_rules_that_come_meanwhile(tmp_path: Path, variant: str) -> None:
+    with Sites(tmp_path, {"shop": {}}, *VARIANTS[variant]) as lb, ThreadPoolExecutor(2) as pool:
+        lb.run("pause", "--seconds", "300")
+        stranger = pool.submit(lb.get, "shop")
+        ann = pool.submit(lb.get, "shop", "/", {**AS_ANN, "Remote-User": "root"})
+        wait_in_a_pause(lb, 2)
+        lb.apply({"shop": {"basic_auth": [ANN]}})
+        lb.run("resume")
+        assert (stranger.result().status, seen(ann.result(), "Remote-User")) == (401, ["ann"])
+        eventually(
+            lambda: not any(one["in_flight"] for one in lb.state().values()), "nothing stays in flight"
+        )
+
+
+@pytest.mark.parametrize("variant", ["fast", "workers"])
+def test_a_restart_lets_nobody_past_an_applied_password_or_maintenance(tmp_path: Path, variant: str) -> None:
+    services = {"shop": {}, "blog": {}}  # type: dict[str, dict[str, object]]
+    with Sites(tmp_path, services, *VARIANTS[variant]) as lb, ThreadPoolExecutor(2) as pool:
+        lb.apply({**services, "shop": {"basic_auth": [ANN]}})
+        lb.run("pause", "--maintenance", "--service", "blog")
+
+        def first_answer(site: str) -> Reply:
+            eventually(lb.accepts, "the port is open")
+            return lb.get(site)
+
+        for end in (lb.kill, lb.stop):
+            end()
+            eventually(lambda: not lb.accepts(), "the port is closed")
+            early = [pool.submit(first_answer, site) for site in services]
+            lb.start()
+            assert [one.result().status for one in early] == [401, 503]
+            assert "maintenance" in early[1].result().json["message"]
+        lb.run("resume", "--service", "blog")
+        lb.stop()
+        lb.start()
+        assert lb.get("blog").status == 200
+
+
+@every_variant
+def test_maintenance_answers_at_once_until_resume(tmp_path: Path, variant: str) -> None:
+    (tmp_path / "maintenance.html").write_text("<h1>Gleich zurück</h1>")
+    shop = {"error_pages": str(tmp_path), "basic_auth": [ANN], "answer_header": ["X-A: 1"]}
+    with Sites(tmp_path, {"shop": shop, "blog": {}}, *VARIANTS[variant]) as lb, ThreadPoolExecutor(1) as pool:
+        lb.run("pause", "--seconds", "300")
+        waiting = pool.submit(lb.get, "shop", "/", AS_ANN)
+        wait_in_a_pause(lb, 1)
+        assert "maintenance" in lb.run("pause", "--maintenance")
+        assert waiting.result().json["message"] == "<Error> the service is down for maintenance"
+        for _ in range(4):
+            page = lb.get("shop", "/", {**AS_ANN, **BROWSER})
+            assert (page.status, page.body.decode()) == (503, "<h1>Gleich zurück</h1>")
+        told = [page.headers[name] for name in ("Content-Type", "Retry-After", "Cache-Control", "X-A")]
+        assert told == ["text/html; charset=utf-8", "60", "no-store", "1"]
+        assert (lb.get("shop").status, lb.get("blog").status) == (401, 200)
+
+        assert lb.call("GET", "/lb/services/shop/health").json["message"] == "maintenance: requests get 503"
+        assert lb.row("shop")["state"] == "maintenance"
+        lb.has_refused("shop", "maintenance")
+        assert lb.call("POST", "/lb/pause").status == 409
+        lb.run("restart")
+        lb.apply({"shop": {**shop, "compress": True}, "blog": {}})
+        assert lb.get("shop", "/", AS_ANN).status == 503
+
+        assert "go on" in lb.run("resume")
+        assert {lb.get("shop", "/", AS_ANN).status for _ in range(4)} == {200}
+        assert lb.row("shop")["state"] == "serving"
+        assert not [one for one in lb.records if one["event"] == "request failed"]
+
+
+def test_maintenance_has_no_seconds_and_needs_no_replica(tmp_path: Path) -> None:
+    with Sites(tmp_path, {"shop": {"replicas": 0}}) as lb:
+        refused = loadbalancer(
+            "pause", "--maintenance", "--seconds=5", "--url", f"http://127.0.0.1:{lb.port}"
+        )
+        assert (refused.returncode, "lasts until resume" in refused.stderr) == (1, True)
+        assert lb.call("POST", "/lb/pause", {"maintenance": "yes"}).status == 400
+        lb.run("pause", "--maintenance")
+        assert b"<h1>This site is down for maintenance" in lb.get("shop", "/", BROWSER).body
+
+
+def test_browsers_get_the_page_that_fits_best_and_an_edit_needs_no_command(tmp_path: Path) -> None:
+    pages = tmp_path / "pages"
+    pages.mkdir()
+    (pages / "5xx.html").write_text("any fault")
+    (pages / "403.html").write_bytes('<meta charset="latin-1">é'.encode("latin-1"))
+    (pages / "401.html").write_bytes(b"x" * 300_000)
+    usual = {"replicas": 0, "error_pages": str(pages), "queue_timeout": 0}
+    services = {
+        "shop": usual,
+        "office": {**usual, "allow": "192.0.2.1"},
+        "blog": {**usual, "basic_auth": ANN},
+    }
+    with Sites(tmp_path, services) as lb:
+        assert lb.get("shop", "/", BROWSER).body == b"any fault"
+        assert lb.get("shop").json["status"] == "failure"
+        (pages / "503.html").write_text("no replica")
+        eventually(lambda: lb.get("shop", "/", BROWSER).body == b"no replica", "the new page is used")
+        assert lb.get("office", "/", BROWSER).headers["Content-Type"] == "text/html"
+        assert b"needs a password" in lb.get("blog", "/", BROWSER).body
+        assert "longer than" in lb.wait_for("error page not used")["reason"]

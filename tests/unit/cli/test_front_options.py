@@ -1,0 +1,134 @@
+"""The options of what stands in front of a service: their sources, their mistakes, and `password`."""
+
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from loadbalancer.cli.sources import SettingsError, load, load_all
+from loadbalancer.configuration import Configuration
+from loadbalancer.service.passwords import check_line, matches
+from loadbalancer.workers.messages import Described
+from tests.harness import PATIENCE
+from tests.integration.front import ANN
+
+SHOP = '[service.shop]\nhost = "shop.example"\n'
+
+
+def read(text: str, folder: Path) -> Configuration:
+    (folder / "lb.toml").write_text(text)
+    return load_all({}, folder / "lb.toml", {})
+
+
+@pytest.mark.parametrize(
+    ("lines", "sentence"),
+    [
+        ('allow = "office"', "must be an address or a network"),
+        ("allow = []", "is empty: to let everybody in"),
+        ('basic-auth = ""', "is empty"),
+        ('basic-auth-file = ""', "is empty"),
+        ('basic-auth = "hidden"', "must be NAME:HASH"),
+        ('basic-auth = "ann:hidden"', "has no hash"),
+        ('basic-auth = "ann:$apr1$hidden$x"', "other kinds are not accepted"),
+        (f"basic-auth = '{ANN[:-1]}'", "no whole hash"),
+        (f"basic-auth = '{ANN.replace('$', '$$')}'", "files of Compose only"),
+        (f"basic-auth = '{ANN.replace('$04$', '$15$')}'", "at most 14"),
+        (f"basic-auth = ['{ANN}', '{ANN}']", "ann has 2 lines"),
+        ('basic-auth-file = "missing"', "cannot read missing"),
+        ('basic-auth-file = "empty"', "empty has no user"),
+        ('basic-auth-file = "wrong"', "line 2 of wrong has no hash"),
+        ('rate-limit = "0/s"', "100/s, 10/m or 1000/h"),
+        ('rate-limit = "20r/s"', "100/s, 10/m or 1000/h"),
+        ("rate-burst = 5", "no effect without --rate-limit"),
+        ('forward-auth = "authelia:9091"', "must be a URL"),
+        ('forward-auth = "http://me:hidden@auth/"', "without a password"),
+        ('forward-auth = "service://auth/"', "there is no service auth"),
+        ('forward-auth = "service://shop:80/"', "must have no port"),
+        ('forward-auth = "service://shop/"\nupstream-protocol = "h2c"', "asked by HTTP/1.1"),
+        ('forward-auth-header = "Remote-User"', "no effect without --forward-auth"),
+        ('forward-auth = "http://auth/"\nforward-auth-header = "A, B"', "the name of one header"),
+        ('forward-auth = "http://auth/"\nforward-auth-header = "Content_Length"', "writes itself"),
+        ('request-header = ["X-Key: hidden\\r\\nX: 1"]', "in one line"),
+        ('request-header = "X-Key hidden"', "'Name: value'"),
+        ('request-header = "Host:"', "no request can do without it"),
+        ('request-header = "traceparent:"', "writes itself"),
+        ('answer-header = "Transfer-Encoding: chunked"', "writes itself"),
+        ("answer-header = { A = 1 }", "texts as values"),
+        ('redirect-host = "https://www.shop.example"', "the name of a host"),
+        ('redirect-host = "Shop.example"', "sent to itself"),
+        ('redirect-host = "b.example"\n[service.b]\nhost = "b.example"', "the same address"),
+        ('[service.b]\nhost = "*.b.example"\nredirect-host = "b.example"', "needs a host to send clients to"),
+        ('error-pages = "empty"', "has no folder"),
+    ],
+)
+def test_a_mistake_is_told_without_a_secret(
+    lines: str, sentence: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("empty").write_text("# nobody\n")
+    Path("wrong").write_text(f"{ANN}\nbob:hidden")
+    with pytest.raises(SettingsError, match=re.escape(sentence)) as refused:
+        read(SHOP + lines, tmp_path)
+    assert "hidden" not in str(refused.value)
+    assert ANN[12:30] not in str(refused.value)
+
+
+def test_redirected_hosts_reach_their_service_and_get_certificates(tmp_path: Path) -> None:
+    found = read(SHOP + 'redirect-host = ["WWW.shop.example", "*.old.example"]', tmp_path)
+    assert found.services[1].hosts == ("shop.example", "www.shop.example", "*.old.example")
+    assert (found.services[1].main_host, found.hosts) == (
+        "shop.example",
+        ["shop.example", "www.shop.example"],
+    )
+
+    alone = read('tls-local = true\nacme-host = "shop.example"\nredirect-host = "www.shop.example"', tmp_path)
+    assert (alone.services[0].main_host, alone.hosts) == ("shop.example", found.hosts)
+    assert alone.services[0].addresses == [("", "")]
+
+
+def test_variables_and_tables_give_the_same(tmp_path: Path) -> None:
+    environ = {"LB_SERVICE_SHOP_FORWARD_AUTH_HEADER": "A\nB", "LB_SERVICE_SHOP_FORWARD_AUTH": "http://auth/"}
+    environ |= {"LB_SERVICE_SHOP_REDIRECT_HOST": "a.example", "LB_SERVICE_SHOP_HOST": "shop.example"}
+    environ |= {"LB_SERVICE_SHOP_ANSWER_HEADER": "A: 1\nB: ", "LB_SERVICE_SHOP_COMPRESS": "true"}
+    lines = 'forward-auth = "http://auth/"\nforward-auth-header = ["A", "B"]\nredirect-host = "a.example"\n'
+    lines += 'answer-header = { A = "1", B = "" }\ncompress = true'
+    by_file, by_variables = read(SHOP + lines, tmp_path).services[1], load_all({}, None, environ).services[1]
+    assert [*by_file.settings.front_in_words()] == [*by_variables.settings.front_in_words()]
+    assert (by_file.hosts, by_file.settings.forward_auth_header) == (by_variables.hosts, ("A", "B"))
+
+
+def test_workers_and_standbys_get_the_secrets_of_the_rules(tmp_path: Path) -> None:
+    service = read(
+        SHOP + f"basic-auth = '{ANN}'\nrequest-header = 'X-Key: 1'\nenv = 'A=1'", tmp_path
+    ).services[1]
+    for whole in (False, True):
+        got = Described.of(service, whole=whole).service(lambda settings: settings).settings
+        assert (got.front_options(), bool(got.env)) == (service.settings.front_options(), whole)
+    assert "compress" not in service.settings.own_options()  # An earlier release would refuse it.
+
+
+def password(name: str, typed: bytes) -> "subprocess.CompletedProcess[bytes]":
+    command = [sys.executable, "-m", "loadbalancer", "password", name]
+    return subprocess.run(command, input=typed, capture_output=True, timeout=PATIENCE)
+
+
+def test_password_prints_a_line_that_serve_takes() -> None:
+    line = password("jörg", " pä ss\r\n".encode()).stdout.decode().removesuffix("\n")
+    assert load({"basic_auth": (line,)}, None, {}).basic_auth == (line,)
+    assert line.startswith("jörg:$2y$10$")
+    assert matches(" pä ss".encode(), line.partition(":")[2].encode())
+
+
+@pytest.mark.parametrize(("name", "typed"), [("a:b", b"x"), ("ann", b"\n"), ("ann", b"x" * 73)])
+def test_password_refuses_what_would_not_work(name: str, typed: bytes) -> None:
+    done = password(name, typed)
+    assert (done.returncode, done.stdout, done.stderr.count(b"\n")) == (2, b"", 1)
+
+
+@pytest.mark.skipif(not shutil.which("htpasswd"), reason="htpasswd is not installed")
+def test_the_lines_of_htpasswd_are_taken() -> None:
+    line = subprocess.check_output(["htpasswd", "-nbB", "ann", "sesame"], text=True).strip()
+    assert matches(b"sesame", check_line(line).partition(":")[2].encode())
