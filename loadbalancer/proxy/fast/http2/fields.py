@@ -9,10 +9,9 @@ import re
 from typing import Final
 
 from hpack import HPACKError
-from hpack.table import HeaderTable
 
 from loadbalancer.proxy.fast.http2.frames import ConnectionFailedError, ErrorCode
-from loadbalancer.proxy.fast.http2.hpack import OVERHEAD, Reader, TooLargeError
+from loadbalancer.proxy.fast.http2.hpack import OVERHEAD, STATIC, Reader, TooLargeError
 from loadbalancer.proxy.head import Header
 from loadbalancer.proxy.headers import HOP_BY_HOP, may_be_trailer
 
@@ -108,17 +107,11 @@ def _number(value: int, bits: int, first: int) -> bytes:
     return bytes(encoded)
 
 
-_INDEXED: Final = {
-    field: _number(index, 7, 0x80)
-    for index, field in enumerate(HeaderTable.STATIC_TABLE, start=1)
-    if field[1]
-}
+_INDEXED: Final = {field: _number(index, 7, 0x80) for index, field in enumerate(STATIC) if field[1]}
 """The fields of the static table (RFC 7541, appendix A) as indexed fields (section 6.1)."""
 
-_NAMES: dict[bytes, bytes] = {}
-"""The names of the static table as the beginnings of literal fields without indexing (section 6.2.2)."""
-for _index, (_name, _) in enumerate(HeaderTable.STATIC_TABLE, start=1):
-    _NAMES.setdefault(_name, _number(_index, 4, 0))
+_NAMES: Final = {STATIC[index][0]: _number(index, 4, 0) for index in range(len(STATIC) - 1, 0, -1)}
+"""Its names as the beginnings of literal fields without indexing (section 6.2.2)."""
 
 _SHORT: Final = [bytes((size,)) for size in range(0x7F)]
 """The lengths of short strings without Huffman code (section 5.2)."""

@@ -18,8 +18,8 @@ OVERHEAD: Final = 32
 TABLE: Final = 4096
 """Maximum size of the dynamic table: the initial one, which we never change (section 6.5.2 of RFC 9113)."""
 
-STATIC: Final[list[Header]] = [(b"", b""), *HeaderTable.STATIC_TABLE]
-"""The static table (appendix A), whose indices begin with 1."""
+STATIC: Final[list[Header]] = [(b"", b""), *vars(HeaderTable)["STATIC_TABLE"]]
+"""The static table (appendix A), whose indices begin with 1. (Of its real type, mypyc makes 10,000 lines.)"""
 
 FIRST_DYNAMIC: Final = len(STATIC)
 
