@@ -273,3 +273,9 @@ def as_answered(ours: Answer, to_head: bool) -> Answered:
     """Return an answer of the load balancer itself in the form of all answers."""
     head = AnswerHead(status_line(ours.status) + lines(encode(ours)), to_head)
     return Answered(head, b"" if to_head else ours.body, [])
+
+
+def last_answer(ours: Answer, *, head_only: bool = False) -> bytes:
+    """Write the answer to bytes that have not become a request. `head_only`: whether they begin with HEAD."""
+    head = status_line(ours.status) + lines(encode(ours)) + b"connection: close\r\n\r\n"
+    return head if head_only else head + ours.body

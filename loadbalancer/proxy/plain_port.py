@@ -11,10 +11,11 @@ from contextlib import asynccontextmanager, suppress
 
 import h11
 
-from loadbalancer.answers import Answer, encode, failure
+from loadbalancer.answers import Answer, failure
 from loadbalancer.listening import BACKLOG
 from loadbalancer.open_files import Budget
 from loadbalancer.proxy.accepting import Acceptor, Handshakes
+from loadbalancer.proxy.answer_head import last_answer
 from loadbalancer.proxy.delivery import LINGER
 from loadbalancer.proxy.forwarding import TrustedProxies
 from loadbalancer.tasks import Jobs
@@ -126,10 +127,7 @@ async def _converse(
         given = answer_to(host.decode("latin-1"), event.target.decode("latin-1"))
     except h11.RemoteProtocolError as error:
         given = failure(error.error_status_hint, "this is no HTTP request")
-    headers = [*encode(given), (b"connection", b"close")]
-    writer.write(client.send(h11.Response(status_code=given.status, headers=headers)) or b"")
-    if not head_only:
-        writer.write(given.body)
+    writer.write(last_answer(given, head_only=head_only))
     writer.write_eof()
     # Unread bytes would make the kernel reset the connection, and the client lose the answer.
     with suppress(TimeoutError):

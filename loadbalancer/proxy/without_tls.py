@@ -5,7 +5,8 @@ from typing import cast
 
 import structlog
 
-from loadbalancer.answers import encode, failure
+from loadbalancer.answers import failure
+from loadbalancer.proxy.answer_head import last_answer
 from loadbalancer.proxy.delivery import LINGER
 
 log = structlog.get_logger("loadbalancer.proxy")
@@ -35,8 +36,7 @@ class WithoutTls(asyncio.Protocol):
         """Answer, and give the client time to read that."""
         transport = cast(asyncio.Transport, transport)
         refusal = failure(400, "this port speaks HTTPS: use https:// instead of http://")
-        lines = [b"HTTP/1.1 400 Bad Request", *(b"%b: %b" % header for header in encode(refusal))]
-        transport.write(b"\r\n".join([*lines, b"connection: close", b"", refusal.body]))
+        transport.write(last_answer(refusal))
         transport.write_eof()
         # Unread bytes would make the kernel reset the connection, and the client lose the answer.
         self._end = asyncio.get_running_loop().call_later(LINGER, transport.abort)

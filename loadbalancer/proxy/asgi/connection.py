@@ -11,12 +11,12 @@ from hypercorn.events import Closed, Event, RawData, Updated
 from hypercorn.protocol.h11 import H2ProtocolAssumedError
 
 from loadbalancer.errors import LoadBalancerError
+from loadbalancer.proxy.answer_head import last_answer
 from loadbalancer.proxy.asgi.http1 import Http1
 from loadbalancer.proxy.asgi.http2 import Http2
 from loadbalancer.proxy.delivery import LINGER, LINGER_IN_ALL, Ending, abort, has_ended
 from loadbalancer.proxy.fast.client import Stage
 from loadbalancer.proxy.fast.common import Common
-from loadbalancer.proxy.fast.http1_answer import last_answer
 from loadbalancer.proxy.fast.http2.frames import ErrorCode, goaway
 from loadbalancer.proxy.fast.login import Login
 from loadbalancer.proxy.peer import Peer

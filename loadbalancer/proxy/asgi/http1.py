@@ -14,9 +14,9 @@ from hypercorn.protocol.events import Body, Event, StreamClosed, Trailers
 from hypercorn.protocol.h11 import STREAM_ID, H2ProtocolAssumedError, H11Protocol, H11WSConnection
 
 from loadbalancer.errors import BadRequestError, HeadTooLargeError, LoadBalancerError
-from loadbalancer.proxy.answer_head import AnswerHead
+from loadbalancer.proxy.answer_head import AnswerHead, last_answer
 from loadbalancer.proxy.asgi.stream import Head, HypercornStream, Owner, hypercorn_parts
-from loadbalancer.proxy.fast.http1_answer import last_answer, upgrade_lines
+from loadbalancer.proxy.fast.http1_answer import upgrade_lines
 from loadbalancer.proxy.fast.http2.frames import PREFACE, ErrorCode
 from loadbalancer.proxy.fast.replica import Replica
 from loadbalancer.routing.upstream import Upstream

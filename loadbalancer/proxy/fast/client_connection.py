@@ -11,7 +11,7 @@ from mypy_extensions import mypyc_attr
 
 from loadbalancer.answers import Answer
 from loadbalancer.errors import HeadTimeoutError, LoadBalancerError
-from loadbalancer.proxy.answer_head import Answered, as_answered
+from loadbalancer.proxy.answer_head import Answered, as_answered, last_answer
 from loadbalancer.proxy.delivery import LINGER, LINGER_IN_ALL, Ending, abort, has_ended
 from loadbalancer.proxy.fast.batching import FULL, SHARE, BatchedTransport
 from loadbalancer.proxy.fast.client import NONE, Client, ClientGoneError
@@ -27,7 +27,7 @@ from loadbalancer.proxy.fast.client_side import (
     ClientState,
 )
 from loadbalancer.proxy.fast.common import Common
-from loadbalancer.proxy.fast.http1_answer import AnswerWriter, last_answer
+from loadbalancer.proxy.fast.http1_answer import AnswerWriter
 from loadbalancer.proxy.fast.http2.connection import Http2Connection
 from loadbalancer.proxy.fast.http2.frames import PREFACE
 from loadbalancer.proxy.fast.login import Login

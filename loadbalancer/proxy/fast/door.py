@@ -18,9 +18,9 @@ from typing import Any
 from loadbalancer.errors import TooManyConnectionsError
 from loadbalancer.open_files import next_number
 from loadbalancer.proxy.admin_paths import is_admin_target
+from loadbalancer.proxy.answer_head import last_answer
 from loadbalancer.proxy.fast.common import Common
 from loadbalancer.proxy.fast.first_target import first_target
-from loadbalancer.proxy.fast.http1_answer import last_answer
 from loadbalancer.proxy.fast.http2.frames import PREFACE
 
 MOST_GUESTS = 16

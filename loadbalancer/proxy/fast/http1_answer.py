@@ -1,10 +1,9 @@
 """Writes answers for clients with HTTP/1.0 and HTTP/1.1 (RFC 9112). Pure."""
 
-from loadbalancer.answers import Answer, encode
 from loadbalancer.errors import UpstreamGarbledError
-from loadbalancer.proxy.answer_head import UNKNOWN, Answered, AnswerHead, status_line
+from loadbalancer.proxy.answer_head import UNKNOWN, Answered, AnswerHead
 from loadbalancer.proxy.fast.bodies import chunk
-from loadbalancer.proxy.head import lines, words
+from loadbalancer.proxy.head import words
 from loadbalancer.proxy.headers import UPGRADE_REQUIRED
 from loadbalancer.proxy.request_head import CHUNKED_LINE, Request
 
@@ -63,9 +62,3 @@ def upgrade_lines(asked: bytes, head: AnswerHead) -> bytes:
         if named and status in (101, UPGRADE_REQUIRED)
         else b""
     )
-
-
-def last_answer(ours: Answer, *, head_only: bool = False) -> bytes:
-    """Write the answer to bytes that have not become a request. `head_only`: whether they begin with HEAD."""
-    head = status_line(ours.status) + lines(encode(ours)) + b"connection: close\r\n\r\n"
-    return head if head_only else head + ours.body
