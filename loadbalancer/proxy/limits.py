@@ -1,9 +1,23 @@
-"""The limits of the lanes: bounds on size, number and time."""
+"""The limits of the lanes: bounds on size, number and time, and the clock that those go by."""
 
 from dataclasses import dataclass
 from typing import Self
 
+from mypy_extensions import mypyc_attr
+
 from loadbalancer.settings import Settings
+
+
+@mypyc_attr(allow_interpreted_subclasses=True)
+class Clock:
+    """The time of a lane. It is read once in a tick, so that a request need not."""
+
+    def __init__(self) -> None:
+        self.now = 0.0
+        """The time of the loop at the last tick. Deadlines are relative to it."""
+        self.due = 0.0
+        """The time of the tick before. Deadlines before it are over: they are set by `now`, which is old
+        while the loop is busy."""
 
 
 @dataclass(frozen=True, slots=True)

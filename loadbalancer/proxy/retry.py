@@ -6,9 +6,9 @@ knows the key does not repeat the work (draft-ietf-httpapi-idempotency-key-heade
 retries of requests that a replica has accepted, so that they do not make an overload worse.
 """
 
-import asyncio
 from collections import deque
-from typing import Final, Protocol
+from collections.abc import Callable
+from typing import Final
 
 from loadbalancer.errors import UpstreamClosedError, UpstreamError, UpstreamRefusedError
 
@@ -34,31 +34,11 @@ def may_repeat(error: UpstreamError, *, idempotent: bool, body_at_hand: bool) ->
     return idempotent and isinstance(error, UpstreamClosedError)
 
 
-class Clock(Protocol):
-    """A source of the current time."""
-
-    @property
-    def now(self) -> float:
-        """The current time in seconds, from any starting point."""
-
-
-class LoopClock:
-    """The clock of the event loop in which it is made."""
-
-    def __init__(self) -> None:
-        self._loop = asyncio.get_running_loop()
-
-    @property
-    def now(self) -> float:
-        """The current time in seconds."""
-        return self._loop.time()
-
-
 class RetryBudget:
     """Allows a number of retries in proportion to the recent requests, and a minimum number.
 
     Args:
-        clock: The source of the time.
+        clock: Returns the time in seconds.
         share: Number of retries for each request of the last `window` seconds.
         always: Number of retries a second that are always allowed.
         window: Number of seconds that count as recent.
@@ -66,7 +46,7 @@ class RetryBudget:
 
     def __init__(
         self,
-        clock: Clock,
+        clock: Callable[[], float],
         *,
         share: float = 0.2,
         always: float = 10.0,
@@ -78,7 +58,7 @@ class RetryBudget:
         self._window = window
         self.requests = 0
         """Requests since the clock was last read; the router adds to it, which costs almost nothing."""
-        self._looked = clock.now
+        self._looked = clock()
         # For each reading of the clock: the time, the requests before it, and the retries since then.
         self._looks: deque[list[float]] = deque()
 
@@ -94,7 +74,7 @@ class RetryBudget:
 
     def _look(self) -> list[float]:
         """Record the requests since the last reading of the clock: only those within the window count."""
-        now = self._clock.now
+        now = self._clock()
         looks, window = self._looks, self._window
         while looks and now - looks[0][0] >= window:
             looks.popleft()

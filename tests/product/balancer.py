@@ -22,7 +22,7 @@ from loadbalancer.fleet.scaling import Rules
 from loadbalancer.fleet.state import DeploymentState, ScalingState
 from loadbalancer.fleet.timing import Timing
 from loadbalancer.proxy.accounting import Accounting
-from loadbalancer.proxy.retry import LoopClock, RetryBudget
+from loadbalancer.proxy.retry import RetryBudget
 from loadbalancer.proxy.route import Route
 from loadbalancer.routing.snapshot import snapshot_maker
 from loadbalancer.routing.upstream import Upstream
@@ -162,7 +162,7 @@ class Run:
         """The snapshots that the router reads."""
         router = WatchedRouter(
             self.publication,
-            RetryBudget(LoopClock()),
+            RetryBudget(asyncio.get_running_loop().time),
             *setup.patience,
             wake_timeout=WAKE_TIMEOUT,
             max_concurrency=setup.max_concurrency,

@@ -53,7 +53,7 @@ class Hand:
 
 def budget() -> tuple[RetryBudget, Hand]:
     clock = Hand()
-    return RetryBudget(clock), clock
+    return RetryBudget(lambda: clock.now), clock
 
 
 def spend(budget: RetryBudget) -> int:

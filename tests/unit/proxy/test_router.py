@@ -57,16 +57,8 @@ def upstream(number: int) -> Upstream:
     return Upstream(f"S{number}", number, "fake", number)
 
 
-class Virtual:
-    """A clock that shows the time of the virtual loop."""
-
-    @property
-    def now(self) -> float:
-        return now()
-
-
 def router(source: Source, size: int = 10) -> Router:
-    return Router(source, RetryBudget(Virtual()), queue_timeout=2.0, queue_size=size)
+    return Router(source, RetryBudget(now), queue_timeout=2.0, queue_size=size)
 
 
 async def stays() -> None:
@@ -144,7 +136,7 @@ async def test_connections_after_a_stale_one_are_new_and_fail_in_earnest() -> No
 @scenario
 async def test_a_stale_connection_costs_no_retry() -> None:
     route, one = Route("key"), upstream(1)
-    spent = RetryBudget(Virtual(), share=0.0, always=0.0)
+    spent = RetryBudget(now, share=0.0, always=0.0)
     routing = Router(Source(one), spent, queue_timeout=2.0, queue_size=10)
     assert routing.may_go_on(route, one, UpstreamStaleError("it ended"), repeatable=True)
     assert (routing.pick(route), route.fresh, route.tried) == (one, True, ())
@@ -222,7 +214,7 @@ async def test_another_replica_may_come_after_one_that_accepts_no_connection_in_
 @scenario
 async def test_a_request_that_no_replica_has_accepted_costs_no_retry() -> None:
     """When all replicas die at once, so many requests are refused that their retries would be denied."""
-    one, spent = upstream(1), RetryBudget(Virtual(), share=0.0, always=0.0)
+    one, spent = upstream(1), RetryBudget(now, share=0.0, always=0.0)
     routing = Router(Source(one), spent, queue_timeout=2.0, queue_size=10)
     assert routing.may_go_on(Route("key"), one, UpstreamRefusedError("refused"), repeatable=True)
     for error in (UpstreamClosedError("it ended"), UpstreamDeclinedError("it has no time")):

@@ -21,7 +21,7 @@ from loadbalancer.routing.upstream import Upstream
 from loadbalancer.telemetry.metrics import Metrics
 from tests.unit.fleet.fakes import now, pass_time, run, scenario
 from tests.unit.proxy.carrying import carry
-from tests.unit.proxy.test_router import Virtual, stays
+from tests.unit.proxy.test_router import stays
 
 
 @given(st.lists(st.sampled_from(["a", "b", "c", "take", "leave"]), max_size=60))
@@ -96,7 +96,7 @@ class Fleet:
         self.metrics = Metrics()
         self.router = Router(
             self.source,
-            RetryBudget(Virtual()),
+            RetryBudget(now),
             2.0,
             size,
             Sticky("seat") if sticky else None,

@@ -16,7 +16,6 @@ from loadbalancer.publication import Publication
 from loadbalancer.routing.snapshot import snapshot_maker
 from loadbalancer.routing.upstream import Upstream
 from tests.unit.fleet.fakes import now, pass_time, scenario
-from tests.unit.proxy.test_router import Virtual
 
 VALUE = cookie_value("S1").decode()
 
@@ -29,7 +28,7 @@ make_snapshot = snapshot_maker("consistent-hash", "default", 1.25, random.Random
 
 
 def sticky_router(source: Publication, size: int = 10) -> Router:
-    return Router(source, RetryBudget(Virtual()), 2.0, size, Sticky("seat"))
+    return Router(source, RetryBudget(now), 2.0, size, Sticky("seat"))
 
 
 def published(*members: Upstream) -> Publication:

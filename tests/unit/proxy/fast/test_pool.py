@@ -18,14 +18,10 @@ from loadbalancer.errors import (
 from loadbalancer.proxy.fast.batching import BatchedTransport, WriteBatch
 from loadbalancer.proxy.fast.pool import CONNECTS_AT_ONCE, SURE, Pool
 from loadbalancer.proxy.fast.upstream import UpstreamConnection
-from loadbalancer.proxy.limits import Limits
+from loadbalancer.proxy.limits import Clock, Limits
 from loadbalancer.settings import Settings
 from tests.harness import PATIENCE
 from tests.unit.fleet.fakes import pass_time, scenario
-
-
-class Clock:
-    now = 0.0
 
 
 class Transport:
@@ -191,7 +187,7 @@ async def test_the_last_one_used_is_taken_and_none_that_has_ended() -> None:
 async def test_what_may_not_be_sent_twice_goes_only_on_one_that_was_just_used() -> None:
     pool = Controlled()
     connection = idle_connection(pool)
-    pool._clock.now += SURE + 0.01  # type: ignore[misc]
+    pool._clock.now += SURE + 0.01
     assert pool.take(sure=True) is None
     assert pool.take() is connection, "it is kept for others"
     pool.give_back(connection)
