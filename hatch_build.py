@@ -86,7 +86,8 @@ class WheelHook(BuildHookInterface[Any]):
 def _compile(modules: list[str], built: Path) -> None:
     """Compile each module as a C file of its own, on all cores.
 
-    One file of all modules takes twice as long on two cores, and runs no faster.
+    One file of all modules takes twice as long on two cores, and runs no faster. Nor does `-O2`, which takes
+    a third longer: most of the time of a request is spent in Python's own functions.
     """
     from mypyc.build import mypycify
     from setuptools import Distribution  # type: ignore[import-untyped]
@@ -96,14 +97,20 @@ def _compile(modules: list[str], built: Path) -> None:
     # The rules of `make check` do not count here: the packages that give all types are not installed.
     options = ["--config-file=", "--ignore-missing-imports", "--follow-imports=silent", f"--cache-dir={work}"]
     extensions = mypycify(
-        [*options, *modules], opt_level="2", debug_level="0", target_dir=work, multi_file=True
+        [*options, *modules], opt_level="1", debug_level="0", target_dir=work, multi_file=True
     )
 
     class OnAllCores(build_ext):  # type: ignore[misc]
         def build_extensions(self) -> None:
             one_after_the_other = self.compiler.compile
+            # Each of more than a hundred files begins with this header, so it is compiled once.
+            header, flags = Path(work, "first.h"), extensions[0].extra_compile_args
+            header.write_text("#include <Python.h>\n")
+            folders = [f"-I{folder}" for folder in self.include_dirs]
+            self.spawn([*self.compiler.compiler_so, *folders, *flags, str(header), "-o", f"{header}.gch"])
 
             def compile_all(sources: list[str], **options: Any) -> list[str]:
+                options["extra_preargs"] = ["-include", str(header)]
                 with ThreadPoolExecutor(os.cpu_count()) as pool:
                     objects = pool.map(lambda source: one_after_the_other([source], **options), sources)
                     return [*chain.from_iterable(objects)]
@@ -113,5 +120,6 @@ def _compile(modules: list[str], built: Path) -> None:
 
     command = OnAllCores(Distribution({"name": "loadbalancer", "ext_modules": extensions}))
     command.build_lib, command.build_temp = str(built), work
+    command.parallel = os.cpu_count()
     command.ensure_finalized()
     command.run()
