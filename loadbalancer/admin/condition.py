@@ -40,6 +40,11 @@ class State(StrEnum):
     DOWN = "down"
 
     @property
+    def in_words(self) -> str:
+        """What follows "the service is"."""
+        return "in maintenance" if self is State.MAINTENANCE else self.value
+
+    @property
     def is_outage(self) -> bool:
         """Whether a fault keeps clients from being served."""
         return self in (State.FAILING, State.DOWN)

@@ -88,7 +88,7 @@ class Lookout:
             log.warning(f"service is {found.state}", **said)
         elif self._logged and not any(self._looks):
             self._logged.clear()
-            log.info(f"service is {found.state}", **said)
+            log.info(f"service is {found.state.in_words}", **said)
 
     def _facts(self) -> Facts:
         fleet, snapshot = self._fleet, self._fleet.snapshot

@@ -121,7 +121,7 @@ def problems_of(
     found = []
     for service, how in services:
         if how.trouble:
-            title = f"{service.name if len(services) > 1 else 'the service'} is {how.state}"
+            title = f"{service.name if len(services) > 1 else 'the service'} is {how.state.in_words}"
             found.append(
                 Problem(level_of(how.state), title, how.trouble, how.remedy, how.output, (service.name,))
             )
