@@ -29,6 +29,9 @@ from loadbalancer.telemetry.bounded_log import BoundedLog
 PATIENCE = 10.0
 """Seconds for which a request waits for its check."""
 
+AT_ONCE = 4
+"""Requests that go on in one turn of the event loop after a check, for which hundreds may have waited."""
+
 _WITHHELD = Names((b"authorization", USER))
 
 _THREAD = ThreadPoolExecutor(1, "passwords")
@@ -58,6 +61,7 @@ class Passwords(RequestRule):
         self._right: dict[bytes, bytes] = {}
         """For each user who has signed in, the digest of the password."""
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._going_on = asyncio.Semaphore(AT_ONCE)
         self._wrong = BoundedLog(partial(log.warning, service=realm), "password refused", most=10)
 
     def admit(self, passage: Passage) -> Answer | Inquiry | None:
@@ -81,6 +85,8 @@ class Passwords(RequestRule):
             # People type their password in place of their name, so the log has neither.
             self._wrong.tell(client=passage.request.identity.client)
             return self._refusal
+        async with self._going_on:
+            await asyncio.sleep(0)
         _let_in(passage, user)
         return None
 
