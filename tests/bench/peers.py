@@ -18,6 +18,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from loadbalancer.proxy.front.codings import GZIP_LEVEL
+from loadbalancer.proxy.front.compression import SHORTEST
 from tests.bench.replicas import replicas
 
 CORE, LOAD_CORE = 0, 1
@@ -69,6 +71,9 @@ STRIPS = "rewrite ^/items(/.*) $1 break; proxy_set_header X-Forwarded-Prefix /it
 STICKY = 'add_header Set-Cookie "home=$upstream_addr; Path=/; HttpOnly; SameSite=Lax";'
 """What nginx does for `strip-path`, and for the first answer to a sticky client."""
 
+GZIP = f"gzip on; gzip_comp_level {GZIP_LEVEL}; gzip_types *; gzip_min_length {SHORTEST}; gzip_vary on;"
+"""What nginx does for `--compress`, for a client that takes gzip alone."""
+
 HAPROXY = """
 global
   maxconn {connections}
@@ -110,6 +115,7 @@ class Setup:
         strips: Whether that service is at `/items`, which its replicas do not get.
         sticky: Whether clients get a cookie that keeps them on their replicas.
         buffers: Whether nginx waits for whole bodies of requests, which is its fastest way for short ones.
+        compresses: Whether answers are compressed. HAProxy is not configured for it.
     """
 
     replicas: int = 3
@@ -121,6 +127,7 @@ class Setup:
     strips: bool = False
     sticky: bool = False
     buffers: bool = False
+    compresses: bool = False
 
 
 @dataclass(frozen=True)
@@ -268,6 +275,8 @@ def _ours(
         options += ["--config", str(home / "services.toml")]
     else:
         options += [f"--{name}={value}" for name, value in service.items()]
+    if setup.compresses:
+        options.append("--compress")
     if setup.access_log:
         options += ["--access-log", "--log-format", "json"]
     if certificate is not None:
@@ -287,7 +296,7 @@ def _nginx(home: Path, port: int, addresses: Sequence[str], setup: Setup, certif
             servers=" ".join(f"server {address}{may_fail};" for address in addresses),
             to_replicas=BY_GRPC if setup.grpc else BY_HTTP1,
             buffers="on" if setup.buffers else "off",
-            features=STRIPS * setup.strips + STICKY * setup.sticky,
+            features=STRIPS * setup.strips + STICKY * setup.sticky + GZIP * setup.compresses,
             key=f"$cookie_{setup.cookie}" if setup.cookie else "$request_id",
             log=home / "nginx-access.log" if setup.access_log else "off",
             tls=f"ssl http2; ssl_certificate {certificate}; ssl_certificate_key {certificate}"

@@ -31,6 +31,7 @@ http {{
       gzip on; gzip_comp_level 1; gzip_min_length 1; gzip_types application/json;
       add_header X-Served $request_id; return 200 '{answer}';
     }}
+    location ~ ^/texts/.*(..)$ {{ root {home}; default_type text/plain; try_files /text-$1 =404; }}
     location ~ ^/(20k|200k)/ {{ root {home}; add_header X-Served $request_id; try_files /$1 =404; }}
   }}
 }}
@@ -63,6 +64,8 @@ def replicas(home: Path, core: int, *, http2: bool = False) -> Iterator[str]:
     ports.mkdir()
     for name, size in PAGES.items():
         (home / name).write_bytes(b"0123456789" * (size // 10))
+    for number, text in enumerate(_texts()):
+        (home / f"text-{number:02}").write_bytes(text)
     configuration = home / "replicas.conf"
     configuration.write_text(CONFIGURATION.format(home=home, answer=ANSWER))
     argv = ["taskset", "-c", str(core), "nginx", "-e", "/dev/null", "-c", str(configuration)]
@@ -78,6 +81,14 @@ def replicas(home: Path, core: int, *, http2: bool = False) -> Iterator[str]:
             yield f"sh -c {shlex.quote(script)}"
         finally:
             nginx.terminate()
+
+
+def _texts() -> list[bytes]:
+    """Return the answers to `/texts/`: 100 pages, scripts and sources of this project, of all its sizes."""
+    root = Path(__file__).parents[2]
+    patterns = ("docs/*.md", "loadbalancer/**/*.py", "loadbalancer/admin/page/*")
+    texts = sorted((file.read_bytes() for pattern in patterns for file in root.glob(pattern)), key=len)
+    return [texts[(2 * place + 1) * len(texts) // 200] for place in range(100)]
 
 
 def _until_listening(path: Path) -> None:

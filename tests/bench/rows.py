@@ -304,6 +304,13 @@ ROWS: dict[str, Row] = {
         Setup(sticky=True),
         (PAGE_CONNECTIONS,),
     ),
+    "compress": Speed(
+        "Varied traffic with 100 different texts as answers, which the load balancer compresses with gzip.",
+        partial(traffic.varied, folder="texts"),
+        BESIDE_NGINX,
+        Setup(compresses=True),
+        (PAGE_CONNECTIONS,),
+    ),
     "crowd": _crowd,
     "tail": _tail,
     "tls": _tls,
