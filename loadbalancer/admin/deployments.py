@@ -177,19 +177,7 @@ def read_deploy_request(body: bytes) -> DeploymentRequest | int:
         return asked.version
     if asked.image_id is not None and asked.image is None:
         raise BadRequestError("image_id is the id of an image: give its name with it, as image")
-    return DeploymentRequest(
-        image=asked.image,
-        image_id=asked.image_id,
-        folder=asked.folder,
-        command=asked.command,
-        env=asked.env,
-        start_timeout=asked.start_timeout,
-        before=asked.before,
-        before_timeout=asked.before_timeout,
-        batch=asked.batch,
-        canary=asked.canary,
-        bake=asked.bake,
-    )
+    return DeploymentRequest(**asked.model_dump(exclude={"version"}))
 
 
 def _sentence(error: ValidationError) -> str:

@@ -28,7 +28,7 @@ from loadbalancer.fleet.scaler import Demand
 from loadbalancer.fleet.scaling import Rules
 from loadbalancer.fleet.timing import Timing
 from loadbalancer.fleet.token import FleetToken
-from loadbalancer.option_types import parse_statuses, parse_weights
+from loadbalancer.option_types import parse_weights
 from loadbalancer.proxy.directory import snapshots
 from loadbalancer.routing.ring import capacity, preset_of
 from loadbalancer.settings import Settings
@@ -257,7 +257,8 @@ class Keeper:
     async def _equip(self, settings: Settings) -> None:
         """Give options to the parts beside the fleet. With `--members-path`, replicas hear of each other."""
         self._prober.configure(_check(settings))
-        self._backend.configure(self._token if settings.members_path else None, settings.stop_timeout)
+        self._backend.token = self._token if settings.members_path else None
+        self._backend.grace = settings.stop_timeout
         path, timeout = settings.members_path, settings.heartbeat_timeout
         if (path, timeout) == self._announced:
             return
@@ -265,7 +266,8 @@ class Keeper:
         await self._announcing.aclose()
         if path:
             board = self.fleet.board
-            client = await self._announcing.enter_async_context(MembersClient(path, self._token, timeout))
+            client = MembersClient(path, self._token, timeout)
+            self._announcing.push_async_callback(client.close)
             # Versions rise also from one run to the next: a change takes longer than a millisecond.
             announcer = Announcer(client.send, board.membership, int(wall_time() * 1000), self._rng)
             board.on_change.append(announcer.notice)
@@ -306,12 +308,8 @@ def _sum(one: Demand, other: Demand) -> Demand:
 
 
 def _check(settings: Settings) -> Check:
-    return Check(
-        settings.heartbeat_path,
-        settings.heartbeat_timeout,
-        settings.heartbeat_host,
-        parse_statuses(settings.heartbeat_status),
-    )
+    """Each version has its own heartbeat: see `Check.of`."""
+    return Check(settings.heartbeat_path, settings.heartbeat_timeout)
 
 
 def _timing(settings: Settings) -> Timing:

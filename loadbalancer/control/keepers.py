@@ -49,6 +49,8 @@ class Keepers:
         self.ledger = Ledger(Plan(), store, self._obey)
         self._present: dict[str, ServiceEntry] = {}
         self._wanted: dict[str, ServiceEntry] = {}
+        self._followed: list[ServiceSettings] = []
+        """The services that requests go by."""
         self._waiting: set[str] = set()
         """The services that lack an address that they should have."""
         self._gone: dict[str, bool] = {}
@@ -175,7 +177,9 @@ class Keepers:
             services[name] = (new.get(name) or self.by_name[name]).at(entry)
             if name in wanted and not entry.is_at(wanted[name]):
                 waiting.add(name)
-        await basis.directory.follow_gradually(services.values())
+        if [*services.values()] != self._followed:  # Else no lane, worker or standby has to hear of it.
+            await basis.directory.follow_gradually(services.values())
+            self._followed = [*services.values()]
         keepers = {**self.by_name, **new}
         self.by_name.clear()
         self.by_name.update((name, keepers[name]) for name in present)

@@ -28,7 +28,6 @@ Health:
 - `heartbeat`: asks it.
 - `http1_heartbeat`: its exchange by HTTP/1.1.
 - `http2_heartbeat`: the same with HTTP/2.
-- `replica_client`: our own requests to replicas.
 - `load`: the load that a replica reports.
 - `outliers`: which replicas fail more than the others. Pure.
 - `tally`: whether one side clearly fails more. Pure.

@@ -8,7 +8,6 @@ import aiohttp
 import structlog
 
 from loadbalancer.fleet.membership import ListedMember, Membership, Telling
-from loadbalancer.fleet.replica_client import ReplicaClient
 from loadbalancer.fleet.token import FleetToken
 from loadbalancer.tasks import Jobs, Service
 
@@ -77,24 +76,20 @@ class Announcer:
                 pass
 
     async def _tell(self, telling: Telling) -> None:
-        told = False
-        reason = "the request was given up"
+        reason: str | None = "the request was given up"
         try:
             async with self._slots:
-                reason = await self._send(telling) or ""
-            told = not reason
+                reason = await self._send(telling)
         finally:
-            if told:
+            if reason is None:
                 self._membership.acknowledge(telling)
-            else:
-                failures = self._membership.fail(telling, self._loop.time())
-                if failures == WARN_AFTER:
-                    log.warning("replica not told of members", replica=telling.to.hostname, reason=reason)
+            elif self._membership.fail(telling, self._loop.time()) == WARN_AFTER:
+                log.warning("replica not told of members", replica=telling.to.hostname, reason=reason)
             self._changed.set()
 
 
-class MembersClient(ReplicaClient):
-    """Sends lists of members by HTTP.
+class MembersClient:
+    """Sends lists of members by HTTP, each on a new connection.
 
     Args:
         path: Path of the request.
@@ -103,16 +98,27 @@ class MembersClient(ReplicaClient):
     """
 
     def __init__(self, path: str, token: FleetToken, timeout: float) -> None:
-        super().__init__(timeout, {"User-Agent": "loadbalancer-members"})
         self._path = path
         self._token = token
+        self._timeout = timeout
+        self._session = aiohttp.ClientSession(
+            connector=aiohttp.TCPConnector(limit=0, force_close=True),
+            # Its own time-out can lose a cancellation (https://github.com/aio-libs/aiohttp/issues/5979).
+            timeout=aiohttp.ClientTimeout(total=None),
+            cookie_jar=aiohttp.DummyCookieJar(),
+            headers={"User-Agent": "loadbalancer-members"},
+        )
+
+    async def close(self) -> None:
+        """Close all connections."""
+        await self._session.close()
 
     async def send(self, telling: Telling) -> str | None:
         """Send a list (see `Send`)."""
         try:
             async with (
-                self.limit(),
-                self.session.put(
+                asyncio.timeout(self._timeout),
+                self._session.put(
                     f"http://{telling.to.address}{self._path}",
                     json=telling.as_dict(),
                     headers={"Authorization": f"Bearer {self._token.value}"},

@@ -53,15 +53,8 @@ class DeploymentRequest:
         if self.folder is not None and spec.image:
             raise BadRequestError("folder: the replicas are containers, which have none: give an image")
         env = {**dict(spec.env), **self.env}
-        changes: dict[str, Any] = {
-            "env": tuple((name, value) for name, value in env.items() if value is not None)
-        }
-        if self.image is not None:
-            changes["image"] = self.image
-        if self.folder is not None:
-            changes["files"] = self.folder
-        if self.command is not None:
-            changes["command"] = self.command
-        if self.start_timeout is not None:
-            changes["start_timeout"] = self.start_timeout
+        given = {"image": self.image, "files": self.folder, "command": self.command}
+        changes: dict[str, Any] = {name: value for name, value in given.items() if value is not None}
+        changes["env"] = tuple((name, value) for name, value in env.items() if value is not None)
+        changes["start_timeout"] = self.start_timeout or spec.start_timeout
         return spec.model_copy(update=changes)

@@ -13,7 +13,8 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.backends.base import Backend
-from loadbalancer.tasks import Jobs, result_of
+from loadbalancer.fleet.waiting import outcome
+from loadbalancer.tasks import Jobs
 
 PATIENCE = 1.0
 """Seconds after which an edit counts although it is still being written."""
@@ -113,9 +114,7 @@ class Ledger(Generic[P]):
         Raises:
             BackendError: It is strict, and could not be written.
         """
-        editing = self._jobs.start(self._edit(change, strict), "edit of the plan")
-        await asyncio.wait({editing})
-        result_of(editing)
+        await outcome(self._jobs.start(self._edit(change, strict), "edit of the plan"))
 
     async def maintain(self) -> float:
         """Write what is not written yet, or was removed. Return the seconds to the next call."""

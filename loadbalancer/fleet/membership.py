@@ -12,8 +12,10 @@ it. At most one list at a time is sent to each replica.
 
 import random
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from enum import Enum, auto
+
+from loadbalancer.backoff import pause_after
 
 FIRST_PAUSE, LONGEST_PAUSE = 0.05, 2.0
 """Seconds between two attempts to send the list to a replica; doubled with each failure. A replica that
@@ -55,20 +57,8 @@ class Telling:
 
     def as_dict(self) -> dict[str, object]:
         """The body of the request."""
-        return {
-            "version": self.version,
-            "you": self.to.hostname,
-            "members": [
-                {
-                    "hostname": member.hostname,
-                    "number": member.number,
-                    "incarnation": member.incarnation,
-                    "address": member.address,
-                    "state": member.state,
-                }
-                for member in self.members
-            ],
-        }
+        members = [asdict(member) for member in self.members]
+        return {"version": self.version, "you": self.to.hostname, "members": members}
 
 
 class _State(Enum):
@@ -146,9 +136,8 @@ class Membership:
         """
         if (recipient := self._recipient_of(telling)) is None:
             return 0
-        pause = min(FIRST_PAUSE * 2.0 ** min(recipient.failures, 32), LONGEST_PAUSE)
         recipient.failures += 1
-        recipient.again_at = now + pause * (0.5 + 0.5 * self._rng.random())
+        recipient.again_at = now + pause_after(recipient.failures + 1, FIRST_PAUSE, LONGEST_PAUSE, self._rng)
         recipient.state = _State.UNTOLD
         return recipient.failures
 

@@ -42,7 +42,7 @@ class Outliers:
             now: The time in seconds.
         """
         notes = self._notes.setdefault(upstream, deque())
-        notes.append((now, count(upstream)))
+        notes.append((now, Outcomes.of(upstream)))
         while len(notes) > 1 and notes[1][0] <= now - WINDOW:
             notes.popleft()
 
@@ -53,12 +53,7 @@ class Outliers:
     def recent(self, upstream: Upstream) -> Outcomes:
         """The requests of an upstream since the first note within the window."""
         notes = self._notes.get(upstream)
-        return count(upstream) - notes[0][1] if notes else Outcomes()
-
-
-def count(upstream: Upstream) -> Outcomes:
-    """The requests of an upstream, ever."""
-    return Outcomes(upstream.successes, upstream.failures)
+        return Outcomes.of(upstream) - notes[0][1] if notes else Outcomes()
 
 
 def is_outlier(one: Outcomes, others: Sequence[Outcomes]) -> bool:

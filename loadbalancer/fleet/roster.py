@@ -4,7 +4,6 @@ All bounds on N are checked here. The newcomers of an `/add` start before they a
 balancer that is killed meanwhile leaves none of them.
 """
 
-import asyncio
 import random
 from collections.abc import Callable, Collection, Coroutine, Sequence
 from itertools import count, islice
@@ -23,10 +22,11 @@ from loadbalancer.fleet.plan import FleetPlan
 from loadbalancer.fleet.reconciler import Reconciler
 from loadbalancer.fleet.replica import Replica, ReplicaStatus, Standing
 from loadbalancer.fleet.timing import Backoff
+from loadbalancer.fleet.waiting import outcome
 from loadbalancer.pacing import give_way
 from loadbalancer.service.version import Version
 from loadbalancer.surroundings import WallClock
-from loadbalancer.tasks import Jobs, result_of
+from loadbalancer.tasks import Jobs
 
 log = structlog.get_logger("loadbalancer.fleet")
 
@@ -125,9 +125,7 @@ class Roster:
                 log.info("change refused", reason=str(error))
                 raise
 
-        task = self._changes.start(tell_refusal(), name)
-        await asyncio.wait({task})
-        result_of(task)
+        await outcome(self._changes.start(tell_refusal(), name))
 
     async def _add(self, n: int, hostnames: Sequence[str]) -> None:
         board = self._board
@@ -240,7 +238,8 @@ class Roster:
 
     def sized(self, plan: FleetPlan, n: int) -> FleetPlan:
         """Return a plan with n members. Those that join are called `Server-1`, `Server-2` and so on."""
-        more = n - self._board.size
+        if not (more := n - self._board.size):
+            return plan
         taken = {replica.hostname.lower() for replica in self._board.replicas}
         names = (name for number in count(1) if (name := f"{self._prefix}-{number}").lower() not in taken)
         return self._grown(plan, [*islice(names, more)]) if more > 0 else self._shrunk(plan, -more)

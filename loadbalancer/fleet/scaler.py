@@ -16,7 +16,7 @@ from typing import Protocol
 from loadbalancer.fleet.board import Board
 from loadbalancer.fleet.roster import Roster
 from loadbalancer.fleet.scaling import Decision, Sample, Sizer
-from loadbalancer.fleet.state import ScalingState
+from loadbalancer.fleet.state import ScalingState, written
 from loadbalancer.surroundings import WallClock, date_of
 
 TICK = 0.1
@@ -105,7 +105,7 @@ class Scaler:
             wanted=n,
             had=len(self._board.publication.snapshot.upstreams),
             reason=self._reason,
-            since=self._since.strftime("%Y-%m-%dT%H:%M:%SZ") if self._since else None,
+            since=written(self._since) if self._since else None,
         )
 
     async def step(self) -> float:

@@ -21,6 +21,8 @@ the old one:
 import math
 from dataclasses import dataclass
 
+from loadbalancer.routing.upstream import Upstream
+
 MIN_SAMPLE = 20
 """Requests that one side must have had before its failure rate counts."""
 
@@ -39,6 +41,11 @@ class Outcomes:
 
     answers: int = 0
     failures: int = 0
+
+    @classmethod
+    def of(cls, upstream: Upstream) -> "Outcomes":
+        """The requests of an upstream, ever."""
+        return cls(upstream.successes, upstream.failures)
 
     @property
     def total(self) -> int:

@@ -50,7 +50,7 @@ class VersionTraffic:
         seen = self._seen = self._seen or {}
         if not self._both_serve:
             for known, one in seen.items():
-                one.before = _count(known)
+                one.before = Outcomes.of(known)
         current = set()
         for replica in replicas:
             if (upstream := replica.upstream) is None:
@@ -59,11 +59,11 @@ class VersionTraffic:
             self._both_serve |= replica.version.number == self._new
             if upstream not in seen:
                 # At the first call, earlier requests of an upstream do not count.
-                seen[upstream] = _Seen(replica.version.number, _count(upstream) if first else Outcomes())
+                seen[upstream] = _Seen(replica.version.number, Outcomes.of(upstream) if first else Outcomes())
         for upstream in [one for one in seen if one not in current and not one.busy]:
             ended = seen.pop(upstream)
             if ended.version in self._ended:
-                self._ended[ended.version] += _count(upstream) - ended.before
+                self._ended[ended.version] += Outcomes.of(upstream) - ended.before
             if ended.version == self._old:
                 self._before += ended.before
 
@@ -76,12 +76,8 @@ class VersionTraffic:
         before = self._before
         for upstream, one in (self._seen or {}).items():
             if one.version in totals:
-                totals[one.version] += _count(upstream) - one.before
+                totals[one.version] += Outcomes.of(upstream) - one.before
             if one.version == self._old:
                 before += one.before
         old = totals[self._old]
         return (old if old.total >= MIN_SAMPLE else old + before), totals[self._new]
-
-
-def _count(upstream: Upstream) -> Outcomes:
-    return Outcomes(upstream.successes, upstream.failures)

@@ -2,9 +2,11 @@
 
 import asyncio
 from collections.abc import Coroutine
-from typing import Any
+from typing import Any, TypeVar
 
 from loadbalancer.tasks import result_of, start
+
+T = TypeVar("T")
 
 
 class Interruption:
@@ -18,6 +20,12 @@ class Interruption:
         """Interrupt once."""
         order, self.order = self.order, asyncio.get_running_loop().create_future()
         order.set_result(None)
+
+
+async def outcome(task: "asyncio.Task[T]") -> T:
+    """Return the result of a task, which goes on if the caller is cancelled."""
+    await asyncio.wait({task})
+    return result_of(task)
 
 
 async def first_of(

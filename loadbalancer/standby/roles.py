@@ -6,8 +6,8 @@ stands in for it while that one cannot be reached.
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Coroutine, Mapping
-from typing import Any, Protocol
+from collections.abc import Callable, Collection, Mapping
+from typing import Protocol
 
 import structlog
 from hypercorn.typing import ASGIFramework, ASGIReceiveCallable, ASGISendCallable, Scope
@@ -15,7 +15,7 @@ from hypercorn.typing import ASGIFramework, ASGIReceiveCallable, ASGISendCallabl
 from loadbalancer.errors import BackendError, DeposedError, EngineAwayError
 from loadbalancer.fleet.backends.claim import Claim, Holder
 from loadbalancer.fleet.backends.engine import Fence, engine_call
-from loadbalancer.fleet.waiting import Interruption, first_of
+from loadbalancer.fleet.waiting import Interruption, first_of, outcome
 from loadbalancer.proxy.directory import Directory, Served
 from loadbalancer.publication import Publication
 from loadbalancer.standby.election import Election, Role
@@ -23,7 +23,7 @@ from loadbalancer.standby.link import Link
 from loadbalancer.standby.lookout import EngineLookout
 from loadbalancer.standby.peers import Peers
 from loadbalancer.standby.relay import Relay
-from loadbalancer.tasks import Jobs, Service, result_of
+from loadbalancer.tasks import Jobs, Service
 
 STEP = 0.25
 """Maximum seconds between two steps of the election."""
@@ -112,6 +112,7 @@ class Roles:
         self._news = asyncio.Event()
         """Set when the election has to take a step at once."""
         self._beginnings = Jobs(BackendError)
+        """Steps of a takeover, which outlast their callers: replicas must belong to somebody."""
         self._endings = Jobs()
         self._services = [
             Service(self._elect, "election"),
@@ -261,7 +262,7 @@ class Roles:
             before = self._election.role, self._election.holder
             take = self._election.step(self._clock())
             if take is not None:
-                await self._complete(self._take(take.former), "capture of the claim")
+                await outcome(self._beginnings.start(self._take(take.former), "capture of the claim"))
             self._notice(before)
 
     async def _take(self, former: Holder | None) -> None:
@@ -271,12 +272,6 @@ class Roles:
         if won and former is not None:
             log.warning("taking over", former=str(former))
         self._news.set()
-
-    async def _complete(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        """Do a step of a takeover even if the caller is cancelled: replicas must belong to somebody."""
-        step = self._beginnings.start(work, name)
-        await asyncio.wait({step})
-        result_of(step)
 
     def _notice(self, before: tuple[Role, Holder | None]) -> None:
         if before != (self._election.role, self._election.holder):
@@ -317,7 +312,7 @@ class Roles:
         Raises:
             BackendError: The replicas can be neither adopted nor started.
         """
-        await self._complete(self._begin_term(), "begin of the term")
+        await outcome(self._beginnings.start(self._begin_term(), "begin of the term"))
 
     async def _begin_term(self) -> None:
         known = self._directory.addresses()

@@ -49,7 +49,8 @@ class Opened(DockerBackend):
 @asynccontextmanager
 async def opened(fleet: str, token: FleetToken | None = None) -> AsyncIterator[Opened]:
     """Open the backend of a fleet, and close it after the block. It waits long for the last output."""
-    backend = Opened(fleet=fleet, in_container=False, token=token)
+    backend = Opened(fleet=fleet, in_container=False)
+    backend.token = token
     backend.fleet, backend._numbers, backend._versions = fleet, itertools.count(1), {}
     with mock.patch.object(deaths, "LAST_WORDS_WITHIN", PATIENCE):
         await backend.open()

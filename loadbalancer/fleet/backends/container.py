@@ -8,6 +8,7 @@ from loadbalancer import __version__
 from loadbalancer.fleet.backends.base import Instance, ReplicaSpec
 from loadbalancer.fleet.backends.facts import facts_of, fill_in
 from loadbalancer.fleet.backends.network import ReplicaNetwork
+from loadbalancer.fleet.names import lowest_free
 from loadbalancer.fleet.token import FleetToken
 from loadbalancer.service.version import ServiceSpec, Version
 
@@ -90,11 +91,6 @@ def _host_config(service: ServiceSpec, network: ReplicaNetwork) -> dict[str, Any
     return config
 
 
-def replica_of(details: dict[str, Any]) -> ReplicaSpec | None:
-    """Read from its labels which replica a container is; None if the labels are invalid."""
-    return replica_in(labels_of(details))
-
-
 def replica_in(labels: dict[str, str]) -> ReplicaSpec | None:
     """Read from labels which replica something is; None if they are invalid."""
     hostname, number = labels.get(LABEL_HOSTNAME, ""), labels.get(LABEL_NUMBER, "")
@@ -153,8 +149,7 @@ def versions_of(containers: Iterable[dict[str, Any]]) -> dict[str, Version]:
     for details in silent:
         image_id = details["Image"]
         if image_id not in by_image:
-            taken = {version.number for version in by_image.values()}
-            number = next(number for number in range(1, len(taken) + 2) if number not in taken)
+            number = lowest_free({version.number for version in by_image.values()})
             by_image[image_id] = Version(number=number, spec=_spec_of(details), image_id=image_id)
         found[details["Id"]] = by_image[image_id]
     return found

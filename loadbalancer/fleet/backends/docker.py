@@ -26,7 +26,7 @@ from loadbalancer.fleet.backends.container import (
     configuration,
     environment_of,
     labels_of,
-    replica_of,
+    replica_in,
     versions_of,
 )
 from loadbalancer.fleet.backends.container_names import FORMER, NEXT, names_for, rank
@@ -53,7 +53,6 @@ from loadbalancer.fleet.backends.ourselves import OwnContainer
 from loadbalancer.fleet.backends.processes import are_stopped
 from loadbalancer.fleet.backends.refusals import explain
 from loadbalancer.fleet.backends.volumes import ProjectVolumes
-from loadbalancer.fleet.token import FleetToken
 from loadbalancer.service.version import ServiceSpec
 from loadbalancer.surroundings import new_token
 from loadbalancer.tasks import Jobs
@@ -77,7 +76,6 @@ class DockerBackend(Backend):
     Args:
         fleet: Name of the fleet, in the labels of its containers.
         in_container: Whether the load balancer itself runs in a container of the engine.
-        token: The token of the fleet; None: the replicas are not told of each other.
         fence: Is called before each change; None: there is no other load balancer.
         end: Ends the load balancer with a reason, because only its next start reaches the engine again.
     """
@@ -87,12 +85,10 @@ class DockerBackend(Backend):
         *,
         fleet: str,
         in_container: bool,
-        token: FleetToken | None = None,
         fence: engine.Fence | None = None,
         end: Callable[[str], None] = lambda reason: None,
     ) -> None:
         self._fence = fence
-        self._token = token
         self._fleet = fleet
         self._in_container = in_container
         self._docker: Docker
@@ -136,7 +132,7 @@ class DockerBackend(Backend):
         self._image_loader = ImageLoader(self._docker, self._fleet)
         self._log_default = LogDefault(self._docker, self._fleet, self._contact)
         self._deaths = DeathWatch(
-            self._docker, f"{LABEL}={self._fleet}", self._contact, heeds_health=lambda: self._token is None
+            self._docker, f"{LABEL}={self._fleet}", self._contact, heeds_health=lambda: self.token is None
         )
         project = labels_of(ours).get(compose.PROJECT, "") if ours else ""
         earlier = await self._memory.read_earlier() if project else ""
@@ -155,10 +151,6 @@ class DockerBackend(Backend):
             else:
                 await used.remove(self._docker, f"{LABEL}={self._fleet}")
         await self._docker.close()
-
-    def configure(self, token: FleetToken | None, grace: float) -> None:
-        """Give another token to those that start."""
-        self._token = token
 
     def check_name(self, hostname: str) -> None:
         """Refuse a hostname that cannot be the name of a container."""
@@ -190,14 +182,14 @@ class DockerBackend(Backend):
         """Find the containers of an earlier run, and remove those that are no replicas."""
         self._deaths.begin()
         containers = await self._containers()
-        if self._token is not None:
-            self._token.adopt_newest((str(one["Created"]), environment_of(one)) for one in containers)
+        if self.token is not None:
+            self.token.adopt_newest((str(one["Created"]), environment_of(one)) for one in containers)
         versions = versions_of(containers)
         healthy = {one["Image"] for one in containers if health_of(one).status == HEALTHY}
         instances: list[tuple[int, Instance]] = []
         for details in containers:
             await self._volumes.binds(versions[details["Id"]].spec)  # while a container shows which it uses
-            spec = replica_of(details)
+            spec = replica_in(labels_of(details))
             if spec is None:
                 if details["State"]["Running"]:
                     self._commands.start(self._end_command(details), "end of a former command")
@@ -375,7 +367,7 @@ class DockerBackend(Backend):
     async def _create(self, instance: Instance, start: str) -> DockerContainer:
         """Create a container, with the hostname as its name unless another one has that."""
         spec, version = instance.spec, instance.version
-        config = configuration(spec, version, self._fleet, await self._network(version.spec), self._token)
+        config = configuration(spec, version, self._fleet, await self._network(version.spec), self.token)
         config["Labels"][LABEL_START] = start
         config["HostConfig"]["Binds"] = await self._volumes.binds(version.spec)
         if spec == BEFORE:

@@ -31,7 +31,6 @@ from loadbalancer.fleet.backends.reasons import exited
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.heartbeat import Heartbeat
 from loadbalancer.fleet.http2_heartbeat import VersionProber
-from loadbalancer.fleet.token import FleetToken
 from loadbalancer.proxy.accounting import Accounting
 from loadbalancer.proxy.directory import Directory
 from loadbalancer.shutdown import Shutdown
@@ -49,9 +48,6 @@ class Backend(FakeBackend):
     def __init__(self, world: "World", service: str) -> None:
         super().__init__(engine=world.engines[service])
         self._world, self._service = world, service
-
-    def configure(self, token: FleetToken | None, grace: float) -> None:
-        self.token, self.grace = token, grace
 
     async def start(self, instance: Instance) -> None:
         if instance.spec == BEFORE:

@@ -46,7 +46,6 @@ from loadbalancer.fleet.backends.swarm.tasks import (
     container_of,
     is_leaving,
 )
-from loadbalancer.fleet.token import FleetToken
 from loadbalancer.service.version import ServiceSpec
 from loadbalancer.surroundings import new_token
 from loadbalancer.tasks import Service
@@ -73,24 +72,16 @@ class SwarmBackend(Backend):
         fleet: Name of the fleet, in the labels of its services.
         in_container: Whether the load balancer itself runs in a container of the engine.
         grace: Seconds between SIGTERM and SIGKILL. A service has to be told at its start.
-        token: The fleet's token; None: the replicas are not told of each other.
         fence: Is called before each change; None: there is no other load balancer.
     """
 
     def __init__(
-        self,
-        *,
-        fleet: str,
-        in_container: bool,
-        grace: float,
-        token: FleetToken | None = None,
-        fence: engine.Fence | None = None,
+        self, *, fleet: str, in_container: bool, grace: float, fence: engine.Fence | None = None
     ) -> None:
         self._fence = fence
         self._fleet = fleet
         self._in_container = in_container
-        self._grace = grace
-        self._token = token
+        self.grace = grace
         self._leftovers = Leftovers(self._remove_start)
         self._instances: dict[Instance, Home] = {}
         self._coming: list[str] = []
@@ -139,10 +130,6 @@ class SwarmBackend(Backend):
         await self._tasks.close()
         await self._docker.close()
 
-    def configure(self, token: FleetToken | None, grace: float) -> None:
-        """Give another token and grace to those that start."""
-        self._token, self._grace = token, grace
-
     def check_name(self, hostname: str) -> None:
         """Refuse a hostname that cannot be the name of a service."""
         if len(hostname) > MAX_HOSTNAME or not SERVICE_NAME.fullmatch(hostname):
@@ -159,8 +146,8 @@ class SwarmBackend(Backend):
         services = {one["ID"]: dict(one) for one in listed}
         picture = await self._tasks.look()
         tasks = {task["ServiceID"]: task for task in picture.alive() if container_of(task)}
-        if self._token is not None:
-            self._token.adopt_newest((one["CreatedAt"], environment_of(one)) for one in services.values())
+        if self.token is not None:
+            self.token.adopt_newest((one["CreatedAt"], environment_of(one)) for one in services.values())
         homes, strangers = replicas_of(services.values())
         instances = []
         async with swarm_call("take the replicas over"):
@@ -243,7 +230,7 @@ class SwarmBackend(Backend):
         async with swarm_call("stop a replica"):
             await self._homes.remove(home.service)
         if grace > 0 and not instance.lost.done():
-            async with swarm_call("stop a replica", within=self._grace + ENDS_WITHIN):
+            async with swarm_call("stop a replica", within=self.grace + ENDS_WITHIN):
                 if await self._tasks.until_ended(home.task, grace) == reasons.KILLED:
                     instance.outstayed(grace)
         self._instances.pop(instance, None)
@@ -303,8 +290,8 @@ class SwarmBackend(Backend):
             labels={**labels_for(spec, version, self._fleet), **self._stack(), LABEL_START: start},
             networks=[one.id for one in await self._networks(version.spec)],
             objects=await find_objects(self._docker, version.spec),
-            grace=self._grace,
-            token=self._token,
+            grace=self.grace,
+            token=self.token,
         )
 
     def _choose_node(self, instance: Instance) -> str:

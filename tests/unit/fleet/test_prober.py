@@ -1,4 +1,4 @@
-"""Requests to replicas, by real sockets."""
+"""Heartbeats, by real sockets."""
 
 import asyncio
 
