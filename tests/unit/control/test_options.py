@@ -1,4 +1,8 @@
-"""Each option of a service gets a value that is not its default, and is looked for where it acts."""
+"""Each option of a service gets a value that is not its default, and is looked for where it acts.
+
+A new option of a service needs a row in `OPTIONS` here. Those of the load balancer as a whole
+(`settings.SHARED`) have their table in `tests/integration/test_shared_options.py`.
+"""
 
 import signal
 from operator import attrgetter
@@ -134,7 +138,7 @@ async def parts(world: World) -> SimpleNamespace:
 
 
 def test_the_table_has_every_option() -> None:
-    assert {*OPTIONS, *APART} == {*OWN}
+    assert {*OPTIONS, *APART} == {*OWN}, "each option of a service has a row in OPTIONS of this file"
 
 
 @every_way

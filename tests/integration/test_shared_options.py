@@ -1,0 +1,287 @@
+"""Each option of the load balancer as a whole gets another value than its default, and acts with it.
+
+A new name in `settings.SHARED` needs a row in `ROWS` here. The options of one service have their table in
+`tests/unit/control/test_options.py`.
+"""
+
+import http.client
+import socket
+import ssl
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import pytest
+import trustme
+
+from loadbalancer.settings import SHARED, option_name
+from tests import pebble
+from tests.harness import PATIENCE, LoadBalancer, eventually, free_port, replica, request
+from tests.integration.fake_engine import FakeEngine
+from tests.raw import GET, LAST, connect, read_all, read_until, secure, statuses, talk
+
+SOON = 10.0
+"""Seconds in which a short time-out has to act. The defaults are longer."""
+
+
+class Run:
+    """A load balancer whose one service has a name, and what its options may refer to as `{NAME}`."""
+
+    def __init__(self, folder: Path, options: Mapping[str, Any], stack: ExitStack) -> None:
+        self.folder, self.spare, self._options, self._stack = folder, free_port(), options, stack
+        self.cert, self.authority = folder / "cert.pem", trustme.CA()
+        self.authority.issue_cert("localhost").private_key_and_cert_chain_pem.write_to_path(self.cert)
+        self._env = {"XDG_STATE_HOME": str(folder)}
+        service = f'command = "{replica("odd")}"'
+        if options.get("backend") == "docker":
+            self.engine = stack.enter_context(FakeEngine(folder))
+            self._env["DOCKER_HOST"] = f"unix://{self.engine.path}"
+            service = f"replica-port = {self.engine.replica_port}"
+        self._file = folder / "lb.toml"
+        self._file.write_text(f"[service.shop]\n{service}\nreplicas = 1\nheartbeat-timeout = 5\n")
+        self.lb = self._make()
+        if "acme_email" in options:
+            self.pebble = stack.enter_context(pebble.Pebble(folder, free_port(), self.lb.port))
+        self.start(self.lb, "serving", "replica up")
+
+    def _make(self) -> LoadBalancer:
+        return LoadBalancer("--config", str(self._file), replicas=None, env=self._env)
+
+    def start(self, lb: LoadBalancer | None, *events: str) -> LoadBalancer:
+        """Start a load balancer with the options, and wait for events in its log, whatever its format is."""
+        started = lb or self._make()
+        for name, value in self._options.items():
+            started.add_options(
+                option_name(name), *(() if value is True else [str(value).format_map(vars(self))])
+            )
+        with mock.patch.object(started, "wait_for"):
+            started.start()
+        self._stack.callback(started.kill)
+        eventually(lambda: all(one in str(started.records) for one in events), f"{events} in the log")
+        return started
+
+    def status(self, path: str = "/", body: bytes | None = None, **headers: str) -> int:
+        return self.lb.call("POST" if body else "GET", path, body, headers).status
+
+    def header_at_replica(self, name: str, *before: bytes, sent: bytes = b"") -> str:
+        answer = talk(self.lb, *before, b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n%b\r\n" % sent)
+        return answer.decode().lower().partition(f'["{name}", "')[2].partition('"')[0]
+
+    def by_https(self, trust: ssl.SSLContext, host: str = "localhost") -> http.client.HTTPResponse:
+        with secure(self.lb.port, host, trust) as tls:
+            tls.sendall(f"GET / HTTP/1.1\r\nHost: {host}\r\n\r\n".encode())
+            with http.client.HTTPResponse(tls) as answer:
+                answer.begin()
+                return answer
+
+    def logged(self) -> str:
+        """Send a request, end the load balancer, and return the file of its access log."""
+        self.status("/seen")
+        self.lb.stop()
+        return (self.folder / "access").read_text()
+
+    def posted(self) -> bytes:
+        """Return the target of the first request that comes to the spare port."""
+        with socket.create_server(("127.0.0.1", self.spare)) as server:
+            server.settimeout(PATIENCE)
+            self.lb.call("POST", "/add", {"n": 1})
+            self.status()
+            with server.accept()[0] as connection:
+                return read_until(connection, b"\r\n").split()[1]
+
+
+def by_hand(run: Run) -> http.client.HTTPResponse:
+    trust = ssl.create_default_context()
+    run.authority.configure_trust(trust)
+    return run.by_https(trust)
+
+
+def by_local_root(run: Run, folder: str = "loadbalancer/certificates") -> int:
+    run.lb.wait_for("certificate issued")
+    return run.by_https(ssl.create_default_context(cafile=run.folder / folder / "local/root.crt")).status
+
+
+def by_pebble(run: Run) -> int:
+    run.lb.wait_for("certificate issued", host="example.com")
+    return run.by_https(run.pebble.trust(), "example.com").status
+
+
+def at_other_address(run: Run) -> list[int]:
+    with socket.create_connection(("127.0.0.2", run.lb.port), PATIENCE) as connection:
+        connection.sendall(LAST)
+        return statuses(read_all(connection))
+
+
+def until_closed(run: Run, sent: bytes) -> list[int]:
+    with connect(run.lb, SOON) as connection:
+        connection.sendall(sent)
+        return statuses(read_all(connection))
+
+
+def after_half_close(run: Run) -> list[int]:
+    with connect(run.lb) as connection:
+        connection.sendall(b"GET /slow?seconds=2 HTTP/1.1\r\nHost: x\r\n\r\n")
+        connection.shutdown(socket.SHUT_WR)
+        return statuses(read_all(connection))
+
+
+def of_second_client(run: Run, address: str) -> list[int]:
+    """Return the answer to a client at an address, while one at 127.0.0.1 has a connection."""
+    with connect(run.lb) as first:
+        first.sendall(GET)
+        read_until(first, b"200")
+        with socket.create_connection(("127.0.0.1", run.lb.port), PATIENCE, (address, 0)) as second:
+            second.sendall(LAST)
+            return statuses(read_until(second, b"\r\n"))
+
+
+def second_stands_by(run: Run) -> str:
+    return str(run.start(None).wait_for("standing by")["event"])
+
+
+def n_after_restart(run: Run) -> int:
+    run.lb.call("POST", "/add", {"n": 1})
+    run.lb.stop()
+    run.lb.start()
+    return len(run.lb.members())
+
+
+def left_behind(run: Run) -> list[str]:
+    run.lb.stop()
+    return run.engine.names()
+
+
+def on_standard_output(run: Run) -> bool:
+    run.lb.stop()
+    run.lb.wrap("sh", "-c", f'exec "$0" "$@" > {run.folder}/access')
+    run.lb.start()
+    return "/seen" in run.logged()
+
+
+@dataclass(frozen=True)
+class Row:
+    """One option.
+
+    Args:
+        value: Its value; True: it is a flag. `{NAME}` is an attribute of `Run`.
+        look: Looks at the place where it acts.
+        seen: What that returns with this value, and not without the option.
+        needs: Other options that have to be given with it.
+    """
+
+    value: Any
+    look: Callable[[Run], object]
+    seen: object
+    needs: Mapping[str, Any] = field(default_factory=dict)
+
+
+DOCKER = {"backend": "docker"}
+HTTPS = {"tls_cert": "{cert}", "tls_key": "{cert}"}
+ACME = {
+    "acme_email": "me@example.org",
+    "acme_directory": "{pebble.directory}",
+    "acme_root": "{pebble.root}",
+    "acme_host": "example.com",
+}
+OTLP = {"otlp": "http://127.0.0.1:{spare}"}
+LOG_FILE = {"access_log_file": "{folder}/access"}
+TRUSTED = {"trusted_proxies": "127.0.0.1"}
+TWO_LENGTHS = LAST[:-2] + b"Content-Length: 0\r\n" * 2 + b"\r\n"
+"""Only Hypercorn takes it: see `docs/design/lanes.md`."""
+PROXY = b"PROXY TCP4 192.0.2.7 192.0.2.8 1 2\r\n"
+
+ROWS = {
+    # Where it listens, and how
+    "host": Row("127.0.0.2", at_other_address, [200]),
+    "port": Row("{spare}", lambda run: request(run.spare, "GET", "/").status, 200),
+    "lane": Row("asgi", lambda run: statuses(talk(run.lb, TWO_LENGTHS)), [200]),
+    "workers": Row(2, lambda run: run.lb.wait_for("workers ready")["workers"], 2),
+    # HTTPS
+    **{name: Row(value, lambda run: by_hand(run).status, 200, HTTPS) for name, value in HTTPS.items()},
+    "tls_local": Row(True, by_local_root, 200),
+    "http_port": Row("{spare}", lambda run: request(run.spare, "GET", "/").status, 308, HTTPS),
+    "http3": Row(True, lambda run: by_hand(run).headers.get("Alt-Svc", "")[:3], "h3=", HTTPS),
+    "http3_port": Row(
+        44, lambda run: by_hand(run).headers["Alt-Svc"].split(";")[0], 'h3=":44"', {**HTTPS, "http3": True}
+    ),
+    **{name: Row(value, by_pebble, 200, ACME) for name, value in ACME.items()},
+    "acme_folder": Row("{folder}/own", lambda run: by_local_root(run, "own"), 200, {"tls_local": True}),
+    "acme_profile": Row(
+        "odd",
+        lambda run: "no profile 'odd'" in run.lb.wait_for("certificate not issued")["reason"],
+        True,
+        ACME,
+    ),
+    # The replicas
+    "backend": Row("docker", lambda run: run.engine.names(), ["shop-1"]),
+    "fleet": Row("blue", lambda run: run.engine.names("blue.shop"), ["shop-1"], DOCKER),
+    "standby": Row(True, second_stands_by, "standing by", DOCKER),
+    "on_exit": Row("keep", left_behind, ["shop-1"], DOCKER),
+    "fresh": Row(True, n_after_restart, 1),
+    # Requests
+    "trusted_proxies": Row(
+        "127.0.0.1",
+        lambda run: run.header_at_replica("x-forwarded-proto", sent=b"X-Forwarded-Proto: https\r\n"),
+        "https",
+    ),
+    "proxy_protocol": Row(
+        True, lambda run: run.header_at_replica("x-forwarded-for", PROXY), "192.0.2.7", TRUSTED
+    ),
+    "via": Row("edge", lambda run: run.header_at_replica("via"), "1.1 edge"),
+    "head_timeout": Row(0.2, lambda run: until_closed(run, b"GET / HT"), [408]),
+    "idle_timeout": Row(0.2, lambda run: until_closed(run, GET), [200]),
+    "half_close": Row(True, after_half_close, [200]),
+    "max_head": Row(1024, lambda run: run.status(long="x" * 1024), 431),
+    "max_headers": Row(3, lambda run: run.status(a="1", b="2", c="3"), 431),
+    "max_target": Row(10, lambda run: run.status("/" + "x" * 10), 414),
+    "max_body": Row(10, lambda run: run.status(body=b"x" * 11), 413),
+    "max_connections": Row(1, lambda run: of_second_client(run, "127.0.0.2"), [503]),
+    "max_client_connections": Row(1, lambda run: of_second_client(run, "127.0.0.1"), [503]),
+    # Admin paths
+    "admin_paths": Row("lb", lambda run: run.lb.call("GET", "/rep").json.get("target"), "/rep"),
+    "admin_token": Row("sesame", lambda run: run.status("/lb/replicas"), 401),
+    "admin_listen": Row("127.0.0.1:{spare}", lambda run: request(run.spare, "GET", "/rep").status, 200),
+    # What it tells
+    "webhook": Row("http://127.0.0.1:{spare}/hook", Run.posted, b"/hook"),
+    "otlp": Row(OTLP["otlp"], Run.posted, b"/v1/traces"),
+    "trace_sample": Row(0, lambda run: run.header_at_replica("traceparent").endswith("-01"), False, OTLP),
+    "access_log": Row(True, on_standard_output, True),
+    "access_log_file": Row(LOG_FILE["access_log_file"], lambda run: "/seen" in run.logged(), True),
+    "access_log_format": Row(
+        "combined", lambda run: '"GET /seen HTTP/1.1" 200' in run.logged(), True, LOG_FILE
+    ),
+    "log_level": Row("debug", lambda run: run.lb.wait_for("plan")["level"], "debug"),
+    "log_format": Row("text", lambda run: any("level" in one for one in run.lb.records), False),
+    # A new row goes into its group above.
+}
+
+
+@contextmanager
+def running(folder: Path, options: Mapping[str, Any]) -> Iterator[Run]:
+    if "acme_email" in options and not pebble.INSTALLED:
+        pytest.skip(pebble.REASON)
+    with ExitStack() as stack:
+        yield Run(folder, options, stack)
+
+
+def test_the_table_has_every_option() -> None:
+    assert {*ROWS} == SHARED, "each option of settings.SHARED has a row in ROWS of this file"
+
+
+@pytest.mark.parametrize("name", ROWS)
+def test_each_option_acts(name: str, tmp_path: Path) -> None:
+    row = ROWS[name]
+    with running(tmp_path, {**row.needs, name: row.value}) as run:
+        assert row.look(run) == row.seen
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", [name for name, row in ROWS.items() if name not in row.needs])
+def test_no_row_holds_without_its_option(name: str, tmp_path: Path) -> None:
+    row, seen = ROWS[name], []
+    with running(tmp_path, row.needs) as run, suppress(OSError, AssertionError, AttributeError):
+        seen.append(row.look(run))
+    assert seen != [row.seen]
