@@ -6,12 +6,17 @@ from hypercorn.typing import Scope
 from quart import Quart, Response, request
 from quart_schema import document_response, hide
 
-from loadbalancer.admin.meant import Kept
+from loadbalancer.admin.cross_site import is_change
+from loadbalancer.admin.meant import Kept, meant
 from loadbalancer.admin.responses import success
 from loadbalancer.admin.schemas import ServicesAnswer
+from loadbalancer.configuration import DEFAULT
 from loadbalancer.errors import BadRequestError, LoadBalancerError, StrangerError
 
 PREFIX = "/lb/services/"
+
+_OF_THE_WHOLE = ("/lb/services", "/lb/retired/", "/lb/certificates", "/lb/session")
+"""The beginnings of the paths whose changes mean no service."""
 
 _NAMED = "loadbalancer.service"
 """The extension of ASGI by which a request still shows that its path had the name of a service."""
@@ -68,6 +73,16 @@ def add_service_routes(
     retired: Callable[[], Sequence[str]] = tuple,
 ) -> None:
     """Add `/lb/services` to the admin application; see `Whole`."""
+
+    @app.after_request
+    async def name_the_first(response: Response) -> Response:
+        """Tell which service has changed, if it was taken only because it is the first of several."""
+        name = meant().service.name
+        taken = len(services) > 1 and name != DEFAULT and not names_service()
+        changed = response.status_code < 300 and is_change(request.method, request.path)
+        if taken and changed and not request.path.startswith(_OF_THE_WHOLE):
+            response.headers["X-Service"] = name
+        return response
 
     @app.get("/lb/services")
     @document_response(ServicesAnswer)

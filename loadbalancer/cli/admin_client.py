@@ -18,6 +18,7 @@ from yarl import URL
 
 from loadbalancer.hostnames import is_loopback
 from loadbalancer.settings import state_folder
+from loadbalancer.telemetry.printable import printable
 
 CONNECT_TIMEOUT = 5.0
 """Maximum seconds to connect. The answer has no time limit, because containers may start slowly."""
@@ -26,7 +27,7 @@ INSECURE = "loadbalancer.insecure"
 """The key by which the context of a command says that any certificate is accepted."""
 
 WARNED = "loadbalancer.warned"
-"""The key by which it says that its user has been warned of plain HTTP."""
+"""The key by which it has the warnings that its user has got."""
 
 SERVICES = "/lb/services/"
 
@@ -195,6 +196,7 @@ class AdminConnection:
             async with self._session.request(
                 method, self._base + path, allow_redirects=False, ssl=self._trust, **options
             ) as answer:
+                _warn_of_first_service(answer.headers.get("X-Service"))
                 yield answer
         except (aiohttp.InvalidURL, aiohttp.NonHttpUrlClientError, UnicodeError):  # UnicodeError: of the host
             raise CommandError(f"{_shown(url)} is not an HTTP URL such as http://127.0.0.1:5000") from None
@@ -208,19 +210,30 @@ class AdminConnection:
 
 
 def _warn_of_plain_http(url: str) -> None:
-    """Say once for a command that its token is about to leave this machine unencrypted."""
+    """Say that the token is about to leave this machine unencrypted."""
     try:
         scheme, host = URL(url).scheme, URL(url).host
     except ValueError:
         return  # The request says what is wrong with it.
-    command = click.get_current_context(silent=True)
-    if scheme == "http" and host and not is_loopback(host) and command and not command.meta.get(WARNED):
-        command.meta[WARNED] = True
-        click.echo(
-            f"warning: the admin token travels to {host} without HTTPS, and whoever reads it on the way can "
-            "start programs there: see `loadbalancer help https`, or use a tunnel (ssh -L)",
-            err=True,
+    if scheme == "http" and host and not is_loopback(host):
+        _warn_once(
+            f"the admin token travels to {host} without HTTPS, and whoever reads it on the way can "
+            "start programs there: see `loadbalancer help https`, or use a tunnel (ssh -L)"
         )
+
+
+def _warn_of_first_service(name: str | None) -> None:
+    """Say which service a change has gone to that named none, although there are several."""
+    if name:
+        name = printable(name)
+        _warn_once(f"no service is named, so this goes to the first one, {name}: say --service {name}")
+
+
+def _warn_once(warning: str) -> None:
+    command = click.get_current_context(silent=True)
+    if command is not None and warning not in (given := command.meta.setdefault(WARNED, set())):
+        given.add(warning)
+        click.echo(f"warning: {warning}", err=True)
 
 
 def _trust(url: str) -> ssl.SSLContext | bool:

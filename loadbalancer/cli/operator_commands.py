@@ -64,7 +64,7 @@ def _of_service(command: Command) -> Command:
     def with_service(*args: Any, url: str, service: str | None, **rest: Any) -> Any:
         return command(*args, url=url if service is None else admin_client.of_service(url, service), **rest)
 
-    help_text = "Name of the service, if there are several; default: the one without a name."
+    help_text = "Name of the service, if there are several; default: the one without a name, else the first."
     return _with_url(click.option("--service", metavar="NAME", help=help_text)(with_service))
 
 

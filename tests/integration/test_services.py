@@ -353,3 +353,14 @@ def test_other_weights_and_no_replicas_reach_the_workers(tmp_path: Path) -> None
         eventually(lambda: all(b"Server-1" in lb.call("GET", "/home").body for _ in range(10)), "weighted")
         assert apply(lb, f"{text}replicas = 0")[0] == 0
         eventually(lambda: lb.call("GET", "/home").status == 503, "no request goes to their ports")
+
+
+def test_a_command_that_changes_the_first_of_several_services_says_so_once(tmp_path: Path) -> None:
+    (file := tmp_path / "lb.toml").write_text(THREE)
+    with LoadBalancer("--config", str(file), replicas=None) as lb:
+        lb.wait_for("replica up", 3)
+        env = {"LB_URL": f"http://127.0.0.1:{lb.port}"}
+        warning = "warning: no service is named, so this goes to the first one, api: say --service api\n"
+        assert loadbalancer("restart", env=env).stderr == warning
+        assert loadbalancer("deploy", "--bake", "0", env=env).stderr.startswith(warning)
+        assert loadbalancer("restart", "--service", "api", env=env).stderr == ""

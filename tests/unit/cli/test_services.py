@@ -71,6 +71,14 @@ def test_variables_describe_services_too(tmp_path: Path) -> None:
     assert [services[name].settings.max_replicas for name in ("api", "api-v2")] == [8, 7]
 
 
+def test_variables_precede_the_file_also_for_the_address(tmp_path: Path) -> None:
+    variables = {"HOST": "other.example", "PATH": "/v2", "STRIP_PATH": "false", "REPLICAS": "2"}
+    _, api = read(
+        tmp_path, TWO, **{f"LB_SERVICE_API_{key}": text for key, text in variables.items()}
+    ).services
+    assert (api.addresses, api.strip_path, api.settings.replicas) == ([("other.example", "/v2")], False, 2)
+
+
 @pytest.mark.parametrize(
     ("text", "reason"),
     [

@@ -102,6 +102,17 @@ async def test_while_no_replica_can_start_n_stays() -> None:
 
 
 @scenario
+async def test_a_removal_by_hand_keeps_the_others_for_a_whole_window() -> None:
+    async with running(FakeBackend(), replicas=4, capacity=10, scaling=AWAKE, demand=Load(3)) as (fleet, _):
+        await pass_time(50)
+        await fleet.remove(1)
+        await pass_time(50)
+        assert fleet.size == 3
+        await pass_time(15)
+        assert fleet.size == 1
+
+
+@scenario
 async def test_changes_by_hand_hold_within_the_bounds() -> None:
     load = Load(3)
     async with running(FakeBackend(), replicas=1, capacity=10, scaling=AWAKE, demand=load) as (fleet, _):

@@ -1,0 +1,92 @@
+"""Each word of a command reaches the request that the command sends, and the answer reaches the user."""
+
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import pytest
+
+from loadbalancer.cli import admin_client
+from tests.harness import loadbalancer
+from tests.unit.test_deploy_command import state
+
+URL = "http://127.0.0.1:1"
+
+ANSWER = {
+    **state("done", 3),
+    "N": 3,
+    "replicas": ["a b"],
+    "versions": [],
+    "changes": ["api: image"],
+    "after_restart": ["port", "via"],
+    "failures": [],
+    "deploying": [],
+}
+"""It fits every request."""
+
+DEPLOY = (
+    "--command 'run it' -e A=1 --before migrate --before-timeout 2 --start-timeout 3 --batch 4 --canary 5"
+)
+
+OF_A_SERVICE: dict[str, tuple[str, Any]] = {
+    "rep": ("GET /rep", None),
+    "add 2 a": ("POST /add", {"n": 2, "hostnames": ("a",)}),
+    "rm 2 a": ("DELETE /rm", {"n": 2, "hostnames": ("a",)}),
+    "rm a b": ("DELETE /rm", {"n": 2, "hostnames": ("a", "b")}),
+    "scale 5": ("POST /add", {"n": 2}),
+    "scale 0": ("DELETE /rm", {"n": 3}),
+    "scale 3": ("GET /rep", None),
+    "restart": ("POST /replicas/a%20b/restart", None),
+    "restart c": ("POST /replicas/c/restart", None),
+    "deploy": ("POST /deploy", {}),
+    "deploy shop:2 --bake 0": ("POST /deploy", {"image": "shop:2", "bake": 0}),
+    "deploy --wait --image shop:2": ("POST /deploy", {"image": "shop:2"}),
+    f"deploy {DEPLOY}": (
+        "POST /deploy",
+        {"command": "run it", "env": {"A": "1"}, "before": "migrate"}
+        | {"before_timeout": 2, "start_timeout": 3, "batch": 4, "canary": 5},
+    ),
+    "deploy --status": ("GET /deploy", None),
+    "rollback": ("DELETE /deploy", None),
+    "rollback 4": ("DELETE /deploy?version=4", None),
+    "versions": ("GET /versions", None),
+    "pause --seconds 7": ("POST /pause", {"seconds": 7}),
+    "resume": ("POST /resume", None),
+}
+"""For each command: its last request, below `/lb`, and the body."""
+
+
+@pytest.fixture
+def call() -> Iterator[mock.Mock]:
+    with mock.patch.object(admin_client, "call", return_value=ANSWER) as called:
+        yield called
+
+
+def last_request(call: mock.Mock, command: str) -> tuple[str, str, Any]:
+    done = loadbalancer(*shlex.split(command), "--url", URL, "--token", "sesame")
+    assert done.returncode == 0, done.stderr
+    url, method, path, token, *body = call.call_args.args
+    assert token == "sesame"
+    return url, f"{method} {path.removeprefix('/lb')}", body[0] if body else None
+
+
+@pytest.mark.parametrize("command", OF_A_SERVICE)
+def test_a_command_sends_its_words_to_its_service(call: mock.Mock, command: str) -> None:
+    assert last_request(call, command) == (URL, *OF_A_SERVICE[command])
+    call.reset_mock()
+    assert last_request(call, f"{command} --service api")[1:] == OF_A_SERVICE[command]
+    assert {one.args[0] for one in call.call_args_list} == {f"{URL}/lb/services/api"}
+
+
+def test_scale_takes_the_service_before_its_number(call: mock.Mock) -> None:
+    assert last_request(call, "scale api=4")[1:] == ("POST /add", {"n": 1})
+    assert {one.args[0] for one in call.call_args_list} == {f"{URL}/lb/services/api"}
+
+
+def test_apply_sends_the_file_and_tells_what_counts_now_and_later(call: mock.Mock, tmp_path: Path) -> None:
+    (file := tmp_path / "lb.toml").write_text("port = 1")
+    assert last_request(call, f"apply {file}") == (URL, "PUT /services", {"port": 1})
+    assert last_request(call, f"apply {file} --check") == (URL, "PUT /services?check=true", {"port": 1})
+    assert loadbalancer("apply", str(file)).stdout == "api: image\nafter a restart: port, via\n"
