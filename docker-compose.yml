@@ -11,6 +11,7 @@ services:
       # The port is published on this machine only, because every client that reaches /add and /rm can start and stop
       # containers. To serve other machines: LB_PUBLISH=0.0.0.0:80 LB_ADMIN_TOKEN=... docker compose up
       - ${LB_PUBLISH:-127.0.0.1:5000}:5000
+      - ${LB_PUBLISH:-127.0.0.1:5000}:5000/udp # for LB_HTTP3; LB_HTTP3_PORT then names the published port
     environment:
       # The options of `loadbalancer serve`, from your shell or from a file `.env`.
       LB_FLEET: ${COMPOSE_PROJECT_NAME}

@@ -8,6 +8,7 @@ The modules, in reading order:
 - `configuration`: its own options, and its services with their addresses. Pure.
 - `publication`: the current snapshot, the news of the next, and pauses, from the fleet or a follower.
 - `listening`: the port for clients, opened first: during the start their connections wait in the kernel.
+- `udp`: the same port for clients with HTTP/3.
 - `serving`: serves clients on the port, by one lane or the other, until told to stop.
 - `inner_server`: serves the admin application behind the lane, and what standbys ask for.
 - `shutdown`: the end that signals ask for, and the limits that it sets to work that is under way.

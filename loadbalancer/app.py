@@ -11,6 +11,7 @@ import os
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager
 from functools import partial
+from importlib.util import find_spec
 from pathlib import Path
 from urllib.parse import quote
 
@@ -56,6 +57,7 @@ from loadbalancer.surroundings import new_rng, new_token
 from loadbalancer.telemetry.log_stream import standard_error
 from loadbalancer.telemetry.logs import configure as configure_logs
 from loadbalancer.tls import Certificate, CertificateError
+from loadbalancer.udp import UdpPort
 
 log = structlog.get_logger("loadbalancer")
 
@@ -107,7 +109,7 @@ async def _run(configuration: Configuration, port: Port, shutdown: Shutdown) -> 
     """Serve until told to stop, and close everything.
 
     Raises:
-        CannotListenError: Another program has the port for plain HTTP, or that of `--admin-listen`.
+        CannotListenError: Another program has one of the further ports, or `--http3` lacks its library.
         CertificateError: The certificate cannot be used.
         LogFileError: The file of the access log cannot be opened.
         BackendError: No replica can be started, or some could not be stopped.
@@ -116,6 +118,7 @@ async def _run(configuration: Configuration, port: Port, shutdown: Shutdown) -> 
     basis = Basis(configuration, settings, Directory((), rng), shutdown, rng)
     # Signals that came during the start are obeyed as soon as this function waits.
     async with AsyncExitStack() as stack:
+        udp = stack.enter_context(_udp_port(settings, port))
         await basis.open()
         stack.push_async_callback(basis.close)
         certificates = basis.certificates = await stack.enter_async_context(
@@ -134,9 +137,27 @@ async def _run(configuration: Configuration, port: Port, shutdown: Shutdown) -> 
             _remember(configuration)
             _tell_serving(settings)
             async with renewing(settings, certificates):
-                await front.serve(port.listeners, port.claim, shutdown, apart)
+                await front.serve(port.listeners, port.claim, shutdown, apart, udp)
     if shutdown.reason:
         raise BackendError(shutdown.reason)
+
+
+@contextmanager
+def _udp_port(settings: Settings, port: Port) -> Iterator[UdpPort | None]:
+    """Open the port of `--http3`. With workers, only see that they can: a socket here would get datagrams."""
+    if settings.http3 and find_spec("aioquic") is None:
+        raise CannotListenError(
+            "--http3: the library aioquic is missing: install the load balancer with its extra http3, "
+            'as in pip install ".[http3]"'
+        )
+    if not settings.http3:
+        yield None
+    elif settings.workers > 1:
+        UdpPort(port.listeners[0], shared=True).close()
+        yield None
+    else:
+        with closing(UdpPort(port.listeners[0], shared=False)) as udp:
+            yield udp
 
 
 @asynccontextmanager

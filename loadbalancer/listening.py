@@ -107,12 +107,13 @@ def open_port(host: str, port: int, workers: int, option: str = "--port") -> Ite
             opened = Port(listeners, held, served=held is not None and _is_served(address, held))
             opened.listen()
         except OSError as error:
-            why = f"{error.strerror}{_remedy(error, option)}"
+            why = f"{error.strerror}{remedy(error, option)}"
             raise CannotListenError(f"cannot listen on {authority(host, port)}: {why}") from error
         yield opened
 
 
-def _remedy(error: OSError, option: str) -> str:
+def remedy(error: OSError, option: str) -> str:
+    """Return what helps against an error of binding the port that an option names, to end a sentence."""
     if error.errno == errno.EADDRINUSE:
         return f"; {option} names another"
     if error.errno == errno.EACCES:

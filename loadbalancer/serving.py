@@ -7,8 +7,8 @@ private Unix socket. With `--admin-listen`, only one more lane in this process l
 import asyncio
 import socket
 import tempfile
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -26,8 +26,10 @@ from loadbalancer.proxy.records import Records
 from loadbalancer.proxy.service import Services
 from loadbalancer.settings import Settings
 from loadbalancer.shutdown import Shutdown
+from loadbalancer.surroundings import new_token
 from loadbalancer.tasks import Service
 from loadbalancer.tls import Certificate
+from loadbalancer.udp import UdpPort
 from loadbalancer.workers.handle import WorkerContext
 from loadbalancer.workers.succession import announce, name_of
 from loadbalancer.workers.supervisor import Supervisor, supervise
@@ -64,6 +66,7 @@ class Front:
         claim: socket.socket | None,
         shutdown: Shutdown,
         apart: socket.socket | None = None,
+        udp: UdpPort | None = None,
     ) -> None:
         """Serve until told to stop; then wait for the requests in flight, within the time limit of a drain.
 
@@ -72,10 +75,11 @@ class Front:
             claim: The claim to serve the port with workers; None without workers.
             shutdown: Tells when to stop, and when to hurry.
             apart: The listening socket of `--admin-listen`; None: the others have the admin paths.
+            udp: The port for HTTP/3; None: there is none, or each worker opens it.
         """
         async with self._admin_socket(shutdown) as admin, self._admin_apart(apart, admin, shutdown):
             if claim is None:
-                await self._serve_here(listeners[0], admin, shutdown)
+                await self._serve_here(listeners[0], udp, admin, shutdown)
             else:
                 await self._serve_by_workers(listeners, claim, admin, shutdown)
 
@@ -100,14 +104,29 @@ class Front:
             yield
             await asyncio.wait({draining})
 
-    async def _serve_here(self, listener: socket.socket, admin: str, shutdown: Shutdown) -> None:
+    async def _serve_here(
+        self, listener: socket.socket, udp: UdpPort | None, admin: str, shutdown: Shutdown
+    ) -> None:
         async with FastLane(self._services(), self.settings, self._accounting(), admin) as lane:
             self.directory.on_change.append(lambda: lane.serve(self._services()))
             connection = HypercornConnection if self.settings.lane == "asgi" else ClientConnection
             await lane.listen(listener, self.certificate.context if self.certificate else None, connection)
-            await shutdown.asked.wait()
-            self._stopping()
-            await shutdown.unless_hurried(lane.drain(self.settings.drain_timeout))
+            with self._http3(lane, udp):
+                await shutdown.asked.wait()
+                self._stopping()
+                await shutdown.unless_hurried(lane.drain(self.settings.drain_timeout))
+
+    @contextmanager
+    def _http3(self, lane: FastLane, udp: UdpPort | None) -> Iterator[None]:
+        """Serve HTTP/3 as well, if there is a port for it."""
+        if udp is None or self.certificate is None:
+            yield
+            return
+        from loadbalancer.proxy.fast.http3.endpoint import Endpoint  # Its library is an extra.
+
+        endpoint = Endpoint(lane, udp, self.certificate, new_token(), mark=b"")
+        with closing(endpoint), udp.delivering(endpoint.receive):
+            yield
 
     async def _serve_by_workers(
         self, listeners: Sequence[socket.socket], claim: socket.socket, admin: str, shutdown: Shutdown

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import IO, Self
+from typing import IO, Any, Self
 
 from loadbalancer.private_files import denied
 
@@ -76,6 +76,24 @@ class ServerContext(ssl.SSLContext):
     """The hosts that clients may ask for on such a connection; None: all."""
     validation: ssl.SSLContext | None = None
     """The context for an authority that looks for a proof (RFC 8737); None: none does."""
+    pair: KeyPair
+    """Its certificate and key."""
+    _read: tuple[list[Any], Any] | None = None
+
+    def read(self) -> tuple[list[Any], Any]:
+        """Return the certificates and the key as objects of `cryptography`, for the TLS of QUIC.
+
+        Raises:
+            ValueError: That library is stricter than OpenSSL, and cannot read them.
+        """
+        if self._read is None:
+            from cryptography import x509
+            from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+            # OpenSSL has checked the key. To do it again takes up to half a second.
+            key = load_pem_private_key(self.pair.key, None, unsafe_skip_rsa_key_validation=True)
+            self._read = x509.load_pem_x509_certificates(self.pair.cert), key
+        return self._read
 
 
 class Certificate:
@@ -108,6 +126,10 @@ class Certificate:
     def pairs(self) -> Sequence[KeyPair]:
         """The pairs in use: the last valid ones."""
         return self._pairs
+
+    def context_for(self, name: str) -> ServerContext | None:
+        """Return the context for a client that asks for a host, or for none; None: refuse it."""
+        return self._choose(name)
 
     async def follow(self) -> None:
         """Take up the certificates that come by themselves, until cancelled. This class has none."""
@@ -156,6 +178,7 @@ def new_context(pair: KeyPair, protocols: Sequence[str] = PROTOCOLS) -> ServerCo
         CertificateError: The pair cannot be used.
     """
     context = ServerContext(ssl.PROTOCOL_TLS_SERVER)
+    context.pair = pair
     if log_of_keys := os.environ.get("SSLKEYLOGFILE"):
         context.keylog_filename = log_of_keys  # as `ssl.create_default_context` does
     context.minimum_version = ssl.TLSVersion.TLSv1_2

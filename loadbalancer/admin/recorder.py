@@ -86,6 +86,7 @@ class Recorder:
             "replicas": replicas,
             "pause_left": self._pause_left(),
             "answers": self._metrics.answers(),
+            "http": dict(self._metrics.tallies.versions),
             "failures": self._failures(0),
         }
 
@@ -97,6 +98,7 @@ class Recorder:
             "replicas": replicas,
             "pause_left": self._pause_left(),
             "answers": self._metrics.answers(),
+            "http": dict(self._metrics.tallies.versions),
             "failures": self._failures(self._told),
         }
 

@@ -35,6 +35,7 @@ In a worker process:
 
 - `worker`: serves clients.
 - `follower`: its picture of the fleet.
+- `post`: brings a datagram of HTTP/3 to the worker that has its connection.
 
 In both:
 

@@ -7,7 +7,7 @@ import sys
 from asyncio.subprocess import DEVNULL, Process
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, auto
 from pathlib import Path
 
@@ -15,6 +15,7 @@ import structlog
 
 from loadbalancer.proxy.directory import Directory
 from loadbalancer.settings import Settings
+from loadbalancer.surroundings import new_token
 from loadbalancer.tls import Certificate
 from loadbalancer.workers import messages
 from loadbalancer.workers.leases import Lessor
@@ -51,6 +52,7 @@ class WorkerContext:
         succession: The name of the socket on which a successor of the control plane will answer; empty: the
             workers end with the control plane.
         certificate: The certificate for client connections; None: plain HTTP.
+        reset_key: With this secret, a worker tells clients with HTTP/3 that their worker has ended.
     """
 
     directory: Directory
@@ -58,6 +60,7 @@ class WorkerContext:
     admin: str
     succession: str
     certificate: Certificate | None
+    reset_key: str = field(default_factory=new_token, repr=False)
 
 
 class State(Enum):
@@ -193,6 +196,7 @@ class WorkerHandle:
                 admin=self._context.admin,
                 succession=self._context.succession,
                 certificates=messages.Pem.all_of(certificate) if certificate else [],
+                reset_key=self._context.reset_key,
             )
         )
         self.send_services()

@@ -23,20 +23,23 @@ import uvloop
 
 from loadbalancer.certificates.parts import certificate_with, following
 from loadbalancer.configuration import ServiceSettings
+from loadbalancer.listening import CannotListenError
 from loadbalancer.proxy.accounting import Accounting
 from loadbalancer.proxy.directory import Directory
 from loadbalancer.proxy.fast.lane import FastLane
 from loadbalancer.proxy.recording import recording
 from loadbalancer.proxy.records import Records
 from loadbalancer.settings import Settings
-from loadbalancer.surroundings import new_rng
+from loadbalancer.surroundings import new_rng, new_token
 from loadbalancer.telemetry.log_stream import standard_error
 from loadbalancer.telemetry.logs import configure as configure_logs
 from loadbalancer.telemetry.tallies import Tallies
 from loadbalancer.tls import Certificate, CertificateError
+from loadbalancer.udp import UdpPort
 from loadbalancer.workers import messages
 from loadbalancer.workers.follower import Followers
 from loadbalancer.workers.messages import MAX_LINE, PULSE, Message
+from loadbalancer.workers.post import MARK_SIZE, Post
 from loadbalancer.workers.succession import wait_for_successor
 
 log = structlog.get_logger("loadbalancer.workers")
@@ -97,6 +100,7 @@ async def _serve(channel: socket.socket, listeners: Sequence[socket.socket]) -> 
                 directory.table(records), settings, Accounting(directory.metrics, records), begin.admin
             ) as lane,
             _reports(followers, directory.metrics.tallies),
+            contextlib.AsyncExitStack() as http3,
         ):
             acceptor = _Acceptor(lane, listeners, certificate)
             directory.records = records
@@ -105,7 +109,12 @@ async def _serve(channel: socket.socket, listeners: Sequence[socket.socket]) -> 
             async def serve(command: messages.Serve) -> None:
                 await directory.follow_gradually(described(command))
 
-            await _obey(reader, acceptor, followers, serve, records, send)
+            def ready() -> None:
+                if settings.http3 and certificate is not None:
+                    _listen_http3(http3, lane, listeners[0], certificate, begin.reset_key)
+                send(messages.Ready())
+
+            await _obey(reader, acceptor, followers, serve, records, ready)
             if begin.succession and not lane.closing:
                 acceptor.close_listeners()
                 log.warning("the control plane has ended: this worker serves until a successor takes over")
@@ -114,6 +123,27 @@ async def _serve(channel: socket.socket, listeners: Sequence[socket.socket]) -> 
                 await acceptor.drain(settings.drain_timeout)
     finally:
         writer.close()
+
+
+def _listen_http3(
+    stack: contextlib.AsyncExitStack,
+    lane: FastLane,
+    listener: socket.socket,
+    certificate: Certificate,
+    key: str,
+) -> None:
+    """Serve HTTP/3 on a socket that ends with this process, so that no datagram waits for a dead one."""
+    from loadbalancer.proxy.fast.http3.endpoint import Endpoint  # Its library is an extra.
+
+    try:
+        port = stack.enter_context(contextlib.closing(UdpPort(listener, shared=True)))
+    except CannotListenError as error:
+        log.error("this worker does not serve HTTP/3", reason=str(error))
+        return
+    mark = bytes.fromhex(new_token(MARK_SIZE))
+    endpoint = stack.enter_context(contextlib.closing(Endpoint(lane, port, certificate, key, mark)))
+    post = stack.enter_context(Post(port.name(), mark, endpoint.receive))
+    stack.enter_context(port.delivering(post.sort))
 
 
 class _Acceptor:
@@ -181,7 +211,7 @@ async def _obey(
     followers: Followers,
     serve: Callable[[messages.Serve], Awaitable[None]],
     records: Records | None,
-    send: messages.Send,
+    when_ready: Callable[[], None],
 ) -> None:
     """Execute the commands of the control plane until it sends `Drain` or ends."""
     ready = False
@@ -196,7 +226,7 @@ async def _obey(
                 await acceptor.accept(command.listeners)
                 if not ready:
                     ready = True
-                    send(messages.Ready())
+                    when_ready()
             elif isinstance(command, messages.Renew):
                 acceptor.renew(command.certificates)
             elif isinstance(command, messages.Reopen) and records is not None:

@@ -1,4 +1,4 @@
-// The answers by class of their status, and the last requests that have failed.
+// The answers by class of their status, the requests by version of HTTP, and the last requests that have failed.
 
 import { element, milliseconds, number, setText, time } from "./format.js";
 
@@ -20,6 +20,18 @@ export function showAnswers(answers, seconds) {
     cell.classList.toggle("bad", index === 4 && rate > 0);
   }
   before = answers;
+}
+
+/** Take the requests since the start by their version of HTTP, which are counted with --http3, and show the shares. */
+export function showVersions(requests) {
+  const all = Object.values(requests).reduce((sum, count) => sum + count, 0);
+  document.getElementById("http").hidden = all === 0;
+  for (const cell of document.querySelectorAll("#http [data-version]")) {
+    const own = Object.entries(requests).filter(([version]) => version[0] === cell.dataset.version);
+    const count = own.reduce((sum, [, one]) => sum + one, 0);
+    setText(cell, `${Math.round((100 * count) / (all || 1))} %`);
+    cell.title = `${number(count)} requests since the start`;
+  }
 }
 
 /** Forget the counts, because they begin anew. */

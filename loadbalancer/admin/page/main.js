@@ -5,7 +5,7 @@ import { call, onSignIn, session } from "./api.js";
 import { Chart, redrawAll } from "./charts.js";
 import { Deployment, runs } from "./deployment.js";
 import { ask, asking } from "./dialog.js";
-import { addFailures, forget, showAnswers } from "./failures.js";
+import { addFailures, forget, showAnswers, showVersions } from "./failures.js";
 import { milliseconds, number, sentence, setText, time } from "./format.js";
 import * as journal from "./journal.js";
 import { showOutput } from "./output.js";
@@ -95,6 +95,7 @@ function setHistory(history) {
   if (history.whole.length) state.whole = history.whole.at(-1);
   table.setHistories(history.replicas);
   showAnswers(history.answers, history.interval);
+  showVersions(history.http ?? {});
   addFailures(history.failures);
   drawCharts();
   show();
@@ -103,6 +104,7 @@ function setHistory(history) {
 function addTraffic(traffic) {
   if (traffic.count <= past.count) return;
   showAnswers(traffic.answers, traffic.count - past.count);
+  showVersions(traffic.http ?? {});
   addFailures(traffic.failures);
   past.count = traffic.count;
   past.at.push(Math.max(Math.round(Date.now() / 1000), (past.at.at(-1) ?? 0) + 1));

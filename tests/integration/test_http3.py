@@ -1,0 +1,559 @@
+"""HTTP/3 with the client of aioquic: requests, their limits, and the life of a connection."""
+
+import asyncio
+import gzip
+import hashlib
+import json
+import os
+import random
+import signal
+import socket
+import ssl
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trustme
+from aioquic.h3.connection import ErrorCode, encode_frame
+from aioquic.quic.packet import QuicErrorCode
+
+from loadbalancer.proxy.fast.http3.frames import write
+from tests.harness import PATIENCE, LoadBalancer, loadbalancer, replica, until
+from tests.http3 import Client, Fields, connected
+from tests.integration.fake_engine import FakeEngine
+from tests.integration.test_workers import workers as workers_of
+from tests.raw import read_all
+
+ENDPOINT = "loadbalancer.proxy.fast.http3.endpoint"
+GOAWAY = b"\x07\x01"
+"""The beginning of such a frame, with a small stream."""
+
+
+def serving(*options: str, replicas: int = 1) -> LoadBalancer:
+    https = () if "--tls-cert" in options else ("--tls-local",)
+    return LoadBalancer("--command", replica("odd"), "--http3", *https, *options, replicas=replicas)
+
+
+def over_tcp(port: int, target: str, head: str = "Host: localhost\r\n") -> str:
+    context = ssl._create_unverified_context()
+    with context.wrap_socket(socket.create_connection(("127.0.0.1", port), PATIENCE)) as connection:
+        connection.sendall(f"GET {target} HTTP/1.1\r\n{head}Connection: close\r\n\r\n".encode())
+        return read_all(connection).decode()
+
+
+def issue(file: Path, *hosts: str, key_type: trustme.KeyType = trustme.KeyType.ECDSA) -> bytes:
+    """Write a certificate with its key, and return the root of its authority."""
+    authority = trustme.CA()
+    authority.issue_cert(*hosts, key_type=key_type).private_key_and_cert_chain_pem.write_to_path(file)
+    return authority.cert_pem.bytes()
+
+
+async def logged(client: Client, line: str) -> None:
+    async def there() -> bool:
+        return line in (await client.ask("/log")).json
+
+    await until(there)
+
+
+async def holds(check: Callable[..., Any]) -> Any:
+    async def now() -> Any:
+        return check()
+
+    return await until(now)
+
+
+@pytest.fixture(scope="module")
+def access_log(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return tmp_path_factory.mktemp("log") / "access"
+
+
+@pytest.fixture(scope="module")
+def lb(access_log: Path) -> Iterator[LoadBalancer]:
+    options = ("--via", "lb", "--hsts", "60", "--private", "/in", "--access-log-file", str(access_log))
+    with serving(*options) as running:
+        yield running
+    assert [one for one in running.records if one.get("level") in ("error", None)] == []
+    assert "connection with HTTP/3 failed" not in [one["event"] for one in running.records]
+
+
+@pytest.fixture
+async def client(lb: LoadBalancer) -> AsyncIterator[Client]:
+    async with connected(lb.port) as opened:
+        yield opened
+
+
+@pytest.fixture(scope="module")
+def strict() -> Iterator[LoadBalancer]:
+    limits = ("--max-body", "100000", "--max-head", "2000", "--head-timeout", "2", "--idle-timeout", "2")
+    with serving(*limits, "--response-timeout", "6") as running:
+        yield running
+
+
+# -- requests ------------------------------------------------------------------------------------------------
+
+
+async def test_a_replica_gets_a_request_as_with_other_versions(client: Client, access_log: Path) -> None:
+    fields = [(b"cookie", b"a=1"), (b"cookie", b"b=2"), (b"x-forwarded-for", b"10.0.0.1")]
+    answer = await client.ask("/a?b=1", fields=fields)
+    assert (answer.status, answer.json["target"]) == (200, "/a?b=1")
+    told = {"host": "localhost", "cookie": "a=1; b=2", "via": "3 lb", "x-forwarded-for": "127.0.0.1"}
+    assert answer.seen.items() >= {**told, "x-forwarded-proto": "https"}.items()
+    (line,) = await holds(lambda: [line for line in access_log.read_text().splitlines() if "/a?b=1" in line])
+    assert json.loads(line)["protocol"] == "HTTP/3"
+
+
+@pytest.mark.parametrize("announced", [True, False])
+@pytest.mark.parametrize("size", [1, 70_000, 3_000_000])
+async def test_a_body_arrives_whole(client: Client, size: int, announced: bool) -> None:
+    body = random.Random(size).randbytes(size)
+    answer = await client.ask("/", "POST", body, [(b"content-length", b"%d" % size)] * announced)
+    assert (answer.json["length"], answer.json["sha256"]) == (size, hashlib.sha256(body).hexdigest())
+
+
+async def test_all_kinds_of_answers_pass(client: Client) -> None:
+    hints, trailing = await client.ask("/early-hints"), await client.ask("/trailers")
+    assert ([head[b":status"] for head in hints.heads], hints.body) == ([b"103", b"200"], b"late")
+    assert (trailing.body, trailing.heads[-1]) == (b"hello", {b"x-checksum": b"5d41"})
+    assert ((await client.ask("/204")).status, (await client.ask("/until-close")).body) == (
+        204,
+        b"until the end",
+    )
+    assert (await client.ask("/garbage")).status == 502
+    assert (await client.ask("/half-chunk")).reset == ErrorCode.H3_INTERNAL_ERROR
+    assert (await client.ask("/rep")).json["message"]["N"] == 1
+
+
+async def test_trailers_of_a_request_pass(client: Client) -> None:
+    exchange = client.begin("/", "POST", b"x", ends=False)
+    client.h3.send_headers(exchange.stream, [(b"x-sum", b"1")], True)
+    await exchange.ended()
+    assert (await client.ask("/trailing")).body == b"x-sum: 1\r\n"
+
+
+async def test_more_requests_than_may_be_open_are_all_answered(client: Client) -> None:
+    answers = await asyncio.gather(*(client.ask(f"/x{number}") for number in range(400)))
+    assert [answer.json["target"] for answer in answers] == [f"/x{number}" for number in range(400)]
+
+
+@pytest.mark.parametrize("target", ["/", "/in", "/rep", "/garbage"])
+async def test_every_answer_over_https_tells_of_http3(lb: LoadBalancer, client: Client, target: str) -> None:
+    told = f'h3=":{lb.port}"; ma=86400'
+    assert over_tcp(lb.port, target).count(f"alt-svc: {told}\r\n") == 1
+    assert told in over_tcp(lb.port, target, head=""), "also a refusal"
+    head = (await client.ask(target)).head
+    assert (head[b"alt-svc"], head[b"strict-transport-security"]) == (told.encode(), b"max-age=60")
+
+
+def test_all_services_tell_the_port_that_clients_know(tmp_path: Path) -> None:
+    (file := tmp_path / "lb.toml").write_text(
+        f'[service.shop]\nhost = ["shop.test"]\nreplicas = 1\ncommand = "{replica("odd")}"\nhsts = 5\n'
+    )
+    options = ("--config", str(file), "--tls-local", "--http3", "--http3-port", "443")
+    with LoadBalancer(*options, replicas=None) as lb:
+        lb.wait_for("replica up")
+        for host in ("shop.test", "nobody.test"):
+            assert 'alt-svc: h3=":443"' in over_tcp(lb.port, "/", f"Host: {host}\r\n")
+
+
+async def test_the_metrics_have_connections_and_versions(lb: LoadBalancer, client: Client) -> None:
+    await client.ask("/")
+    over_tcp(lb.port, "/")
+    lines = (await client.ask("/lb/metrics")).body.decode().splitlines()
+    values = {name: float(value) for name, _, value in (x.rpartition(" ") for x in lines if x[0] != "#")}
+    assert values['lb_connections{kind="http3"}'] >= 1
+    assert min(values[f'lb_requests_by_version_total{{version="{one}"}}'] for one in ("1.1", "3")) >= 1
+
+
+async def test_a_cancelled_request_ends_at_its_replica(client: Client) -> None:
+    exchange = client.begin("/events?id=cancelled")
+    await holds(lambda: exchange.body)
+    client.quic.stop_stream(exchange.stream, ErrorCode.H3_REQUEST_CANCELLED)
+    await logged(client, "/events left alone cancelled")
+
+
+async def test_requests_end_with_their_connection(lb: LoadBalancer, client: Client) -> None:
+    async with connected(lb.port) as leaving:
+        exchange = leaving.begin("/events?id=left")
+        await holds(lambda: exchange.body)
+    await logged(client, "/events left alone left")
+
+
+async def test_the_rest_of_a_request_is_stopped_after_an_early_answer(client: Client) -> None:
+    exchange = await client.begin("/early", "POST", b"x" * 100_000, ends=False).ended()
+    assert (exchange.status, exchange.body) == (413, b"too large")
+    await holds(lambda: exchange.stopped == ErrorCode.H3_NO_ERROR)
+
+
+async def test_what_stands_in_front_of_a_site_holds() -> None:
+    with serving("--compress", "--allow", "127.0.0.1") as lb:
+        async with connected(lb.port) as client:
+            answer = await client.ask("/" + "x" * 3000, fields=[(b"accept-encoding", b"gzip")])
+            assert json.loads(gzip.decompress(answer.body))["target"] == "/" + "x" * 3000
+            await client.move("127.0.0.2")
+
+            async def is_denied() -> bool:
+                return (await client.ask("/")).status == 403
+
+            await until(is_denied)
+
+
+async def test_a_websocket_is_a_tunnel() -> None:
+    with LoadBalancer("--command", replica("websockets_echo"), "--http3", "--tls-local", replicas=1) as lb:
+        async with connected(lb.port) as client:
+            fields = [(b":protocol", b"websocket"), (b"sec-websocket-version", b"13")]
+            tunnel = client.begin("/echo", "CONNECT", fields=fields, ends=False)
+            client.send(tunnel, b"\x81\x82\0\0\0\0hi", ends=False)
+            await holds(lambda: b"\x81\x02hi" in tunnel.body)
+            assert tunnel.status == 200
+
+
+# -- bad requests, and limits --------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("fields", "body"),
+    [
+        ([(b"X-Upper", b"1")], b""),
+        ([(b"a", b"1\r\nb: 2")], b""),
+        ([(b"transfer-encoding", b"chunked")], b"0\r\n\r\n"),
+        ([(b"content-length", b"1")], b"xGET /second HTTP/1.1\r\n\r\n"),
+        ([(b"content-length", b"0")], b"x"),
+        ([(b"content-length", b"9")], b"x"),
+        ([(b"content-length", b"200000")], b"x" * 200_001),
+    ],
+    ids=range(7),
+)
+async def test_a_malformed_request_ends_its_stream_alone(client: Client, fields: Fields, body: bytes) -> None:
+    assert (await client.ask("/", "POST", body, fields)).reset == ErrorCode.H3_MESSAGE_ERROR
+    assert (await client.ask("/")).status == 200
+
+
+@pytest.mark.parametrize(
+    ("data", "code"),
+    [
+        (encode_frame(0, b"a body first"), ErrorCode.H3_FRAME_UNEXPECTED),
+        (encode_frame(4, b""), ErrorCode.H3_FRAME_UNEXPECTED),
+        (encode_frame(1, b"\x05\x00\x80"), ErrorCode.QPACK_DECOMPRESSION_FAILED),
+        (encode_frame(1, b"cut off")[:-1], ErrorCode.H3_FRAME_ERROR),
+        (b"\x01\xbf\xff\xff\xff", ErrorCode.H3_EXCESSIVE_LOAD),
+    ],
+)
+async def test_wrong_frames_end_the_connection(client: Client, data: bytes, code: int) -> None:
+    client.quic.send_stream_data(client.open().stream, data, True)
+    client.transmit()
+    assert (await client.ended()).error_code == code
+
+
+async def test_heads_and_bodies_are_bounded(strict: LoadBalancer) -> None:
+    async with connected(strict.port) as client:
+        assert (await client.ask("/", fields=[(b"x", b"y" * 2500)])).status == 431
+        assert (await client.ask("/", "POST", b"x", [(b"content-length", b"100001")])).status == 413
+        assert (await client.ask("/", "POST", b"x" * 300_000)).status == 413
+        assert (await client.ask("/", "POST", b"x" * 100_000)).status == 200
+
+
+async def test_whoever_is_late_is_ended(strict: LoadBalancer) -> None:
+    async with connected(strict.port) as client:
+        headless, bodiless = client.open(), client.begin("/", "POST", b"x", ends=False)
+        client.quic.send_stream_data(headless.stream, b"\x01\x20")
+        slow, hanging = client.begin("/slow?seconds=4"), client.begin("/hang")
+        assert (await headless.ended()).reset == ErrorCode.H3_REQUEST_REJECTED
+        assert (await bodiless.ended()).reset == ErrorCode.H3_REQUEST_CANCELLED
+        assert (await slow.ended()).body == b"at last", "although QUIC is idle after 2 s"
+        assert (await hanging.ended()).status == 504
+        await client.ended()
+
+
+async def test_pings_do_not_keep_a_connection_without_requests(strict: LoadBalancer) -> None:
+    async with connected(strict.port) as client:
+
+        async def ping() -> bool:
+            client.quic.send_ping(0)
+            client.transmit()
+            return client.end is not None
+
+        await until(ping)
+        assert ((await client.ended()).error_code, client.control[-3:-1]) == (ErrorCode.H3_NO_ERROR, GOAWAY)
+
+
+async def test_an_answer_waits_at_its_replica_while_the_client_takes_nothing(lb: LoadBalancer) -> None:
+    before = lb.peak_memory()
+    async with connected(lb.port, max_stream_data=100_000) as client:
+        client.quic.reads = False
+        paused = client.begin(f"/download?bytes={1 << 30}")
+        await holds(lambda: paused.size > 99_000)
+        assert (await client.ask("/slow?seconds=1")).status == 200
+        client.quic.reads = True
+        client.transmit()
+        await holds(lambda: paused.size > 5_000_000)
+    assert lb.peak_memory() - before < 20
+
+
+async def test_an_upload_waits_at_its_client_while_there_is_no_replica() -> None:
+    with serving("--queue-timeout", "30") as lb:
+        async with connected(lb.port) as client:
+            assert (await client.ask("/lb/pause", "POST", b'{"seconds": 25}')).status == 200
+            upload = client.begin("/", "POST", bytes(5_000_000))
+            sender = client.quic._streams[upload.stream].sender
+            await holds(lambda: sender.highest_offset >= 1 << 16)
+            for _ in range(50):
+                await client.ping()
+            assert sender.highest_offset < 600_000
+            await client.ask("/lb/resume", "POST")
+            assert (await upload.ended()).json["length"] == 5_000_000
+
+
+async def test_connections_count_against_the_bounds() -> None:
+    with serving("--max-client-connections", "1") as lb:
+        async with connected(lb.port) as first, connected(lb.port, waits=False) as second:
+            await first.ask("/")
+            second.transmit()
+            assert (await second.ended()).error_code == QuicErrorCode.CONNECTION_REFUSED
+            async with connected(lb.port, source="127.0.0.2") as other:
+                assert (await other.ask("/")).status == 200
+
+
+# -- strangers -----------------------------------------------------------------------------------------------
+
+
+async def test_an_address_that_is_not_proved_gets_three_times_its_bytes_at_most(tmp_path: Path) -> None:
+    issue(file := tmp_path / "large.pem", "localhost", *(f"{'x' * 50}.{n}.test" for n in range(120)))
+    with serving("--tls-cert", str(file), "--tls-key", str(file), "--head-timeout", "1") as lb:
+        async with connected(lb.port, waits=False) as client, connected(lb.port) as other:
+            client.deaf = True
+            ((first, address),) = client.quic.datagrams_to_send(0.0)
+            assert client.udp is not None
+            client.udp.sendto(first, address)
+            await other.ask("/slow?seconds=1.5")
+            assert 2 * len(first) < sum(map(len, client.heard)) <= 3 * len(first)
+
+
+async def test_clients_prove_their_addresses_while_many_handshakes_are_open() -> None:
+    lb = serving()
+    lb.change(ENDPOINT, RETRY_FROM=3, MOST_CONNECTIONS=6)
+    with lb:
+        async with AsyncExitStack() as stack:
+            assert (await stack.enter_async_context(connected(lb.port))).quic._retry_count == 0
+            for _ in range(3):
+                silent = await stack.enter_async_context(connected(lb.port, waits=False))
+                silent.deaf = True
+                silent.transmit()
+            for _ in range(2):
+                client = await stack.enter_async_context(connected(lb.port))
+                assert (client.quic._retry_count, (await client.ask("/")).status) == (1, 200)
+            with pytest.raises(ConnectionError):
+                await stack.enter_async_context(connected(lb.port))
+
+
+async def test_datagrams_that_mean_nothing_get_less_than_they_are(lb: LoadBalancer, client: Client) -> None:
+    rng, loop = random.Random(1), asyncio.get_running_loop()
+    with socket.socket(type=socket.SOCK_DGRAM) as stranger:
+        stranger.connect(("127.0.0.1", lb.port))
+        stranger.setblocking(False)
+        other_version = b"\xc0\x1a\x2a\x3a\x4a\x08" + bytes(8) + b"\0\0\x01"
+        for data in (b"\x40" + rng.randbytes(21), b"\x40" + rng.randbytes(999), other_version.ljust(1200)):
+            stranger.send(data)
+            assert len(await asyncio.wait_for(loop.sock_recv(stranger, 2000), PATIENCE)) < min(len(data), 50)
+        initial = b"\xc0\0\0\0\x01\x08" + bytes(8) + b"\0\0\x44\x00"
+        for size in (0, 1, 21, 22, 100, 1200, 3000):
+            for begin in (b"", b"\xc0\0\0\0\x01", b"\xc0\0\0\0\0", initial):
+                stranger.send((begin + rng.randbytes(size))[:size])
+    assert (await client.ask("/")).status == 200
+
+
+async def test_early_data_is_served_once_and_only_if_it_changes_nothing(lb: LoadBalancer) -> None:
+    async with connected(lb.port) as first:
+        await holds(lambda: first.tickets)
+    async with connected(lb.port, waits=False, session_ticket=first.tickets[0]) as client:
+        client.deaf = True
+        post, get = client.begin("/broken-upload", "POST", b"x"), client.begin("/hang")
+        plain = client.begin("/")
+        async with connected(lb.port) as other:
+            await logged(other, "/hang begun")
+            assert "/broken-upload begun" not in (await other.ask("/log")).json
+        client.deaf = False
+        assert (await plain.ended()).seen["early-data"] == "1"
+        assert "early-data" not in (await post.ended()).seen
+        assert not get.over.is_set()
+        await holds(lambda: client.tickets)
+    for ticket, source in ((first.tickets[0], "127.0.0.1"), (client.tickets[0], "127.0.0.2")):
+        async with connected(lb.port, source=source, session_ticket=ticket) as again:
+            assert again.greeted is not None
+            assert not again.greeted.session_resumed, "not twice, and not from another address"
+
+
+# -- certificates and addresses ------------------------------------------------------------------------------
+
+
+async def test_the_name_chooses_the_certificate_and_a_new_one_breaks_nothing(tmp_path: Path) -> None:
+    shop, blog = tmp_path / "shop.pem", tmp_path / "blog.pem"
+    roots = {"shop.test": issue(shop, "shop.test"), "blog.test": issue(blog, "blog.test")}
+    files = [word for file in (shop, blog) for word in ("--tls-cert", str(file), "--tls-key", str(file))]
+    with serving(*files) as lb:
+        async with (
+            connected(lb.port, server_name="shop.test", cadata=roots["shop.test"]) as old,
+            connected(lb.port, server_name="blog.test", cadata=roots["blog.test"]) as misdirected,
+        ):
+            misdirected.host = b"shop.test"
+            assert (await misdirected.ask("/")).status == 421
+            root, mark = issue(shop, "shop.test", key_type=trustme.KeyType.RSA), lb.mark()
+            lb.process.send_signal(signal.SIGHUP)
+            lb.wait_for("certificate reloaded", 2, after=mark)
+            async with connected(lb.port, server_name="shop.test", cadata=root) as new:
+                assert ((await new.ask("/")).status, (await old.ask("/")).status) == (200, 200)
+
+
+async def test_a_host_without_a_certificate_is_refused(lb: LoadBalancer) -> None:
+    with pytest.raises(ConnectionError):
+        async with connected(lb.port, server_name="nobody.test"):
+            pass
+
+
+@pytest.mark.parametrize(("listens", "asked"), [("0.0.0.0", "127.0.0.9"), ("::", "127.0.0.9"), ("::", "::1")])
+async def test_the_answer_comes_from_the_address_that_was_asked(listens: str, asked: str) -> None:
+    if ":" in listens and not socket.has_dualstack_ipv6():
+        pytest.skip("this machine has no IPv6")
+    source = "::1" if ":" in asked else "127.0.0.1"
+    with serving("--host", listens, "--admin-token", "x" * 32) as lb:
+        async with connected(lb.port, asked, source=source) as client:  # It drops what comes from elsewhere.
+            assert (await client.ask("/")).seen["x-forwarded-for"] == source
+
+
+@pytest.mark.parametrize("workers", ["1", "3"])
+async def test_a_download_and_an_upload_go_on_when_the_address_changes(workers: str) -> None:
+    size = 8_000_000
+    with serving("--workers", workers) as lb:
+        if workers != "1":
+            lb.wait_for("workers ready")
+        async with connected(lb.port) as client:
+            download, upload = client.begin(f"/download?bytes={size}"), client.begin("/", "POST", ends=False)
+            for step in range(1, 7):
+                await holds(lambda step=step: download.size > step * size // 20)
+                client.send(upload, bytes(200_000), ends=step == 6)
+                await client.move(f"127.0.0.{step + 1}")
+                await client.ping()
+            assert (await download.ended()).digest.digest() == hashlib.sha256(bytes(size)).digest()
+            assert (await upload.ended()).json["length"] == 1_200_000
+            assert (await client.ask("/")).seen["x-forwarded-for"] == "127.0.0.7"
+
+
+# -- ends ----------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("workers", ["1", "2"])
+async def test_a_drain_finishes_requests_and_sends_others_away(workers: str, tmp_path: Path) -> None:
+    (hold := tmp_path / "hold").touch()
+    with serving("--workers", workers, "--drain-timeout", "60") as lb:
+        if workers != "1":
+            lb.wait_for("workers ready")
+        async with connected(lb.port) as client, connected(lb.port) as idle:
+            held = client.begin(f"/hold?while={hold}")
+            await client.ask("/")
+            lb.process.send_signal(signal.SIGTERM)
+            await holds(lambda: client.control.endswith(GOAWAY + b"\x08"))
+            assert (await client.ask("/")).reset == ErrorCode.H3_REQUEST_REJECTED
+            assert (await idle.ended()).error_code == ErrorCode.H3_NO_ERROR
+            with pytest.raises(ConnectionError):
+                async with connected(lb.port):
+                    pass
+            hold.unlink()
+            assert (await held.ended()).body == b"at last"
+            assert (await client.ended()).error_code == ErrorCode.H3_NO_ERROR
+        assert lb.process.wait(PATIENCE) == 0
+
+
+async def test_a_deployment_loses_no_request() -> None:
+    with serving(replicas=2) as lb:
+        async with connected(lb.port) as client:
+            assert (await client.ask("/lb/deploy", "POST", b'{"env": {"A": "1"}}')).status < 300
+
+            async def done() -> bool:
+                answers = await asyncio.gather(*(client.ask("/", "POST", b"x") for _ in range(10)))
+                assert {answer.status for answer in answers} == {200}
+                return bool((await client.ask("/lb/deploy")).json["message"]["state"] == "done")
+
+            await until(done, 2 * PATIENCE)
+
+
+async def test_clients_of_a_dead_worker_are_told_and_all_others_go_on() -> None:
+    with serving("--workers", "3") as lb:
+        lb.wait_for("workers ready")
+        async with AsyncExitStack() as stack:
+            clients = [await stack.enter_async_context(connected(lb.port)) for _ in range(45)]
+            marks = [client.quic._peer_cid.cid[:4] for client in clients]
+            os.kill(workers_of(lb)[0], signal.SIGKILL)
+            lb.wait_for("worker lost")
+            answers = await asyncio.gather(*(client.ask("/") for client in clients))
+            lost = {mark for mark, answer in zip(marks, answers, strict=True) if not answer.heads}
+            assert (len(set(marks)), len(lost)) == (3, 1)
+            for client, mark in zip(clients, marks, strict=True):
+                assert (client.end and client.end.reason_phrase) == (
+                    "stateless reset" if mark in lost else None
+                )
+            for _ in range(10):
+                async with connected(lb.port) as anew:
+                    assert (await anew.ask("/")).status == 200
+
+
+async def test_a_request_outlives_the_control_plane_and_the_start_of_the_next(tmp_path: Path) -> None:
+    options = ("--workers", "2", "--http3", "--tls-local", "--drain-timeout", "60", "--head-timeout", "60")
+    with FakeEngine(tmp_path) as engine, engine.load_balancer(*options, replicas=1) as lb:
+        lb.wait_for("workers ready")
+        async with AsyncExitStack() as stack:
+            clients = [await stack.enter_async_context(connected(lb.port)) for _ in range(8)]
+            line = [(b":method", b"GET"), (b":scheme", b"https"), (b":path", b"/home")]
+            head, begun = (
+                write(b"", b"", [*line, (b":authority", b"localhost")]),
+                [one.open() for one in clients],
+            )
+            for client, exchange in zip(clients, begun, strict=True):
+                client.quic.send_stream_data(exchange.stream, head[:1])
+            await asyncio.gather(*(client.ask("/home") for client in clients))
+            lb.process.kill()
+            lb.process.wait()
+            mark = lb.mark()
+            await asyncio.to_thread(lb.start)
+            await asyncio.to_thread(lb.wait_for, "workers ready", after=mark)
+            for client, exchange in zip(clients, begun, strict=True):  # Half come to the new workers now.
+                client.quic.send_stream_data(exchange.stream, head[1:], True)
+                client.transmit()
+                assert (await exchange.ended()).status == 200
+                assert (await client.ended()).error_code == ErrorCode.H3_NO_ERROR
+
+
+# -- options -------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("options", "sentence"),
+    [
+        ("--http3", "--http3: needs HTTPS"),
+        ("--tls-local --http3-port 443", "--http3-port: has no effect without --http3"),
+        ("--tls-local --http3 --lane asgi", "--http3: needs the fast lane"),
+        ("--tls-local --http3 --proxy-protocol --trusted-proxies ::1", "--http3: UDP has no PROXY header"),
+    ],
+)
+def test_options_that_cannot_work_are_refused(options: str, sentence: str) -> None:
+    assert sentence in loadbalancer("serve", *options.split()).stderr
+
+
+@pytest.mark.parametrize("workers", ["1", "2"])
+def test_a_port_that_is_taken_is_told(workers: str) -> None:
+    lb = serving("--workers", workers)
+    with socket.socket(type=socket.SOCK_DGRAM) as other:
+        other.bind(("127.0.0.1", lb.port))
+        with pytest.raises(AssertionError, match=f"--http3: cannot listen on 127.0.0.1:{lb.port} by UDP"):
+            lb.start()
+
+
+def test_the_library_is_needed_with_the_option_alone() -> None:
+    without = "import sys; sys.modules['aioquic'] = None; from loadbalancer.cli.main import main; main()"
+    plain, lb = LoadBalancer("--tls-local", replicas=1), serving()
+    for one in (plain, lb):
+        one.replace_program("-c", without)
+    with plain:
+        assert "alt-svc" not in over_tcp(plain.port, "/rep")
+    with pytest.raises(AssertionError, match="--http3: the library aioquic is missing"):
+        lb.start()
