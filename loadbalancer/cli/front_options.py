@@ -9,12 +9,9 @@ from yarl import URL
 
 from loadbalancer.cli.origins import Origin, SettingsError
 from loadbalancer.configuration import ServiceSettings
-from loadbalancer.service.front import OWN_SERVICE
+from loadbalancer.service.front import GATES, OWN_SERVICE
 from loadbalancer.service.passwords import read_lines
 from loadbalancer.settings import Settings, option_name
-
-_CLOSING = ("allow", "basic_auth", "basic_auth_file", "forward_auth")
-"""The options that keep strangers out."""
 
 
 def completed(settings: Settings, given: Collection[str], origin: Origin) -> Settings:
@@ -28,9 +25,11 @@ def completed(settings: Settings, given: Collection[str], origin: Origin) -> Set
     Raises:
         SettingsError: They are good alone, but not together, or what they name cannot be read.
     """
-    for name in _CLOSING:
+    for name in GATES:
         if name in given and not getattr(settings, name):
-            raise SettingsError(f"{origin(name)}: is empty: to let everybody in, leave it out")
+            raise SettingsError(
+                f"{origin(name)}: is empty, and would keep nobody out: leave it out if that is meant"
+            )
     for name, needed in (("rate_burst", "rate_limit"), ("forward_auth_header", "forward_auth")):
         if getattr(settings, name) and not getattr(settings, needed):
             raise SettingsError(f"{origin(name)}: has no effect without {option_name(needed)}")

@@ -5,6 +5,9 @@ An address changes hands when its new owner serves there, and not before:
 - A service gets its addresses once it serves with the options that are wanted. An address that nobody would
   answer it gets earlier, so that requests wait for it.
 - It keeps a former address while it lacks a new one, and while its heir there does not serve yet.
+
+Likewise a password, or another gate that the options no longer have, stays until the replicas are made of
+these options. Else a deployment that fails would leave the old version open to everybody.
 """
 
 from collections import defaultdict
@@ -62,7 +65,9 @@ def handed_over(plan: Plan, attained: Callable[[str], Attained | None]) -> Gener
             free = [place for place in asked[name] if place not in wider and not answered.cover(place)]
             owners.update(dict.fromkeys(free, name))
         if state is not None and state.options != entry.options:
-            entry = entry.model_copy(update={"options": state.options})
+            entry = entry.model_copy(
+                update={"options": state.options, "gates": entry.gates_beyond(state.options)}
+            )
         entries.append(entry)
     lacking = {place: name for name in wanted for place in asked[name] if owners.get(place) != name}
     awaited, waiting = _Areas(lacking), set(lacking.values())

@@ -64,7 +64,7 @@ class Keeper:
         settings, rng = _settings(entry, basis.settings), basis.rng
         self.service = service = entry.service(settings)
         """The options and the addresses in force."""
-        self.options = entry.options
+        self.options, self._settings = entry.options, settings
         self._served = basis.directory.make(service)
         metrics = self._served.metrics
         self._backend = backend = make_backend(service)
@@ -199,12 +199,13 @@ class Keeper:
                 await self._open(options)
                 last = deployer.describe().id
         except LoadBalancerError as error:
-            await self._equip(self.service.settings)
+            await self._equip(self._settings)
             # Nobody is there to repeat a start. But a migration that has failed waits for its user.
             unattended = self._start is not None and not self.is_open
             self.note(error, again=unattended or isinstance(error, EngineAwayError))
             return
-        self.options, self.service = entry.options, replace(self.service, settings=settings)
+        self.options, self._settings = entry.options, settings
+        self.service = replace(self.service, settings=settings)
         newest = deployer.describe().id
         self._rollout = newest if newest != last or self.deploys_options else 0
         self.note(None)
@@ -218,8 +219,11 @@ class Keeper:
             self._again = asyncio.get_running_loop().time() + next(self._pauses)
 
     def at(self, entry: ServiceEntry) -> ServiceSettings:
-        """Be at the addresses of an entry from now on, and return the service."""
-        self.service = entry.service(self.service.settings)
+        """Be at the addresses of an entry, and behind its gates, from now on. Return the service."""
+        settings = self._settings
+        if gates := entry.gates_beyond(self.options):
+            settings = _settings(entry.model_copy(update={"options": self.options | gates}), self._whole)
+        self.service = entry.service(settings)
         return self.service
 
     def show(self) -> None:

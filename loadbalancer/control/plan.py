@@ -12,6 +12,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 from loadbalancer.configuration import Place, ServiceSettings, conflict, places
 from loadbalancer.errors import BackendError, BadRequestError, ConflictError
 from loadbalancer.fleet.ledger import Storable
+from loadbalancer.service.front import GATES
 from loadbalancer.settings import SHARED, Settings, option_name
 
 OWN = tuple(name for name in Settings.model_fields if name not in SHARED)
@@ -32,6 +33,8 @@ class ServiceEntry(BaseModel):
     paths: tuple[str, ...] = ()
     strip_path: bool = False
     without: tuple[Place, ...] = ()
+    gates: dict[str, Any] = Field(default={}, repr=False)
+    """Former options that keep strangers out, and still hold: see `handover`."""
 
     @classmethod
     def of(cls, service: ServiceSettings) -> Self:
@@ -47,6 +50,11 @@ class ServiceEntry(BaseModel):
     def is_at(self, other: "ServiceEntry") -> bool:
         """Whether it has all addresses of another one."""
         return self.strip_path == other.strip_path and {*other.addresses} <= {*self.addresses}
+
+    def gates_beyond(self, options: Mapping[str, Any]) -> dict[str, Any]:
+        """Return those of its options that keep strangers out, and that other options lack."""
+        held = self.gates | self.options
+        return {name: held[name] for name in GATES if name in held and name not in options}
 
     def settings(self, whole: Settings) -> Settings:
         """Return its options in a load balancer. Those that only a later release knows are left out.

@@ -17,6 +17,9 @@ from loadbalancer.service.passwords import check_line
 OWN_SERVICE = "service"
 """The scheme of a URL whose host is the name of a service of this load balancer."""
 
+GATES = ("allow", "basic_auth", "basic_auth_file", "forward_auth", "forward_auth_header")
+"""The options that keep strangers, and what they claim, from replicas."""
+
 _NAME = r"[!#$%&'*+.^_`|~0-9A-Za-z-]+"
 _PERIODS = {"s": 1, "m": 60, "h": 3600}
 

@@ -27,7 +27,7 @@ def read(text: str, folder: Path) -> Configuration:
     ("lines", "sentence"),
     [
         ('allow = "office"', "must be an address or a network"),
-        ("allow = []", "is empty: to let everybody in"),
+        ("allow = []", "is empty, and would keep nobody out"),
         ('basic-auth = ""', "is empty"),
         ('basic-auth-file = ""', "is empty"),
         ('basic-auth = "hidden"', "must be NAME:HASH"),
