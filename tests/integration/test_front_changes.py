@@ -1,12 +1,13 @@
 """Rules that change while requests come, restarts, maintenance, and the pages for browsers."""
 
+import json
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from tests.harness import Reply, eventually, loadbalancer
-from tests.integration.front import ANN, AS_ANN, BROWSER, Sites, basic, seen, user
+from tests.integration.front import ANN, AS_ANN, BROWSER, Sites, basic, seen, user, values_of
 from tests.integration.test_sticky import VARIANTS
 
 every_variant = pytest.mark.parametrize("variant", VARIANTS)
@@ -67,6 +68,38 @@ def test_a_request_that_waits_passes_the_rules_that_come_meanwhile(tmp_path: Pat
         eventually(
             lambda: not any(one["in_flight"] for one in lb.state().values()), "nothing stays in flight"
         )
+
+
+def test_the_new_rules_see_a_waiting_request_as_its_client_has_sent_it(tmp_path: Path) -> None:
+    shop = {"forward_auth": "service://auth/verify", "forward_auth_header": ["Authorization", "X-Seen"]}
+    services = {"shop": {**shop, "request_header": "X-Key: inner"}, "auth": {}}
+    with Sites(tmp_path, services) as lb, ThreadPoolExecutor(1) as pool:
+        lb.run("pause", "--seconds", "300", "--service", "shop")
+        waiting = pool.submit(lb.get, "shop", "/", {"Cookie": "session=bob", "Authorization": "Bearer own"})
+        wait_in_a_pause(lb, 1)
+        lb.apply({"shop": {**shop, "request_header": "X-Key: other"}, "auth": {}})
+        lb.run("resume", "--service", "shop")
+        reply = waiting.result()
+    question = json.loads(seen(reply, "X-Seen")[0])
+    assert (values_of(question, "Authorization"), values_of(question, "X-Key")) == (["Bearer own"], [])
+    assert (seen(reply, "Authorization"), seen(reply, "X-Key")) == (["Bearer issued"], ["other"])
+
+
+def test_rules_that_come_while_the_authentication_service_thinks_hold_too(tmp_path: Path) -> None:
+    services = {"shop": {"forward_auth": "service://auth/parts/plain"}, "auth": {}}
+    with Sites(tmp_path, services) as lb, ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(lb.get, "shop")
+        line = b'lb_requests_in_flight{service="auth"} 1.0'
+        eventually(lambda: line in lb.call("GET", "/lb/metrics").body, "the question counts as a request")
+        lb.apply({"shop": {**services["shop"], "allow": "192.0.2.1"}, "auth": {}})
+        lb.get("auth", "/go")
+        assert waiting.result().status == 403
+
+
+def test_a_question_wakes_an_authentication_service_that_sleeps(tmp_path: Path) -> None:
+    sleepy = {"target_concurrency": 5, "min_replicas": 0, "replicas": 0}
+    with Sites(tmp_path, {"shop": {"forward_auth": "service://auth/verify"}, "auth": sleepy}) as lb:
+        assert lb.get("shop").status == 302
 
 
 @pytest.mark.parametrize("variant", ["fast", "workers"])

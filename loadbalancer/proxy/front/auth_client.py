@@ -11,8 +11,9 @@ from loadbalancer.errors import MaintenanceError, NoReplicaError
 from loadbalancer.proxy.head import Header
 from loadbalancer.proxy.route import Route
 from loadbalancer.proxy.router import KEPT_ALIVE, Router
+from loadbalancer.routing.upstream import Upstream
 from loadbalancer.service.front import OWN_SERVICE
-from loadbalancer.surroundings import new_token
+from loadbalancer.surroundings import new_token, precise_time
 
 if TYPE_CHECKING:
     import aiohttp
@@ -82,23 +83,36 @@ class AuthClient:
             await self._session.close()
 
     async def _from_own(self, url: URL, headers: Sequence[Header]) -> Decision:
-        """Ask a replica, and if that one is gone, another. A replica that leaves waits for its questions."""
+        """Ask a replica, and if that one is gone, another. A question counts as a request of the service."""
         router = self._router_of(url.host or "")
         if router is None:
             raise NoDecisionError(f"the service {url.host} has no address yet")
-        route = Route(new_token(8))
-        while True:
+        route, began = Route(new_token(8)), precise_time()
+        router.metrics.in_flight += 1
+        try:
             upstream = router.pick(route) or await router.wait(route)
-            route.claim(upstream)
             try:
-                place = url.with_scheme("http").with_host(upstream.host).with_port(upstream.port)
-                return await self._get(place, headers)
+                decision = await self._from_replica(route, upstream, url, headers)
             except _UnreachedError:
-                if route.tried:
-                    raise
                 route.tried = {upstream}
-            finally:
-                upstream.release()
+                if (another := router.pick(route)) is None:
+                    raise
+                upstream, decision = another, await self._from_replica(route, another, url, headers)
+        finally:
+            router.metrics.in_flight -= 1
+        router.metrics.count(upstream.hostname, decision.status, precise_time() - began)
+        return decision
+
+    async def _from_replica(
+        self, route: Route, upstream: Upstream, url: URL, headers: Sequence[Header]
+    ) -> Decision:
+        route.claim(upstream)  # A replica that leaves waits for its questions.
+        try:
+            return await self._get(
+                url.with_scheme("http").with_host(upstream.host).with_port(upstream.port), headers
+            )
+        finally:
+            upstream.release()
 
     async def _get(self, url: URL, headers: Sequence[Header]) -> Decision:
         import aiohttp  # It takes 10 MB, which a worker without this rule is spared.

@@ -29,6 +29,10 @@ class Names:
         choices = b"|".join(map(spellings, sorted(self.folded))) or rb"(?!)"
         self._lines = re.compile(rb"\n(?i:%b):[^\r]*+\r" % choices)
 
+    def lines_in(self, head: bytes) -> bytes:
+        """Return the lines of these headers."""
+        return b"".join([line[1:] + b"\n" for line in self._lines.findall(head)])
+
     def removed_from(self, head: bytes) -> bytes:
         """Return a head without these headers."""
         return self._lines.sub(b"", head)
@@ -44,7 +48,7 @@ class Passage:
         pages: The pages for its failure; None: ours.
     """
 
-    __slots__ = ("_finishers", "auth_client", "cookies", "encode", "pages", "request")
+    __slots__ = ("_before", "_finishers", "_withheld", "auth_client", "cookies", "encode", "pages", "request")
 
     def __init__(
         self,
@@ -56,6 +60,8 @@ class Passage:
         self.request = request
         self.auth_client = auth_client
         self._finishers = finishers
+        self._before = request.outgoing
+        self._withheld: list[Names] = []
         self.pages = pages
         self.cookies: Sequence[Header] = ()
         """The cookies that an authentication service has set for the client."""
@@ -66,14 +72,25 @@ class Passage:
         """Keep headers of the client from the replica, also if they come as trailers."""
         request = self.request
         request.outgoing = names.removed_from(request.outgoing)
+        self._withheld.append(names)
         if request.body is not None:
             request.body.withhold(names.folded)
 
     def tell(self, headers: Iterable[Header]) -> None:
-        """Give the replica further headers. The last line stays the last: see `ids.trace_in`."""
+        """Give the replica headers in the place of withheld ones."""
+        self._add(lines(headers))
+
+    def undo(self) -> None:
+        """Give the request the headers of its client back, because other rules are to see it."""
+        for names in self._withheld:
+            self.request.outgoing = names.removed_from(self.request.outgoing)
+            self._add(names.lines_in(self._before))
+
+    def _add(self, more: bytes) -> None:
+        """Add lines to the head. The last one stays the last: see `ids.trace_in`."""
         head = self.request.outgoing
         last = head.rindex(b"\n", 0, -4) + 1
-        self.request.outgoing = b"".join((head[:last], lines(headers), head[last:]))
+        self.request.outgoing = b"".join((head[:last], more, head[last:]))
 
     def finish(self, answered: Answered) -> None:
         """Make a part of an answer what the client gets."""
