@@ -8,8 +8,9 @@ Commands come as JSON, and each gets one reply:
   `heal` call the method of `World` of that name; further keys are its arguments.
 - `{"do": "find", …}` runs some seeds, and `{"do": "shorten"}` looks for a shorter run whose check fails too.
   The reply has the `options` of the run that was found.
-- `{"do": "examine", …}` begins the trials of an exercise, or of small worlds, and `{"do": "go on"}` works on
-  them for a moment. The reply has the `findings` so far, and in the end a `grade` with its `summary`.
+- `{"do": "examine", …}` plans the `trials` of an exercise, or of small worlds. `{"do": "try", "place": n}`
+  works on one for a moment, and gets its `finding` so far, and whether it is `done`. Several workers may
+  share the trials: `{"do": "sum up", "findings": […]}` gets the `summary` of all.
 - `{"do": "replay"}` gets the `replay` as HTML.
 
 The reply has the new `events` of the trace, the time `now`, the `verdict` as it stands, whether the run has
@@ -71,7 +72,7 @@ class Player:
         self._told = 0
         self._verdict: Reply | None = None
         self._next_check = 0.0
-        self._examining: Iterator[Reply] = iter(())
+        self._attempts: list[Iterator[Reply]] = []
 
     def answer(self, text: str) -> str:
         """Carry out a command, and return the reply, both as JSON."""
@@ -82,7 +83,8 @@ class Player:
             "run": self._run,
             "find": self._find,
             "examine": self._examine,
-            "go on": self._go_on,
+            "try": self._try,
+            "sum up": _sum_up,
             "shorten": self._shorten,
             "replay": self._replay,
         }
@@ -176,12 +178,12 @@ class Player:
             planned = trials.of_exercise(settings.exercise, name)
         else:
             planned = trials.small_worlds(settings, found, EFFORT)
-        self._examining = _examination(planned, found)
-        return {"findings": []}
+        self._attempts = [_attempt(trial, found) for trial in planned]
+        return {"trials": len(planned)}
 
-    def _go_on(self) -> Reply:
+    def _try(self, place: int) -> Reply:
         with silent():
-            return next(self._examining)
+            return next(self._attempts[place])
 
     def _find(self, code: str, name: str, options: list[str], skip: int) -> Reply:
         """Run seeds for a moment. The reply says how many, and has the options of a run whose check fails.
@@ -212,24 +214,24 @@ class Player:
         return {"options": search.options_of(found.outcome.settings)}
 
 
-def _examination(planned: list[trials.Trial], algorithm: algorithms.Algorithm) -> Iterator[Reply]:
-    """Go through trials, and yield a reply after each moment."""
-    found: list[trials.Finding] = []
-    last, told = trials.Finding(trials.Grade.RIGHT, ""), time.monotonic()
-    for trial in planned:
-        for last in trials.attempt(trial, algorithm):
-            if time.monotonic() > told + SEARCH_SECONDS:
-                yield {"findings": [each.sentence for each in (*found, last)], "of": len(planned)}
-                told = time.monotonic()
-        found.append(last)
-        if last.grade is not trials.Grade.RIGHT:
-            break
-    yield {
-        "findings": [each.sentence for each in found],
-        "grade": last.grade.name.lower(),
-        "summary": trials.summary(found) if found else "",
-        "options": last.run and search.options_of(last.run),
-    }
+def _attempt(trial: trials.Trial, algorithm: algorithms.Algorithm) -> Iterator[Reply]:
+    """Work on a trial, and yield a reply after each moment."""
+
+    def reply(finding: trials.Finding, *, done: bool) -> Reply:
+        options = finding.run and search.options_of(finding.run)
+        return {"finding": {**vars(finding), "grade": finding.grade.name, "run": options}, "done": done}
+
+    told = time.monotonic()
+    for last in trials.attempt(trial, algorithm):
+        if time.monotonic() > told + SEARCH_SECONDS:
+            yield reply(last, done=False)
+            told = time.monotonic()
+    yield reply(last, done=True)
+
+
+def _sum_up(findings: list[dict[str, Any]]) -> Reply:
+    found = [trials.Finding(**{**each, "grade": trials.Grade[each["grade"]]}) for each in findings]
+    return {"summary": trials.summary(found)}
 
 
 def start(busy: Callable[[int], object]) -> Callable[[str], str]:

@@ -6,17 +6,20 @@ const PATIENCE = 1000;
 export class Simulation {
   /** @param {object} hear `ready(boolean)`, `busy(line)` while the algorithm does not come back, and `failed(why)` if Python does not load */
   constructor(hear) {
-    this.hear = hear;
+    this.hear = { ready() {}, failed() {}, ...hear };
     this.queue = Promise.resolve();
     this.start();
   }
 
   start() {
-    Object.assign(this, { waiting: null, stuck: false });
+    Object.assign(this, { waiting: null, stuck: false, loaded: false });
     this.hear.ready(false);
     this.worker = new Worker("worker.js", { type: "module" });
     this.worker.addEventListener("message", ({ data }) => {
-      if (data.ready) this.hear.ready(true);
+      if (data.ready) {
+        this.loaded = true;
+        this.hear.ready(true);
+      }
       else if (data.busy) {
         this.stuck = true;
         this.hear.busy(data.busy);
@@ -47,10 +50,10 @@ export class Simulation {
   }
 
   /** End the command that runs, if there is one. Code that does not come back takes Python with it. */
-  stop() {
+  stop(patience = PATIENCE) {
     const { waiting } = this;
     if (this.stuck) this.restart({ stopped: true });
-    else if (waiting) setTimeout(() => { if (this.waiting === waiting) this.restart({ stopped: true }); }, PATIENCE);
+    else if (waiting && this.loaded) setTimeout(() => { if (this.waiting === waiting) this.restart({ stopped: true }); }, patience);
   }
 
   /** Start Python anew. A command that waits gets this reply. */

@@ -6,6 +6,7 @@ import { make, showTip } from "./draw.js";
 import { Editor } from "./editor.js";
 import { Ladder, prose } from "./ladder.js";
 import { Simulation, pack, unpack } from "./link.js";
+import { Examiner } from "./trials.js";
 import { World } from "./world.js";
 
 const KEPT_EVENTS = 40;
@@ -41,11 +42,14 @@ const simulation = new Simulation({
     byId("loading").hidden = ready;
   },
   failed: (why) => { byId("loading").textContent = `Python cannot be loaded. Reload the page to try again. (${why})`; },
-  busy(line) {
-    note(`The algorithm is at line ${line}, and does not come back. Is there an endless loop? Stop ends it.`, true);
-    editor.mark(line);
-  },
+  busy,
 });
+const examiner = new Examiner(simulation, (line) => page.state === "busy" && busy(line));
+
+function busy(line) {
+  note(`The algorithm is at line ${line}, and does not come back. Is there an endless loop? Stop ends it.`, true);
+  editor.mark(line);
+}
 
 const world = new World(byId("world"), {
   lose: (id) => meddle({ do: "lose", id }),
@@ -193,6 +197,7 @@ async function step() {
 
 /** End whatever runs, also code that does not come back. */
 function stop() {
+  examiner.stop();
   simulation.stop();
   preview();
   note(null);
@@ -225,17 +230,15 @@ function conclude(sentence, holds, state = "empty") {
   enter(state);
 }
 
-/** Go through the trials of the exercise, or through small worlds. Returns the last reply. */
+/** Go through the trials of the exercise, or through small worlds. Returns what `Examiner` does. */
 async function examine(subject) {
-  let reply = await ask({ do: "examine", ...subject });
-  while (reply.findings) {
-    byId("covered").hidden = !reply.findings.length;
-    byId("findings").replaceChildren(...reply.findings.map((finding) => make("li", finding)));
-    if (reply.grade) break;
-    if (reply.of) conclude(`Trial ${reply.findings.length} of ${reply.of} …`, null, "busy");
-    reply = await ask({ do: "go on" });
-  }
-  return reply;
+  const { run } = page;
+  const reply = await examiner.examine(subject, (findings, trials) => {
+    byId("covered").hidden = !findings.length;
+    byId("findings").replaceChildren(...findings.map(({ sentence }) => make("li", sentence)));
+    conclude(`Trial ${findings.length} of ${trials} …`, null, "busy");
+  });
+  return run === page.run ? take(reply) : { stopped: true };
 }
 
 async function find() {
@@ -248,10 +251,11 @@ async function find() {
   const began = performance.now();
   let reply = await examine(subject);
   if (reply.stopped) return undefined;
-  const { grade, summary } = reply;
-  ladder.judge(grade === "right");
-  if (reply.options) return showViolation(reply.options, grade === "wrong" && summary);
-  if (grade === "fails") return conclude(`No verdict: ${summary}`, null);
+  const { findings = [], summary = "" } = reply;
+  const { grade, run } = findings.at(-1) ?? {};
+  ladder.judge(grade === "RIGHT");
+  if (run) return showViolation(run, grade === "WRONG" && summary);
+  if (grade === "FAILS") return conclude(`No verdict: ${summary}`, null);
   if (grade && ladder.chosen) return conclude(`${ladder.chosen.name}: ${summary}.`, true);
   while (!reply.refused && (!reply.tried || performance.now() - began < SEARCH)) {
     conclude(`Looking for a violation: ${reply.tried ?? 0} seeds tried`, null, "busy");
