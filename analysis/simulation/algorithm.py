@@ -5,7 +5,9 @@ The last subclass of `Node` in the file runs. It may have further attributes:
 - `client`: the class of its clients (`clients.Client`),
 - `companions`: classes of further nodes by id, which no client asks, such as a database,
 - `hazards`: the faults that it promises to bear,
-- `arrange`: a class method that gets the world before the nodes start, and may listen to it.
+- `arrange`: a class method that gets the world before the nodes start, and may listen to it,
+- `stand_ins`: classes of nodes by id that do the work of `arrange` where events come in a given order. They
+  never crash. With them, the complete search can order that work too.
 """
 
 import importlib
@@ -13,7 +15,7 @@ import inspect
 import sys
 import types
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -46,6 +48,7 @@ class Algorithm:
         arrange: Called with the world before the nodes start.
         hazards: The faults that it promises to bear.
         missing: A sentence about a method that clients call, and its nodes lack; empty: there is none.
+        stand_ins: Classes of the nodes that replace `arrange` where events come in a given order.
     """
 
     name: str
@@ -56,6 +59,18 @@ class Algorithm:
     arrange: "Callable[[World], None] | None"
     hazards: Hazards = NETWORK_AND_CRASHES
     missing: str = ""
+    stand_ins: Mapping[str, type[Node]] = field(default_factory=dict)
+
+    def in_order(self) -> "Algorithm":
+        """The algorithm as it runs where events come in a given order."""
+        if not self.stand_ins:
+            return self
+        return replace(self, arrange=None, companions={**self.companions, **self.stand_ins})
+
+    @property
+    def only_seeds(self) -> bool:
+        """Whether it acts on its world from outside, so that no search can order all events."""
+        return self.in_order().arrange is not None
 
     def shared(self) -> dict[str, str]:
         """The values that all nodes have in common, as text: those of the module and its classes of nodes.
@@ -158,9 +173,8 @@ def of(node: type[Node], name: str) -> Algorithm:
         raise AlgorithmError(f"{path}: {node.__name__}.client is no subclass of Client")
     hazards = getattr(node, "hazards", NETWORK_AND_CRASHES)
     companions = getattr(node, "companions", {})
-    return Algorithm(
-        name, path, node, client, companions, getattr(node, "arrange", None), hazards, _missing(node)
-    )
+    arrange, stand_ins = getattr(node, "arrange", None), getattr(node, "stand_ins", {})
+    return Algorithm(name, path, node, client, companions, arrange, hazards, _missing(node), stand_ins)
 
 
 def _missing(node: type[Node]) -> str:

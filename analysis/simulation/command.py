@@ -171,7 +171,7 @@ def small_worlds(
     """
     if not is_calm(settings) or settings.ordered or settings.order or settings.answered:
         raise click.UsageError("--complete tries every order and loss itself: --allow names further faults")
-    if found.arrange is not None and not settings.exercise:
+    if found.only_seeds and not settings.exercise:
         raise click.UsageError(f"{found.name} arranges its world itself, so only seeds can be searched")
     if settings.script:
         return [trials.Trial(settings, allow=allow, effort=effort)]

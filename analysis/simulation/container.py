@@ -12,8 +12,9 @@ from typing import Any, ClassVar
 
 from analysis.simulation.faults import Storage
 from analysis.simulation.hazards import MANY, Hazards
-from analysis.simulation.outside import Fleet
-from server.cluster.members import LEAVING, Members
+from analysis.simulation.outside import Amend, Balancer, Fleet
+from server.cluster.endpoints import endpoint
+from server.cluster.members import LEAVING, Member, Members
 from server.cluster.node import Node, RefusedError
 from server.cluster.surroundings import Envelope, Handle, Surroundings, Task
 from server.lazy.errors import BehindError, FullError
@@ -78,6 +79,7 @@ class Container(Node):
 
     hazards: ClassVar[Hazards] = Hazards(draws=replace(MANY, crashes=3, storage=Storage.LOST, apart=400))
     arrange: ClassVar[type[Fleet]] = Fleet
+    stand_ins: ClassVar[Mapping[str, type[Node]]] = {"lb": Balancer}
 
     def __init__(self, surroundings: Surroundings) -> None:
         super().__init__(surroundings)
@@ -121,6 +123,15 @@ class Container(Node):
         return self.replica.replica.value.dump()
 
     # -- members, as in server.replicated.service ----------------------------------------------------------
+
+    @endpoint(Members)
+    def hear_balancer(self, message: Members, sender: str) -> None:
+        """Take a list of `Balancer` that has this replica, and correct its entry."""
+        if message.mine(self.incarnation, ""):
+            self.take_members(message)
+        me = Member(self.id, self.incarnation, None, "up" if self.ready else "starting")
+        if me not in message.members:
+            self.send(sender, Amend(message.version, me))
 
     def take_members(self, members: Members) -> None:
         """Take a list of members, unless it is older than the current one."""

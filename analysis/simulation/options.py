@@ -190,7 +190,8 @@ def check_names(settings: Settings, found: algorithms.Algorithm) -> None:
     Raises:
         UsageError: They name others.
     """
-    nodes = [*(f"n{number}" for number in range(1, settings.nodes + 1)), *found.companions]
+    companions = (found.in_order() if settings.order else found).companions
+    nodes = [*(f"n{number}" for number in range(1, settings.nodes + 1)), *companions]
     clients = [f"c{number}" for number in range(1, settings.clients + 1)]
     for steps in script.parse(settings.script).values() if settings.script else ():
         if unknown := {step.node for step in steps} - set(nodes[: settings.nodes]):

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from contextvars import Context, ContextVar
 from typing import Any
 
+from analysis.simulation.algorithm import Algorithm
 from analysis.simulation.faults import Storage
 from analysis.simulation.loop import VirtualLoop
 from analysis.simulation.messages import GATEWAY
@@ -168,6 +169,9 @@ class OrderedWorld(World):
     loop: Clocks
     make_loop, make_machine, follower = Clocks, OrderedMachine, OrderedClient
     make_network: type[Network] = OrderedNetwork
+
+    def __init__(self, settings: Settings, algorithm: Algorithm, recorder: Recorder | None = None) -> None:
+        super().__init__(settings, algorithm.in_order(), recorder)
 
     def start(self) -> None:
         """Start nodes and clients, and schedule the events."""

@@ -7,14 +7,19 @@ a second replica before the first one has a successor that is ready.
 
 Every other scheduled crash is an orderly end instead, as by `/rm`: all members hear that the replica is
 draining, it goes on for a while, and then it is no member any more. Later a new one joins under its name.
+
+A complete search has `Balancer` instead: a node, so that its lists are messages that the search can order.
 """
 
 import random
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
 from analysis.simulation.faults import Storage
 from analysis.simulation.surroundings import State
+from server.cluster.endpoints import endpoint, timer
 from server.cluster.members import LEAVING, Member, Members
+from server.cluster.node import Node
 
 if TYPE_CHECKING:
     from analysis.simulation.trace import Event
@@ -150,3 +155,38 @@ class Fleet:
             replica.take_members(members)
         else:
             self._later(TOLD, self._tell, told)
+
+
+@dataclass(frozen=True, slots=True)
+class Amend:
+    """A replica corrects its entry in the list of this version."""
+
+    version: int
+    member: Member
+
+
+class Balancer(Node):
+    """The load balancer as a node. It repeats its list, and each replica corrects its own entry."""
+
+    def start(self) -> None:
+        """Begin with a list in which no replica runs."""
+        super().start()
+        self._entries = {name: Amend(0, Member(name, None, None, "down")) for name in self.others}
+        """Each entry, with the first version that has it."""
+        self._version = 0
+        self.tell_all()
+
+    @timer(1.0)
+    def tell_all(self) -> None:
+        """Send the list to each replica."""
+        members = tuple(entry.member for entry in self._entries.values())
+        for name in self.others:
+            self.send(name, Members(self._version, name, members))
+
+    @endpoint(Amend)
+    def amend(self, message: Amend, sender: str) -> None:
+        """Correct an entry, unless it has changed since."""
+        if message.version >= self._entries[sender].version:
+            self._version += 1
+            self._entries[sender] = Amend(self._version, message.member)
+            self.tell_all()

@@ -121,10 +121,10 @@ def small_worlds(settings: Settings, algorithm: Algorithm, effort: int = EFFORT)
     """Small worlds within the settings, with the faults that the algorithm promises to bear.
 
     There are none if the settings say more than the size of the world, or if the algorithm arranges its
-    world itself: it may then count on things that a small world does not keep to.
+    world without stand-ins: it may then count on things that a small world does not keep to.
     """
     plain = Settings(settings.algorithm, settings.nodes, settings.clients, check=settings.check)
-    if algorithm.arrange or not settings.clients or replace(settings, steps=plain.steps, seed=1) != plain:
+    if algorithm.only_seeds or not settings.clients or replace(settings, steps=plain.steps, seed=1) != plain:
         return []
     events: list[Event] = []
     with silent():
@@ -136,8 +136,8 @@ def small_worlds(settings: Settings, algorithm: Algorithm, effort: int = EFFORT)
     nodes, borne = min(settings.nodes, 3), algorithm.hazards
     a, b, c = (f"n{1 + place % nodes}" for place in range(3))
     beside = "/" if settings.clients > 1 else ","
-    timer = ["timer"] * borne.any_timing
-    crash = ["crash"] * bool(borne.draws.crashes and borne.draws.apart is None)
+    timer = ["timer"] * (borne.any_timing and not algorithm.stand_ins)  # Their timers make a world large.
+    crash = ["crash"] * bool(borne.draws.crashes and (borne.draws.apart is None or algorithm.stand_ins))
     usual = timer * (2 if run.check_of(settings, algorithm) == "converges" else 0)
     worlds: list[tuple[str, list[str]]] = []
     for update in (kind for kind in kinds if kind not in reads):
@@ -188,6 +188,8 @@ def attempt(trial: Trial, algorithm: Algorithm) -> Generator[Finding, None, None
     if algorithm.missing:
         raise AlgorithmError(algorithm.missing)
     try:
+        if algorithm.stand_ins:  # They bring the nodes up first.
+            trial = replace(trial, calm=CALM)
         yield from _seeds(trial, algorithm) if trial.seeds else _orders(trial, algorithm)
     except SystemExit as error:
         raise AlgorithmError(f"{algorithm.path}, {tell(error, algorithm.path)}") from None

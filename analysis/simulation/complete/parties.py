@@ -14,6 +14,7 @@ from typing import NamedTuple
 from analysis.simulation.algorithm import Algorithm
 from analysis.simulation.checkers.history import Operation
 from analysis.simulation.complete.fingerprint import Fingerprint, callbacks
+from analysis.simulation.container import Container
 from analysis.simulation.copies import copied
 from analysis.simulation.faults import Storage
 from analysis.simulation.network import Message, Network
@@ -185,14 +186,18 @@ class Parties(OrderedWorld):
         A request does not matter if no code waits for it or has it, as those beyond a quorum. A coroutine
         that can go on is reached from what it waits for.
         """
-        idle = dict(node._waiting)
+        asker = node.replica if isinstance(node, Container) else node
+        idle = dict(asker._waiting)
 
         def needed() -> list[TimerHandle]:
             of_idle = {id(timer) for _, timer in idle.values()}
             return [timer for timer in timers if id(timer) not in of_idle]
 
-        own = {name: value for name, value in vars(node).items() if name not in ("_waiting", "_tasks")}
-        found = Fingerprint(node, machine, self.loop)
+        own = [
+            {name: value for name, value in vars(each).items() if name not in ("_waiting", "_tasks")}
+            for each in dict.fromkeys((node, asker))
+        ]
+        found = Fingerprint(node, asker, machine, self.loop)
         found.add(own, machine.stored, machine.life, machine.rng, self.loop.clocks[node.id], needed())
         while numbers := [
             number
@@ -200,7 +205,7 @@ class Parties(OrderedWorld):
             if request.future in found or not all(map(_keeps_books, callbacks(request.future)))
         ]:
             found.add(*((number, idle.pop(number)) for number in numbers))
-        awaited = frozenset(machine.life * LIFE + number for number in node._waiting if number not in idle)
+        awaited = frozenset(machine.life * LIFE + number for number in asker._waiting if number not in idle)
         return found.add(needed()).value(), awaited, needed()
 
 

@@ -154,7 +154,7 @@ class Search:
                 yield party, local.goes_on, None
             if local.timer and local.timer != local.goes_on and "timer" in state.allowed:
                 yield party, local.timer, "timer"
-            if party not in self._clients:
+            if party not in self._clients and party not in self._algorithm.stand_ins:
                 yield from ((party, f"{party}:{kind}", kind) for kind in CRASHES if kind in state.allowed)
 
     def _after(self, before: State, party: str, event: Event, fault: str | None) -> State:
@@ -252,8 +252,9 @@ class Search:
         if self._check != "converges" or (key := (state.seen, *state.parties.values())) in self._settled:
             return True
         self._settled.add(key)
-        outcome = run.simulate(self._run_to(state), algorithm=self._algorithm, record=False, explain=False)
-        self._effort += CODE + outcome.messages
+        settings = self._run_to(state)
+        outcome = run.simulate(settings, algorithm=self._algorithm, record=False, explain=False)
+        self._effort += CODE * settings.steps // APART + outcome.messages
         return outcome.verdict.holds is True
 
     def _run_to(self, last: State) -> Settings:

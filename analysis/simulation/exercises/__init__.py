@@ -69,4 +69,4 @@ def applied(settings: Settings, algorithm: Algorithm) -> Algorithm:
         raise AlgorithmError(f"the exercise {settings.exercise} wants a subclass of {exercise.base}")
     client = getattr(clients, exercise.client) if exercise.client else getattr(nodes, exercise.base).client
     hazards = NETWORK_AND_CRASHES if exercise.faults else CALM
-    return replace(algorithm, client=client, companions={}, arrange=None, hazards=hazards)
+    return replace(algorithm, client=client, companions={}, arrange=None, stand_ins={}, hazards=hazards)

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-from analysis.simulation import algorithm, command, options, run
+from analysis.simulation import algorithm, command, options, run, trials
 from analysis.simulation.checkers.history import Operation
 from analysis.simulation.complete.fingerprint import Fingerprint
 from analysis.simulation.complete.search import Search
@@ -25,7 +25,7 @@ def simulate(words: str) -> Result:
     return CliRunner().invoke(command.simulate, shlex.split(words))
 
 
-def shape(history: Iterable[Operation]) -> Hashable:
+def shape(history: Iterable[Operation]) -> tuple[tuple[str, str, Any], ...]:
     """The answers of a history."""
     ordered = sorted(history, key=lambda each: (each.client, each.called))
     return tuple((each.client, each.kind, each.result) for each in ordered if each.completed)
@@ -69,6 +69,18 @@ def test_random_runs_show_nothing_that_it_has_not() -> None:
     assert drawn <= complete
 
 
+def test_it_sees_the_requests_of_a_replica_in_its_container() -> None:
+    """A like is answered only when the answer of another replica has arrived."""
+    settings = options.read("lazy_likes", ["--nodes", "3", "--script", "n1:like/n2:read", "--check", "none"])
+    search = Search(settings, algorithm.load("lazy_likes"), calm=trials.CALM)
+    with closing(search.parties):
+        list(search.efforts())
+    counts = {
+        tuple(result for *_, result in shape(seen.operations.values())) for seen in search.histories.values()
+    }
+    assert {(1, 0), (1, 1)} == {each for each in counts if len(each) == 2}
+
+
 def test_a_fingerprint_sees_what_has_no_name() -> None:
     async def adds(numbers: list[int]) -> Any:
         return numbers.pop() + await asyncio.sleep(0, 0)
@@ -98,6 +110,10 @@ def test_a_fingerprint_sees_what_has_no_name() -> None:
         "abd --script n1:write,n2:read --allow wipe",
         "gossip_counter --script n1:add --allow wipe",
         f"{BROKEN}/bookings_without_keys.py --script n1:book,n2:left --allow timer",
+        f"{BROKEN}/lazy_without_copies.py --script n1:write --allow crash",
+        f"{BROKEN}/lazy_without_labels.py --script n1:write,n2:read",
+        f"{BROKEN}/lazy_by_arrival.py --script n1:write/n2:write",
+        f"{BROKEN}/likes_counted_twice.py --script n1:like --allow timer",
     ],
 )
 def test_what_it_finds_is_repeated_by_its_command(words: str) -> None:
@@ -116,6 +132,8 @@ def test_what_it_finds_is_repeated_by_its_command(words: str) -> None:
         ("raft --script n1:write", "one write after 2.5 calm seconds"),
         ("primary_backup --script n1:write,n1:read", "one read after 2.5 calm seconds"),
         ("bookings --script n1:book,n2:left --allow crash --allow duplicate", "one crash and one duplicate"),
+        ("lazy_likes --script n1:like,n2:read --allow duplicate", "one duplicate after 2.5 calm seconds"),
+        ("lazy_replication --script n1:write --allow crash", "one crash after 2.5 calm seconds"),
     ],
 )
 def test_the_verdict_says_what_it_covers(words: str, ending: str) -> None:
@@ -146,10 +164,17 @@ def test_it_comes_before_the_seeds() -> None:
         ("abd --script n1:read --order c1:crash", "is no event"),
         ("abd --allow crash", "needs --complete"),
         ("abd --complete --crash 1", "--allow names"),
-        ("lazy_likes --complete", "only seeds"),
     ],
 )
 def test_what_cannot_be_searched_is_told(words: str, sentence: str) -> None:
     result = simulate(words)
     assert result.exit_code == 2
     assert sentence in result.output
+
+
+def test_a_world_that_is_arranged_without_stand_ins_is_left_to_seeds(tmp_path: Path) -> None:
+    base = "from analysis.simulation.algorithms.lazy_likes import LazyLikes"
+    (tmp_path / "mine.py").write_text(f"{base}\nclass Mine(LazyLikes): stand_ins = {{}}")
+    result = simulate(f"{tmp_path}/mine.py --complete")
+    assert result.exit_code == 2
+    assert "only seeds" in result.output
