@@ -63,6 +63,23 @@ class Timer:
         return self.callback is None
 
 
+class Unlucky(random.Random):
+    """Random numbers whose first 32 bits are zeros. So nodes that count on drawing different numbers draw the
+    same, unless their numbers are so large that this would never happen in practice."""
+
+    zeros = 32
+
+    def getrandbits(self, k: int, /) -> int:
+        """Return a number of so many bits."""
+        zeros = min(k, self.zeros)
+        self.zeros -= zeros
+        return super().getrandbits(k - zeros)
+
+    def random(self) -> float:
+        """Return a number from 0 to below 1."""
+        return self.getrandbits(53) / 2**53
+
+
 class Machine:
     """The machine of one node; the `Surroundings` of the node.
 
@@ -77,7 +94,7 @@ class Machine:
         self.world = world
         self.id = id
         self.others = others
-        self.rng = random.Random(f"node {world.settings.seed} {id}")
+        self.rng = (Unlucky if world.settings.exercise else random.Random)(f"node {world.settings.seed} {id}")
         self.stored: dict[str, Any] = {}
         """What the node has stored."""
         self.state = State.DOWN
@@ -225,6 +242,8 @@ class Machine:
         if isinstance(envelope.message, type) and envelope.kind in (Kind.REQUEST, Kind.NOTICE):
             name = envelope.message.__name__
             raise TypeError(f"{name} is a class of messages, and no message: write {name}(), with its values")
+        if not isinstance(envelope.to, str):
+            raise TypeError(f"{envelope.to!r} is no id of a node, such as 'n1'. Each node needs its own ask")
         if envelope.kind is Kind.REFUSAL and envelope.to in self.world.machines:
             self._note_missing_endpoint(envelope)
         if self.life and envelope.kind is Kind.REQUEST:

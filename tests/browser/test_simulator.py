@@ -3,6 +3,7 @@
 Python takes seconds to load, so the tests share one page, and each begins with the usual options.
 """
 
+import asyncio
 import re
 import threading
 from collections.abc import AsyncIterator, Iterator
@@ -15,10 +16,10 @@ import pytest
 import pytest_asyncio
 from playwright.async_api import Browser, Locator, Page, Route, expect
 
-from analysis.simulation import algorithm, exercises
+from analysis.simulation import algorithm, exercises, trials
 from analysis.simulation.page import runtime, site
 from tests.browser.conftest import check_sizes_and_schemes, is_complaint
-from tests.unit.simulation.half_solutions import MISTAKES, WAITS, half, right, shipped
+from tests.unit.simulation.half_solutions import HANDED_IN, MISTAKES, WAITS, half, handed_in, right, shipped
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
@@ -208,13 +209,33 @@ async def test_an_exercise_is_done_and_the_next_goes_on_from_it(simulator: Page)
     await expect(simulator.get_by_text("Any two majorities have")).to_have_count(1)
 
 
+async def test_workers_share_the_trials_and_find_what_one_would(simulator: Page, tmp_path: Path) -> None:
+    """Stop ends a check. The next one has a mistake that several of the last trials find."""
+    await press(simulator, "3. atomic")
+    await simulator.locator("#code").fill(shipped("atomic"))
+    await press(simulator, "Check my solution")
+    if await simulator.evaluate("navigator.hardwareConcurrency") > 1 and len(simulator.workers) < 2:
+        await simulator.wait_for_event("worker")
+    await press(simulator, "Stop")
+    await is_ready(simulator)
+    source = handed_in("majority", "takes two for a majority")
+    (tmp_path / "mine.py").write_text(source)
+    await check(simulator, "majority", source)
+    alone = trials.findings(trials.of_exercise("majority", str(tmp_path / "mine.py")), processes=1)
+    expected = await asyncio.to_thread(lambda: [finding.sentence for finding in alone])
+    assert await simulator.locator("#findings li").all_text_contents() == expected
+    await expect(simulator.locator("#note")).to_contain_text("half of the nodes are no majority")
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("exercise", exercises.ladder())
 async def test_each_mistake_is_named_within_half_a_minute(simulator: Page, exercise: str) -> None:
     seconds = []
-    for _, old, new, words in (row for row in MISTAKES if row[0] == exercise):
+    wrong = [(half(name, old, new), words) for name, old, new, words in MISTAKES if name == exercise]
+    wrong += [(handed_in(exercise, mistake), "Wrong in") for mistake in HANDED_IN[exercise]["mistakes"]]
+    for source, words in wrong:
         began = monotonic()
-        await check(simulator, exercise, half(exercise, old, new))
+        await check(simulator, exercise, source)
         await expect(simulator.locator("#note")).to_contain_text(words.replace("`", ""))
         await expect(simulator.locator("#verdict")).to_contain_text("✗")
         seconds.append(monotonic() - began)

@@ -95,8 +95,8 @@ def _parts(value: Any) -> Iterable[Any]:
         return value._state, value._result, value._exception, work, *callbacks(value)  # type: ignore[attr-defined]
     if kind is asyncio.TimerHandle:
         return () if value.cancelled() else (value.when(), value._callback, value._args)
-    if kind is random.Random:
-        return (hash(value.getstate()),)
+    if isinstance(value, random.Random):
+        return hash(value.getstate()), vars(value)
     pickled = value.__reduce_ex__(4)
     if isinstance(pickled, str):
         return (pickled,)

@@ -1,5 +1,8 @@
 """Solutions of the exercises as students write them: whole ones, and the same with one mistake each."""
 
+import tomllib
+from pathlib import Path
+
 from analysis.simulation import algorithm, exercises
 
 HEAD = """
@@ -207,6 +210,17 @@ MISTAKES = [
     ("leader", "return term", "return self.storage['term']", "changes while it waits"),
     ("leader", *FORGETS, "crash"),
 ]
+
+HANDED_IN = tomllib.loads(Path(__file__).with_name("handed_in.toml").read_text())
+
+
+def handed_in(exercise: str, mistake: str | None = None) -> str:
+    """A program that was written without knowledge of the trials: the right one, or one with a mistake."""
+    text: str = HANDED_IN[exercise]["right"]
+    for old, new in HANDED_IN[exercise]["mistakes"][mistake] if mistake else ():
+        assert old in text
+        text = text.replace(old, new)
+    return HEAD + text
 
 
 def shipped(exercise: str) -> str:

@@ -10,7 +10,16 @@ from click.testing import CliRunner
 
 from analysis.__main__ import commands
 from analysis.simulation import exercises, trials
-from tests.unit.simulation.half_solutions import MISTAKES, RIGHT, WAITS, half, right, shipped
+from tests.unit.simulation.half_solutions import (
+    HANDED_IN,
+    MISTAKES,
+    RIGHT,
+    WAITS,
+    half,
+    handed_in,
+    right,
+    shipped,
+)
 
 
 def judged(folder: Path, exercise: str, source: str) -> tuple[str, str]:
@@ -31,6 +40,28 @@ def test_a_mistake_is_found_and_named(tmp_path: Path, exercise: str, old: str, n
     grade, summary = judged(tmp_path, exercise, half(exercise, old, new))
     assert grade == "WRONG"
     assert words in summary.partition("The usual mistake")[2]
+
+
+@pytest.mark.parametrize(
+    ("exercise", "mistake"),
+    [
+        pytest.param(name, mistake, marks=[pytest.mark.long] if name == "atomic" or place >= 3 else [])
+        for name, programs in HANDED_IN.items()
+        for place, mistake in enumerate([*programs["mistakes"], None])
+    ],
+)
+def test_programs_that_do_not_know_the_trials(tmp_path: Path, exercise: str, mistake: str | None) -> None:
+    assert judged(tmp_path, exercise, handed_in(exercise, mistake))[0] == ("WRONG" if mistake else "RIGHT")
+
+
+@pytest.mark.parametrize(
+    ("number", "grade"),
+    [("randrange(10**9)", "WRONG"), ("random() // 1e-7", "WRONG"), ("getrandbits(128)", "RIGHT")],
+)
+def test_chance_is_no_solution_unless_its_numbers_are_large(tmp_path: Path, number: str, grade: str) -> None:
+    assert (
+        judged(tmp_path, "unique-ids", half("unique-ids", "self.id, count", f"self.rng.{number}"))[0] == grade
+    )
 
 
 @pytest.mark.parametrize("exercise", RIGHT)
@@ -56,6 +87,12 @@ def test_each_text_to_start_from_runs_and_is_wrong(tmp_path: Path) -> None:
     [
         ("copies", "def write", "def store", "Mine has no method write(self, value)"),
         ("copies", "await self", "self", "write: line 20: await is missing before wait_all(…)"),
+        (
+            "copies",
+            "self.ask(node,",
+            "self.ask(self.nodes,",
+            "line 19: TypeError: ('n1', 'n2', 'n3') is no id",
+        ),
         ("copies", "Mine(Register)", "Mine(Node)", "wants a subclass of Register"),
         ("unique-ids", "self.id, count", "__import__('uuid').uuid4()", "cannot be repeated"),
         (
