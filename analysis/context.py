@@ -75,6 +75,11 @@ class Context:
     warnings: list[str] = field(default_factory=list)
     _console: Console = field(default_factory=lambda: Console(stderr=True))
 
+    @property
+    def sizes(self) -> range:
+        """The numbers of replicas of the coursework."""
+        return range(2, 4 if self.quick else 7)
+
     @contextmanager
     def bar(self, description: str, total: int) -> Iterator[Bar]:
         """Show a progress bar while one step lasts.

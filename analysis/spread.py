@@ -1,4 +1,6 @@
-"""Requests with random ids through a real load balancer, counted by replica: shared by A-1, A-2 and A-4.
+"""Requests with random ids through a real load balancer, counted by replica.
+
+A-1, A-2 and A-4 are this measurement, each with its own list of cases and its own plots.
 
 One load balancer has a service for each case. Replicas that are processes run `slow_replica` without a
 delay: they answer as the sample replica does, and take a tenth of its time.
@@ -7,9 +9,9 @@ delay: they answer as the sample replica does, and take a tenth of its time.
 import asyncio
 import math
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from statistics import fmean, pstdev
-from typing import Any
+from typing import Any, NamedTuple
 
 from analysis.context import Context
 from analysis.load.generator import Load, Target, run
@@ -18,13 +20,34 @@ from loadbalancer.cli.distribution import draw_ids
 
 CLIENTS = 64
 
-Case = tuple[str, int, Sequence[str]]
-"""Name in plots and tables, number of replicas, further options of `serve`, each with its value."""
+
+class Case(NamedTuple):
+    """What is measured.
+
+    Args:
+        label: Name in plots and tables.
+        replicas: Number of replicas.
+        options: Further options of `serve`, each with its value.
+    """
+
+    label: str
+    replicas: int
+    options: Sequence[str] = ()
 
 
-def unbounded(ring: str) -> tuple[str, ...]:
-    """The options with which a ring alone chooses the replica."""
-    return "--ring", ring, "--load-factor", "0"
+def unbounded(label: str, rings: Iterable[str], sizes: Sequence[int]) -> list[Case]:
+    """The cases in which a ring alone chooses the replica, for each ring and number of replicas.
+
+    Args:
+        label: Name of a case, with `{ring}` and `{n}`.
+        rings: Values of `--ring`. One that comes twice counts once.
+        sizes: Numbers of replicas.
+    """
+    return [
+        Case(label.format(ring=ring, n=n), n, ("--ring", ring, "--load-factor", "0"))
+        for ring in dict.fromkeys(rings)
+        for n in sizes
+    ]
 
 
 async def measure(context: Context, cases: Sequence[Case]) -> list[dict[str, Any]]:
@@ -50,7 +73,7 @@ async def measure(context: Context, cases: Sequence[Case]) -> list[dict[str, Any
         environment |= {prefix + name.replace("-", "_").upper(): value for name, value in values.items()}
     async with running(context.backend, 0, (), environment) as system:
         try:
-            await _until_up(system, sum(replicas for _, replicas, _ in cases))
+            await _until_up(system, sum(case.replicas for case in cases))
         except TimeoutError:
             context.warnings.append(f"not all replicas were up after {STARTS_WITHIN:g} s")
         return [await _count(context, system, place, case) for place, case in enumerate(cases)]

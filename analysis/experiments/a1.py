@@ -7,6 +7,8 @@ from matplotlib.figure import Figure
 
 from analysis import plots, spread
 from analysis.context import Context
+from analysis.experiments import POLICIES
+from analysis.spread import Case
 from loadbalancer.routing.ring import PRESETS
 
 TITLE = "A-1: requests by replica, for every ring and policy"
@@ -16,28 +18,22 @@ REPLICAS = 3
 COLUMNS = 4
 """Plots beside each other."""
 
-CASES = {
-    **{f"ring {name}": spread.unbounded(name) for name in PRESETS},
-    "ring default, bounded": (),
-    "round-robin": ("--policy", "round-robin"),
-    "weighted 2:1:1": ("--policy", "weighted-round-robin", "--weights", "Server-1=2"),
-    "random": ("--policy", "random"),
-    "least-connections": ("--policy", "least-connections"),
-    "power-of-two": ("--policy", "power-of-two"),
-    "peak-ewma": ("--policy", "peak-ewma"),
-    "prequal": ("--policy", "prequal"),
-}
-"""The options of `serve` for each case. The first four cases hash without a bound on the load."""
+WEIGHTED = Case("weighted 2:1:1", REPLICAS, ("--policy", "weighted-round-robin", "--weights", "Server-1=2"))
+
+
+def cases(context: Context) -> list[Case]:
+    """Every ring and every policy, or one ring beside `classic` and `default`."""
+    if context.ring:
+        return spread.unbounded("ring {ring}", (context.ring, "classic", "default"), [REPLICAS])
+    listed = [*spread.unbounded("ring {ring}", PRESETS, [REPLICAS]), Case("ring default, bounded", REPLICAS)]
+    for name in POLICIES:
+        listed.append(WEIGHTED if name in WEIGHTED.options else Case(name, REPLICAS, ("--policy", name)))
+    return listed[: 2 * COLUMNS] if context.quick else listed
 
 
 async def run(context: Context) -> dict[str, Any]:
-    """Measure every case, or one ring beside `classic` and `default`."""
-    cases = [(name, REPLICAS, options) for name, options in CASES.items()]
-    if context.ring:
-        rings = dict.fromkeys((context.ring, "classic", "default"))
-        cases = [(f"ring {name}", REPLICAS, spread.unbounded(name)) for name in rings]
-    measured = await spread.measure(context, cases[: 2 * COLUMNS] if context.quick else cases)
-    return {"requests": context.requests, "cases": measured}
+    """Measure the cases."""
+    return {"requests": context.requests, "cases": await spread.measure(context, cases(context))}
 
 
 def draw(result: dict[str, Any]) -> dict[str, Figure]:

@@ -6,24 +6,26 @@ from matplotlib.figure import Figure
 
 from analysis import plots, spread
 from analysis.context import Context
+from analysis.spread import Case
 
 TITLE = "A-2: load by number of replicas"
 
-SIZES = range(2, 7)
+
+def cases(context: Context) -> list[Case]:
+    """Every number of replicas without a bound on the load, then with one."""
+    ring, sizes = context.ring or "default", context.sizes
+    bounded = [Case(f"bounded, N = {n}", n, ("--ring", ring)) for n in sizes]
+    return spread.unbounded("ring {ring}, N = {n}", [ring], sizes) + bounded
 
 
 async def run(context: Context) -> dict[str, Any]:
-    """Measure every number of replicas."""
-    sizes = (2, 3) if context.quick else SIZES
-    ring = context.ring or "default"
-    cases = [(f"ring {ring}, N = {n}", n, spread.unbounded(ring)) for n in sizes]
-    cases += [(f"bounded, N = {n}", n, ("--ring", ring)) for n in sizes]
-    measured = await spread.measure(context, cases)
+    """Measure the cases."""
+    measured, half = await spread.measure(context, cases(context)), len(context.sizes)
     return {
-        "ring": ring,
+        "ring": context.ring or "default",
         "requests": context.requests,
-        "hashed": measured[: len(sizes)],
-        "bounded": measured[len(sizes) :],
+        "hashed": measured[:half],
+        "bounded": measured[half:],
     }
 
 

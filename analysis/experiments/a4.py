@@ -8,6 +8,7 @@ from matplotlib.figure import Figure
 from analysis import plots, spread
 from analysis.context import Context
 from analysis.published import PUBLISHED, REQUESTS, exact_share
+from analysis.spread import Case
 from loadbalancer.cli.distribution import read_ring
 from loadbalancer.routing.ring import Ring
 
@@ -17,19 +18,21 @@ NOISE = 4.0
 """Largest distance of a count from its expectation that chance explains, in standard deviations (binomial)."""
 
 
+def cases(context: Context) -> list[Case]:
+    """Every published ring, or one ring beside `classic`, with every number of replicas."""
+    rings = (context.ring, "classic") if context.ring else PUBLISHED
+    return spread.unbounded("{ring}, N = {n}", rings, context.sizes)
+
+
 async def run(context: Context) -> dict[str, Any]:
-    """Measure every ring with every number of replicas, and compute the exact shares."""
-    rings = dict.fromkeys((context.ring, "classic") if context.ring else PUBLISHED)
-    known = [(name, n) for name in rings for n in range(2, 4 if context.quick else 7)]
-    measured = await spread.measure(
-        context, [(f"{name}, N = {n}", n, spread.unbounded(name)) for name, n in known]
-    )
-    cases = []
-    for (name, n), case in zip(known, measured, strict=True):
+    """Measure the cases, and compute the exact shares."""
+    listed, rows = cases(context), []
+    for wanted, case in zip(listed, await spread.measure(context, listed), strict=True):
+        name, n = wanted.options[wanted.options.index("--ring") + 1], wanted.replicas
         published = PUBLISHED[name][n - 2] if name in PUBLISHED else []
         ring = Ring.build(read_ring(name), range(1, n + 1))
         shares = list(exact_share(name, ring).values())
-        cases.append(
+        rows.append(
             {
                 **case,
                 "ring": name,
@@ -40,7 +43,7 @@ async def run(context: Context) -> dict[str, Any]:
                 "published_noise": noise(published, shares) if published else 0.0,
             }
         )
-    return {"requests": context.requests, "published_requests": REQUESTS, "cases": cases}
+    return {"requests": context.requests, "published_requests": REQUESTS, "cases": rows}
 
 
 def noise(counts: list[int], shares: list[float]) -> float:

@@ -8,6 +8,7 @@ from matplotlib.figure import Figure
 
 from analysis import plots
 from analysis.context import Context
+from analysis.simulation.fleet_figures import moved
 from loadbalancer.routing.hashing import hash_text
 from loadbalancer.routing.ring import PRESETS, Ring, capacity
 
@@ -27,10 +28,10 @@ async def run(context: Context) -> dict[str, Any]:
             for size in range(2, min(largest, capacity(name) - 1) + 1):
                 rows.append({"hash": name, **_moved(name, size, keys, rng)})
                 bar.at(number * (largest - 1) + size - 1)
+    hashes = [hash_text(key) for key in keys]
     for size in range(2, largest + 1):
-        hashes = [hash_text(key) for key in keys]
-        joined = sum(h % size != h % (size + 1) for h in hashes) / len(keys)
-        left = sum(h % size != h % (size - 1) for h in hashes) / len(keys)
+        fewer, owners, more = ([each % n for each in hashes] for n in (size - 1, size, size + 1))
+        (joined, _), (left, _) = moved(owners, more), moved(owners, fewer)
         rows.append({"hash": "modulo N", "size": size, "joined": joined, "left": left, "between": None})
     return {"keys": len(keys), "rows": rows}
 
@@ -49,14 +50,9 @@ def _moved(name: str, size: int, keys: list[str], rng: random.Random) -> dict[st
     leaver = rng.choice(before.numbers)
     without = before.changed_to([number for number in before.numbers if number != leaver])
     owners = [before.owner(key) for key in keys]
-    joined = sum(owner != after.owner(key) for key, owner in zip(keys, owners, strict=True))
-    left = between = 0
-    for key, owner in zip(keys, owners, strict=True):
-        moved = owner != without.owner(key)
-        left += moved
-        between += moved and owner != leaver
-    total = len(keys)
-    return {"size": size, "joined": joined / total, "left": left / total, "between": between / total}
+    joined, _ = moved(owners, [after.owner(key) for key in keys])
+    left, between = moved(owners, [without.owner(key) for key in keys], leaver)
+    return {"size": size, "joined": joined, "left": left, "between": between}
 
 
 def draw(result: dict[str, Any]) -> dict[str, Figure]:

@@ -7,6 +7,7 @@ from matplotlib.figure import Figure
 
 from analysis import plots
 from analysis.context import Context
+from analysis.experiments import POLICIES
 from analysis.load.generator import Load, Target
 from analysis.load.generator import run as send
 from analysis.load.record import Record, percentile
@@ -24,13 +25,7 @@ RATE = 400.0
 CASES = {
     "hash, unbounded": ("--load-factor", "0"),
     "hash, bounded": (),
-    "round-robin": ("--policy", "round-robin"),
-    "weighted-round-robin": ("--policy", "weighted-round-robin"),
-    "random": ("--policy", "random"),
-    "least-connections": ("--policy", "least-connections"),
-    "power-of-two": ("--policy", "power-of-two"),
-    "peak-ewma": ("--policy", "peak-ewma"),
-    "prequal": ("--policy", "prequal"),
+    **{policy: ("--policy", policy) for policy in POLICIES},
 }
 
 

@@ -11,6 +11,7 @@ from matplotlib.figure import Figure
 
 from analysis import plots
 from analysis.context import Backend, Context
+from analysis.experiments import POLICIES
 from analysis.system import running
 from loadbalancer.routing.policies import make_policy
 from loadbalancer.routing.ring import PRESETS, Ring, capacity
@@ -20,11 +21,6 @@ TITLE = "Scale: duration of changes, and cost of a pick"
 
 STEPS: dict[Backend, tuple[int, ...]] = {"process": tuple(range(1, 21)), "docker": (1, 2, 4, 8, 12, 16, 20)}
 """Numbers of replicas that one change adds or removes. Containers start slowly, so they get fewer steps."""
-
-POLICIES = (
-    *("round-robin", "weighted-round-robin", "random", "least-connections", "power-of-two"),
-    *("peak-ewma", "prequal"),
-)
 
 SIZES: tuple[int, ...] = (1, 3, 10, 30, 56, 100, 128, 300, 1_000, 3_000, 10_000)
 

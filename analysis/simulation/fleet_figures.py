@@ -10,6 +10,18 @@ from numpy.typing import NDArray
 PERCENTILES = (50.0, 75.0, 90.0, 99.0, 99.9)
 
 
+def moved(before: Sequence[object], after: Sequence[object], changed: object = None) -> tuple[float, float]:
+    """The share of the keys that move, and of those that move although neither owner has joined or left.
+
+    Args:
+        before: The owner of each key before a change.
+        after: The same after it.
+        changed: The owner that has joined or left.
+    """
+    pairs = [pair for pair in zip(before, after, strict=True) if pair[0] != pair[1]]
+    return len(pairs) / len(before), sum(changed not in pair for pair in pairs) / len(before)
+
+
 def _zero() -> NDArray[np.int64]:
     return np.zeros(1, np.int64)
 

@@ -17,7 +17,7 @@ from heapq import heapreplace
 import numpy as np
 
 from analysis.simulation.calendar import Calendar
-from analysis.simulation.fleet_figures import Figures
+from analysis.simulation.fleet_figures import Figures, moved
 from analysis.simulation.fleet_requests import Batch
 from loadbalancer.fleet.names import lowest_free
 from loadbalancer.routing.ring import MAX_NUMBER, RingFullError, capacity
@@ -207,17 +207,15 @@ class FleetSimulation:
             self._present.remove(changed)
         self._present.sort(key=lambda upstream: upstream.number)
         self._snapshot = self._publish()
-        after = self._owners()
-        moved = [pair for pair in zip(before, after, strict=True) if pair[0] is not pair[1]]
-        between = sum(changed not in pair for pair in moved)
+        share, between = moved(before, self._owners(), changed) if before else (None, None)
         self._figures.changes.append(
             {
                 "at": change.at,
                 "kind": change.kind,
                 "hostname": changed.hostname,
                 "replicas": len(self._present),
-                "keys_moved": len(moved) / SAMPLE if before else None,
-                "keys_moved_between_others": between / SAMPLE if before else None,
+                "keys_moved": share,
+                "keys_moved_between_others": between,
             }
         )
 

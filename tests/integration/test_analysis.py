@@ -323,7 +323,9 @@ async def test_a_disturbed_case_is_named_and_the_others_are_kept(
     monkeypatch.setattr(spread, "_count", disturbed)
     context = Context(tmp_path, requests=20, show=False)
     patient = ("--heartbeat-timeout", "30")
-    cases = await spread.measure(context, [(name, 1, patient) for name in ("calm", "killed", "ended")])
+    cases = await spread.measure(
+        context, [spread.Case(name, 1, patient) for name in ("calm", "killed", "ended")]
+    )
     assert [case["counts"] for case in cases] == [[20], [20], [0]]
     told = report.tell(context.save("a2", {"requests": 20, "hashed": cases, "bounded": cases}))
     assert "**Warning:** killed: c1-1 had been out of rotation" in told

@@ -4,26 +4,29 @@ import asyncio
 import math
 import random
 import re
+import shutil
 import subprocess
 import sys
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from types import ModuleType
+from typing import get_args
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from analysis import published, report
+from analysis import CLONE_ONLY, TESTS, published, report
 from analysis.context import Context
-from analysis.experiments import a1, bounded, disruption
+from analysis.experiments import POLICIES, a1, bounded, disruption
 from analysis.experiments.a4 import noise
 from analysis.load.generator import Target
 from analysis.load.record import Record, percentile
 from analysis.spread import chi_square_bound, figures
 from loadbalancer.cli.distribution import draw, draw_ids
 from loadbalancer.routing.ring import Ring
+from loadbalancer.settings import Settings
 from tests.bench import http2_layers, lane, scale, traffic, world
 
 
@@ -176,10 +179,11 @@ main()
 
 
 def test_a1_draws_every_case() -> None:
-    cases = [{"label": name, "counts": [1, 2, 3], "mean": 2, "peak_to_mean": 1.5} for name in a1.CASES]
+    names = [case.label for case in a1.cases(Context(Path()))]
+    cases = [{"label": name, "counts": [1, 2, 3], "mean": 2, "peak_to_mean": 1.5} for name in names]
     figure = a1.draw({"requests": 6, "cases": cases})["a1"]
     titles = [axes.get_title("left").partition("\n")[0] for axes in figure.axes if axes.get_title("left")]
-    assert titles == list(a1.CASES)
+    assert titles == names
 
 
 def test_a_client_of_http2_may_send_thousands_of_requests_on_a_connection() -> None:
@@ -210,3 +214,21 @@ def test_each_measurement_without_a_load_balancer_prints_figures(
     with suppress(SystemExit):
         script.main()
     assert re.search(r"\d", capsys.readouterr().out)
+
+
+def test_the_experiments_have_every_policy() -> None:
+    assert {"consistent-hash", *POLICIES} == set(get_args(Settings.model_fields["policy"].annotation))
+
+
+@pytest.mark.parametrize("words", ["analysis.bench", "analysis peers", "analysis product-simulation"])
+def test_a_command_for_developers_says_so_where_the_tests_are_absent(tmp_path: Path, words: str) -> None:
+    """An installed wheel has the packages, and no folder `tests` beside them."""
+    shutil.copytree(
+        TESTS.parent / "analysis", tmp_path / "analysis", ignore=shutil.ignore_patterns("results")
+    )
+    ended = subprocess.run(
+        [sys.executable, "-m", *words.split()], cwd=tmp_path, capture_output=True, text=True
+    )
+    assert ended.returncode == 1
+    assert ended.stderr.endswith(f"{words.split()[-1]} {CLONE_ONLY}\n")
+    assert ended.stderr.count("\n") == 1
