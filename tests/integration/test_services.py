@@ -364,3 +364,10 @@ def test_a_command_that_changes_the_first_of_several_services_says_so_once(tmp_p
         assert loadbalancer("restart", env=env).stderr == warning
         assert loadbalancer("deploy", "--bake", "0", env=env).stderr.startswith(warning)
         assert loadbalancer("restart", "--service", "api", env=env).stderr == ""
+
+
+def test_a_command_names_its_service_also_on_a_unix_socket(tmp_path: Path) -> None:
+    (file := tmp_path / "lb.toml").write_text(THREE)
+    url = f"unix:{tmp_path}/admin"
+    with LoadBalancer("--config", str(file), "--admin-listen", url, replicas=None):
+        assert loadbalancer("rep", "--service", "shop", "--url", url).stdout.split() == ["shop-1"]

@@ -19,6 +19,7 @@ ANSWER = {
     "N": 3,
     "replicas": ["a b"],
     "versions": [],
+    "certificates": [],
     "changes": ["api: image"],
     "after_restart": ["port", "via"],
     "failures": [],
@@ -78,6 +79,21 @@ def test_a_command_sends_its_words_to_its_service(call: mock.Mock, command: str)
     call.reset_mock()
     assert last_request(call, f"{command} --service api")[1:] == OF_A_SERVICE[command]
     assert {one.args[0] for one in call.call_args_list} == {f"{URL}/lb/services/api"}
+
+
+def test_certificates_are_tried_again_only_on_request(call: mock.Mock) -> None:
+    assert last_request(call, "certificates")[1] == "GET /certificates"
+    assert last_request(call, "certificates --retry")[1] == "POST /certificates/retry"
+
+
+def test_logs_sends_its_words_as_a_query() -> None:
+    with mock.patch.object(admin_client, "stream") as stream:
+        loadbalancer("logs", "--url", URL)
+        loadbalancer("logs", "a", "-n", "7", "-f", "--heartbeats", "--service", "api", "--url", URL)
+    assert [one.args[:2] for one in stream.call_args_list] == [
+        (URL, "/lb/logs?tail=100&follow=false"),
+        (f"{URL}/lb/services/api", "/lb/logs?tail=7&follow=true&heartbeats=true&hostname=a"),
+    ]
 
 
 def test_scale_takes_the_service_before_its_number(call: mock.Mock) -> None:

@@ -8,6 +8,7 @@ import pytest
 from loadbalancer.control.active import PLAN
 from loadbalancer.fleet.plan import KEPT
 from loadbalancer.fleet.scaler import Demand
+from loadbalancer.routing.ring import capacity
 from loadbalancer.settings import state_folder
 from tests.unit.control.rig import World, scenario, table
 from tests.unit.fleet.fakes import pass_time
@@ -37,6 +38,51 @@ async def test_the_way_back_to_an_older_version_has_the_batch_of_the_last_deploy
         await pass_time(0.01)
         most = max(most, sum(one.coming is not None for one in world.keepers["shop"].fleet.board.replicas))
     assert (most, world.running()) == (3, {"shop": ["shop:1"] * 4})
+
+
+@scenario
+async def test_the_canary_has_the_size_that_was_asked_for(world: World) -> None:
+    await world.start(table("shop", replicas=4))
+    await world.call("POST", "/shop/deploy", {"image": "shop:2", "canary": 50, "bake": 100})
+    await pass_time(50)
+    assert sorted(world.running()["shop"]) == ["shop:1", "shop:1", "shop:2", "shop:2"]
+
+
+@scenario
+async def test_the_newest_replica_that_is_named_counts_once_in_a_removal(world: World) -> None:
+    await world.start(table("shop", replicas=3))
+    left = await world.call("DELETE", "/shop/rm", {"n": 2, "hostnames": ["shop-3"]})
+    assert left["replicas"] == ["shop-1"]
+
+
+@scenario
+async def test_no_more_replicas_join_than_the_ring_has_room_for(world: World) -> None:
+    await world.start(table("shop", ring="classic"))
+    status, message = await world.answer("POST", "/lb/add", {"n": capacity("classic")})
+    assert (status, message.endswith(f"of at most {capacity('classic')}")) == (400, True)
+
+
+@scenario
+async def test_only_options_of_the_whole_wait_for_a_restart(world: World) -> None:
+    await world.start("replicas = 1")
+    applied = await world.apply('replicas = 2\nvia = "edge"')
+    assert (applied["changes"], applied["after_restart"]) == (["default: replicas"], ["via"])
+
+
+@scenario
+async def test_a_fresh_start_takes_a_file_that_describes_nothing_any_more(world: World) -> None:
+    await world.start(table("shop"))
+    await world.restart("kill", "", fresh=True)
+    assert [*world.running()] == ["default"]
+
+
+@scenario
+async def test_one_that_stands_by_with_fresh_forgets_nothing_when_it_takes_over(world: World) -> None:
+    await world.start(table("shop"))
+    await deploy(world, "shop:2")
+    await world.restart("takeover", fresh=True)
+    await world.rest()
+    assert world.running() == {"shop": ["shop:2"]}
 
 
 @scenario
