@@ -15,7 +15,7 @@ from typing import Protocol
 
 from loadbalancer.fleet.board import Board
 from loadbalancer.fleet.roster import Roster
-from loadbalancer.fleet.scaling import Decision, Sample, Sizer
+from loadbalancer.fleet.scaling import Sample, Sizer, Sizing
 from loadbalancer.fleet.state import ScalingState, written
 from loadbalancer.surroundings import WallClock, date_of
 
@@ -77,7 +77,7 @@ class Scaler:
         self._clock = asyncio.get_running_loop().time
         self._decider: Sizer | None = None
         self._answered = 0
-        self._last: Decision | None = None
+        self._last: Sizing | None = None
         self._reason: str | None = None
         self._since: datetime | None = None
 

@@ -107,7 +107,7 @@ class Mode(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Decision:
+class Sizing:
     """The result of a decision.
 
     Args:
@@ -203,7 +203,7 @@ class Sizer:
         self._sampled = self._active = self._grew = now
         self._recent.clear()
 
-    def decide(self, sample: Sample, now: float) -> Decision:
+    def decide(self, sample: Sample, now: float) -> Sizing:
         """Take a sample into account, and decide.
 
         Args:
@@ -222,7 +222,7 @@ class Sizer:
         wanted, reason = self._within_bounds(sample, *self._wanted(sample, now, figures))
         if wanted > sample.desired:
             self._grew = now
-        return Decision(wanted, reason, self._mode(sample.desired), average, burst)
+        return Sizing(wanted, reason, self._mode(sample.desired), average, burst)
 
     def _within_bounds(self, sample: Sample, wanted: int, reason: str | None) -> tuple[int, str | None]:
         rules, n = self.rules, sample.desired
