@@ -8,7 +8,6 @@ replica gets it.
 import asyncio
 import hmac
 from collections.abc import AsyncIterator, Callable, Iterable
-from dataclasses import dataclass
 from typing import Any, Protocol
 from urllib.parse import quote
 
@@ -62,15 +61,6 @@ Identify = Callable[[Iterable[tuple[bytes, bytes]], str, str], Sender]
 """Finds out who has sent a request, given its headers, the address of the peer and the scheme.
 
 The address is empty if a lane has passed the request on, which names its own peer in the headers."""
-
-
-@dataclass(frozen=True, slots=True)
-class DirectPeer:
-    """A peer that is taken for the client. This is an `Identify` for an application without proxies."""
-
-    headers: Iterable[tuple[bytes, bytes]]
-    client: str
-    scheme: str
 
 
 class SignIn(BaseModel):

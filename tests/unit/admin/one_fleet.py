@@ -1,5 +1,7 @@
 """The admin application in front of one fleet, without the rest of a load balancer."""
 
+from collections.abc import Iterable
+from dataclasses import dataclass
 from types import SimpleNamespace
 from typing import Any, NoReturn
 
@@ -7,7 +9,7 @@ from pydantic import SecretStr
 from quart import Quart
 
 from loadbalancer.admin import application
-from loadbalancer.admin.guard import DirectPeer, Guard, Identify
+from loadbalancer.admin.guard import Guard, Identify
 from loadbalancer.admin.meant import meaning
 from loadbalancer.admin.recorder import Recorder
 from loadbalancer.certificates.overview import Certificates
@@ -16,6 +18,15 @@ from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.settings import Settings
 from loadbalancer.telemetry.events import EventStream
 from loadbalancer.telemetry.metrics import Metrics
+
+
+@dataclass(frozen=True, slots=True)
+class DirectPeer:
+    """A peer that is taken for the client. This is an `Identify` for an application without proxies."""
+
+    headers: Iterable[tuple[bytes, bytes]]
+    client: str
+    scheme: str
 
 
 def create_admin(
