@@ -5,7 +5,7 @@ import base64
 import hashlib
 import json
 import ssl
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Any
@@ -68,6 +68,11 @@ class Exchange:
 class Connection(QuicConnection):
     reads = True
     """Whether the server gets credit for more."""
+    loses: Callable[[], bool] = staticmethod(lambda: False)
+    """Whether the next datagram of either direction is lost."""
+
+    def datagrams_to_send(self, now: float) -> list[tuple[bytes, Any]]:
+        return [one for one in super().datagrams_to_send(now) if not self.loses()]
 
     def _write_stream_limits(self, *args: Any, **kwargs: Any) -> None:
         if self.reads:
@@ -109,7 +114,7 @@ class Client(QuicConnectionProtocol):
         assert isinstance(data, bytes)
         if len(self.heard) < 100:
             self.heard.append(data)
-        if self.deaf:
+        if self.deaf or self.quic.loses():
             return
         if data[-16:] == self.quic._peer_cid.stateless_reset_token:  # The library does not look for it.
             self.quic_event_received(

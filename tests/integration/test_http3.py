@@ -137,6 +137,17 @@ async def test_more_requests_than_may_be_open_are_all_answered(client: Client) -
     assert [answer.json["target"] for answer in answers] == [f"/x{number}" for number in range(400)]
 
 
+async def test_all_arrives_although_a_tenth_of_the_packets_does_not(client: Client) -> None:
+    rng, size = random.Random(1), 300_000
+    client.quic.loses = lambda: rng.random() < 0.1
+    body = rng.randbytes(size)
+    upload, download = client.begin("/", "POST", body), client.begin(f"/download?bytes={size}")
+    answers = await asyncio.gather(*(client.ask("/teapot") for _ in range(200)))
+    assert {answer.status for answer in answers} == {418}
+    assert (await upload.ended()).json["sha256"] == hashlib.sha256(body).hexdigest()
+    assert (await download.ended()).body == bytes(size)
+
+
 @pytest.mark.parametrize("target", ["/", "/in", "/rep", "/garbage"])
 async def test_every_answer_over_https_tells_of_http3(lb: LoadBalancer, client: Client, target: str) -> None:
     told = f'h3=":{lb.port}"; ma=86400'

@@ -19,7 +19,7 @@ PAGE = """<!doctype html><html lang="en"><meta charset="utf-8"><title>Pages</tit
 const ran = [];
 const protocols = () => [...new Set(performance.getEntries().flatMap((one) => one.nextHopProtocol || []))];
 async function roundTrip(megabytes) {
-  const body = await (await fetch(`/download/${megabytes}`)).arrayBuffer();
+  const body = await (await fetch(`/download/${megabytes}`)).blob();
   return await (await fetch("/upload", { method: "POST", body })).text();
 }
 </script>
