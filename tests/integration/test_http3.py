@@ -11,8 +11,10 @@ import socket
 import ssl
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 import trustme
@@ -55,6 +57,12 @@ async def logged(client: Client, line: str) -> None:
         return line in (await client.ask("/log")).json
 
     await until(there)
+
+
+async def pinged_until_the_end(client: Client) -> bool:
+    client.quic.send_ping(0)
+    client.transmit()
+    return client.end is not None
 
 
 async def holds(check: Callable[..., Any]) -> Any:
@@ -279,13 +287,7 @@ async def test_whoever_is_late_is_ended(strict: LoadBalancer) -> None:
 
 async def test_pings_do_not_keep_a_connection_without_requests(strict: LoadBalancer) -> None:
     async with connected(strict.port) as client:
-
-        async def ping() -> bool:
-            client.quic.send_ping(0)
-            client.transmit()
-            return client.end is not None
-
-        await until(ping)
+        await until(partial(pinged_until_the_end, client))
         assert ((await client.ended()).error_code, client.control[-3:-1]) == (ErrorCode.H3_NO_ERROR, GOAWAY)
 
 
@@ -314,6 +316,27 @@ async def test_an_upload_waits_at_its_client_while_there_is_no_replica() -> None
             assert sender.highest_offset < 600_000
             await client.ask("/lb/resume", "POST")
             assert (await upload.ended()).json["length"] == 5_000_000
+
+
+async def test_a_client_that_only_cancels_is_ended(client: Client) -> None:
+    async with asyncio.timeout(2 * PATIENCE):
+        while client.end is None:
+            cancelled = [client.open() for _ in range(50)]
+            for exchange in cancelled:
+                client.quic.reset_stream(exchange.stream, ErrorCode.H3_REQUEST_CANCELLED)
+            client.transmit()
+            await cancelled[-1].ended()
+    assert client.end.reason_phrase == "too many cancelled requests"
+
+
+async def test_a_client_that_acknowledges_nothing_is_ended() -> None:
+    lb = serving()
+    lb.change("loadbalancer.proxy.fast.http3.quic", MOST_UNACKNOWLEDGED=20)
+    with lb:
+        async with connected(lb.port) as client:
+            with mock.patch.object(client.quic, "_write_ack_frame"):
+                await until(partial(pinged_until_the_end, client))
+            assert (await client.ended()).reason_phrase == "nothing is acknowledged"
 
 
 async def test_connections_count_against_the_bounds() -> None:

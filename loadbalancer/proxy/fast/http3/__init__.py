@@ -11,6 +11,6 @@ lists the bounds.
 Without I/O:
 
 - `frames`: the bytes of a stream in, parts of a request out; and parts of an answer in, bytes out.
-- `quic`: what a server has to change in aioquic. No other module knows its private parts.
+- `quic`: what a server has to change in aioquic. It alone reads the library's private parts.
 - `congestion`: how much may be on its way.
 """

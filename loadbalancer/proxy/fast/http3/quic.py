@@ -35,6 +35,9 @@ UNORDERED = 1 << 20
 LONGEST_MESSAGE = 16 * 1024
 """Maximum bytes of a client's messages of TLS, and of a frame of its control stream."""
 
+MOST_UNACKNOWLEDGED = 10_000
+"""Packets that are remembered. The window does not bound those that only acknowledge."""
+
 ACK_WITHIN = 0.02
 """Seconds for which the acknowledgement of a single packet waits for an answer that it can go with."""
 
@@ -55,9 +58,8 @@ def refusal(header: QuicHeader) -> bytes:
     ids: dict[str, Any] = {"host_cid": header.destination_cid, "peer_cid": header.source_cid}
     builder = QuicPacketBuilder(**ids, version=version, is_client=False, max_datagram_size=1200)
     builder.start_packet(QuicPacketType.INITIAL, keys)
-    builder.start_frame(QuicFrameType.TRANSPORT_CLOSE).push_bytes(
-        bytes([QuicErrorCode.CONNECTION_REFUSED, 0, 0])
-    )
+    frame = builder.start_frame(QuicFrameType.TRANSPORT_CLOSE)
+    frame.push_bytes(bytes([QuicErrorCode.CONNECTION_REFUSED, 0, 0]))
     return builder.flush()[0][0]
 
 
@@ -162,6 +164,8 @@ class Quic(QuicConnection):
         self, context: QuicReceiveContext, plain: bytes, crypto_frame_required: bool = False
     ) -> tuple[bool, bool]:
         eliciting, probing = super()._payload_received(context, plain, crypto_frame_required)
+        if len(self._spaces[tls.Epoch.ONE_RTT].sent_packets) > MOST_UNACKNOWLEDGED:
+            raise QuicConnectionError(QuicErrorCode.PROTOCOL_VIOLATION, 0, "nothing is acknowledged")
         if eliciting:
             self._hurry_ack()  # if this is the second packet that waits for it (RFC 9000, section 13.2.2)
         return eliciting, probing
