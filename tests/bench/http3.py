@@ -140,7 +140,7 @@ def idle(file: str, runs: int) -> None:
                 client = await stack.enter_async_context(connected(lb.port, idle_timeout=600))
                 assert (await client.ask("/item/1", fields=BROWSER)).status == 200
             assert b'lb_connections{kind="http3"} 5000' in (await client.ask("/lb/metrics")).body
-            print(f"5,000 connections: {memory():.0f} MiB, {(memory() - before) / 5:.0f} kB each")
+            print(f"5,000 connections: {memory():.0f} MiB, {(memory() - before) * 1024 / 5000:.0f} KiB each")
 
     open_files.allow_many()
     with site(file, "--idle-timeout", "600") as lb:
