@@ -173,6 +173,12 @@ MISTAKES = [
         "self.send(self.nodes, Put(found)); await asyncio.sleep(1)",
         "no majority has yet",
     ),
+    (
+        "atomic",
+        "await self.spread(found)",
+        "await self.spread(((found[0][0] + 1, self.id), found[1]))",
+        "a read undoes a write",
+    ),
     ("atomic", "number + 1, self.id", "number + 1, ''", "same version"),
     (
         "atomic",
