@@ -1,5 +1,7 @@
 """Gives a wheel its version. With `LOADBALANCER_COMPILE=1`, compiles the modules that `pyproject.toml` names.
 
+With `LOADBALANCER_COMPILE=hot`, as in the image, it compiles those of them that gain most for their time.
+
 This file has to load in older Pythons, too: only afterwards does pip say which one the project needs.
 
 mypyc makes C of typed Python. The wheel has the sources too: Python prefers the compiled modules beside them.
@@ -28,6 +30,13 @@ ROOT = Path(__file__).parent
 PACKAGE = "loadbalancer/__init__.py"
 VERSION = re.compile(r'(?<=^__version__ = ")[^"]+', re.MULTILINE)
 
+HOT = re.compile(
+    r"loadbalancer/proxy/(accounting|answer_head|head|headers|records|request_head|route"
+    r"|fast/(batching|client|client_connection|client_side|http1_answer|replica|replica_side|serve|side|upstream)"
+    r"|fast/http2/(blocks|client_side|client_stream|fields|hpack|output|replica_side|request|side|streams?))\.py"
+)
+"""The modules in which a request spends most of its time. `--version` looks at `headers`."""
+
 
 def version_of_code() -> str:
     """Return the last release, and for any other commit its count and id as well: `1.0.0.post812+g00453e4`.
@@ -53,8 +62,11 @@ class WheelHook(BuildHookInterface[Any]):
     """Adds the version and the compiled modules to a wheel."""
 
     @property
-    def _wanted(self) -> bool:
-        return os.environ.get("LOADBALANCER_COMPILE", "0") not in ("", "0")
+    def _wanted(self) -> list[str]:
+        """The modules to compile."""
+        choice = os.environ.get("LOADBALANCER_COMPILE") or "0"
+        modules = [] if choice == "0" else self.config["modules"]
+        return [module for module in modules if choice != "hot" or HOT.fullmatch(module)]
 
     def dependencies(self) -> list[str]:
         """Return what the build needs beside hatchling."""
@@ -71,7 +83,7 @@ class WheelHook(BuildHookInterface[Any]):
         (built / PACKAGE).write_text(VERSION.sub(self.metadata.version, source), "utf-8")
         if self._wanted:
             with contextlib.chdir(self.root):
-                _compile(self.config["modules"], built)
+                _compile(self._wanted, built)
             build_data["infer_tag"] = True
             build_data["pure_python"] = False
         for path in built.rglob("*"):
