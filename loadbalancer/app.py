@@ -45,7 +45,7 @@ from loadbalancer.proxy.directory import Directory
 from loadbalancer.proxy.forwarding import TrustedProxies
 from loadbalancer.proxy.recording import LogFileError, recording
 from loadbalancer.routing.upstream import authority
-from loadbalancer.serving import Front
+from loadbalancer.serving import Entrance
 from loadbalancer.settings import IN_IMAGE, Settings, state_folder, without_own
 from loadbalancer.shutdown import Shutdown
 from loadbalancer.standby.election import Election, Role
@@ -244,7 +244,7 @@ def _fail(reason: str) -> int:
 
 
 @asynccontextmanager
-async def _build(basis: Basis, certificate: Certificate | None) -> AsyncIterator[Front]:
+async def _build(basis: Basis, certificate: Certificate | None) -> AsyncIterator[Entrance]:
     """Make all parts and connect them. At the end, stop the replicas and close the parts."""
     settings = basis.settings
     async with recording(settings) as records:
@@ -253,7 +253,7 @@ async def _build(basis: Basis, certificate: Certificate | None) -> AsyncIterator
             basis.shutdown.on_reopen = records.reopen
         run = _run_among_others if settings.effective_backend() in _SHARED else _run_alone
         async with run(basis) as (admin, stopping):
-            yield Front(settings, basis.directory, records, admin, stopping, certificate)
+            yield Entrance(settings, basis.directory, records, admin, stopping, certificate)
 
 
 _SHARED = ("docker", "swarm")

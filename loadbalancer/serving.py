@@ -41,7 +41,7 @@ log = structlog.get_logger("loadbalancer")
 
 
 @dataclass(frozen=True)
-class Front:
+class Entrance:
     """Serves the clients.
 
     Args:

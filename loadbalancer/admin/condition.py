@@ -22,7 +22,7 @@ FEWEST_ERRORS, NOTABLE = 3, 0.05
 """The number, and the share, of failed requests from which on a service is impaired."""
 
 
-class State(StrEnum):
+class ServiceStatus(StrEnum):
     """How a service is, in one word."""
 
     SERVING = "serving"
@@ -42,12 +42,12 @@ class State(StrEnum):
     @property
     def in_words(self) -> str:
         """What follows "the service is"."""
-        return "in maintenance" if self is State.MAINTENANCE else self.value
+        return "in maintenance" if self is ServiceStatus.MAINTENANCE else self.value
 
     @property
     def is_outage(self) -> bool:
         """Whether a fault keeps clients from being served."""
-        return self in (State.FAILING, State.DOWN)
+        return self in (ServiceStatus.FAILING, ServiceStatus.DOWN)
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +62,7 @@ class Condition:
         output: Its last lines that say something.
     """
 
-    state: State
+    state: ServiceStatus
     trouble: str = ""
     remedy: str = ""
     witness: str = ""
@@ -106,7 +106,7 @@ class Facts:
     service: str = ""
     wanted: int = 0
     up: int = 0
-    waits: State | None = None
+    waits: ServiceStatus | None = None
     obstacle: str = ""
     faults: Sequence[Fault] = ()
     traffic: Traffic = field(default_factory=Traffic)
@@ -156,39 +156,45 @@ _REMEDIES = (
 
 def judge(facts: Facts) -> Condition:
     """Tell how a service is. Of several troubles, the worst one counts."""
-    if facts.waits is State.MAINTENANCE and (facts.up or not _worst(facts)):
-        return Condition(State.MAINTENANCE, "requests get 503", f"{facts.command('resume')} lets them in")
-    if not facts.up and facts.waits is not State.BUSY:
+    if facts.waits is ServiceStatus.MAINTENANCE and (facts.up or not _worst(facts)):
+        return Condition(
+            ServiceStatus.MAINTENANCE, "requests get 503", f"{facts.command('resume')} lets them in"
+        )
+    if not facts.up and facts.waits is not ServiceStatus.BUSY:
         return _without_replicas(facts)
-    if facts.waits is State.PAUSED:
-        return Condition(State.PAUSED, "requests wait", f"{facts.command('resume')} ends the pause")
-    if facts.waits is State.BUSY:
-        return Condition(State.BUSY, "all replicas work on long requests, and others wait", _more(facts))
+    if facts.waits is ServiceStatus.PAUSED:
+        return Condition(ServiceStatus.PAUSED, "requests wait", f"{facts.command('resume')} ends the pause")
+    if facts.waits is ServiceStatus.BUSY:
+        return Condition(
+            ServiceStatus.BUSY, "all replicas work on long requests, and others wait", _more(facts)
+        )
     of_requests = _of_requests(facts)
-    if of_requests is not None and of_requests.state is State.FAILING:
+    if of_requests is not None and of_requests.state is ServiceStatus.FAILING:
         return of_requests
     if facts.obstacle:
         trouble = f"no replica can be replaced: {facts.obstacle}"
-        return Condition(State.IMPAIRED, trouble, _remedy(facts, facts.obstacle))
+        return Condition(ServiceStatus.IMPAIRED, trouble, _remedy(facts, facts.obstacle))
     if fault := _worst(facts):
         lack = f"{facts.up} of {facts.wanted} replicas are in rotation: " if facts.up < facts.wanted else ""
-        return _of_fault(State.IMPAIRED, lack, fault, facts)
-    return of_requests or Condition(State.SERVING)
+        return _of_fault(ServiceStatus.IMPAIRED, lack, fault, facts)
+    return of_requests or Condition(ServiceStatus.SERVING)
 
 
 def _without_replicas(facts: Facts) -> Condition:
     lack = "no replica is in rotation: "
     if facts.obstacle == reasons.NOT_BEGUN:
-        return Condition(State.STARTING, lack + facts.obstacle, "wait for its image, and for --before")
+        return Condition(
+            ServiceStatus.STARTING, lack + facts.obstacle, "wait for its image, and for --before"
+        )
     if facts.obstacle:
-        return Condition(State.DOWN, lack + facts.obstacle, _remedy(facts, facts.obstacle))
+        return Condition(ServiceStatus.DOWN, lack + facts.obstacle, _remedy(facts, facts.obstacle))
     if fault := _worst(facts):
-        return _of_fault(State.DOWN, lack, fault, facts)
+        return _of_fault(ServiceStatus.DOWN, lack, fault, facts)
     if facts.wanted:
-        return Condition(State.STARTING, lack + "the first ones start", "wait a moment")
-    if facts.waits is State.ASLEEP:
-        return Condition(State.ASLEEP)
-    return Condition(State.STOPPED, lack + "none is wanted", f"{facts.command('scale 1')} starts one")
+        return Condition(ServiceStatus.STARTING, lack + "the first ones start", "wait a moment")
+    if facts.waits is ServiceStatus.ASLEEP:
+        return Condition(ServiceStatus.ASLEEP)
+    return Condition(ServiceStatus.STOPPED, lack + "none is wanted", f"{facts.command('scale 1')} starts one")
 
 
 def _worst(facts: Facts) -> Fault | None:
@@ -197,7 +203,7 @@ def _worst(facts: Facts) -> Fault | None:
     return max(present, key=lambda one: (bool(reasons.split(one.reason)[1]), one.crashes), default=None)
 
 
-def _of_fault(state: State, lack: str, fault: Fault, facts: Facts) -> Condition:
+def _of_fault(state: ServiceStatus, lack: str, fault: Fault, facts: Facts) -> Condition:
     how, output = reasons.split(fault.reason)
     output = output or facts.output
     remedy = _remedy(facts, f"{how} {output}", fault.hostname)
@@ -220,7 +226,7 @@ def _of_requests(facts: Facts) -> Condition | None:
             _state_of(traffic), reason, "start it, or mend --forward-auth; the log has the reason"
         )
     if not last.replica:
-        return Condition(State.IMPAIRED, f"{trouble} because no replica was free", _more(facts))
+        return Condition(ServiceStatus.IMPAIRED, f"{trouble} because no replica was free", _more(facts))
     remedy = _remedy(facts, facts.output, last.replica)
     if last.status == HTTPStatus.GATEWAY_TIMEOUT:
         remedy = f"it answers too late: see --response-timeout; {remedy}"
@@ -228,8 +234,8 @@ def _of_requests(facts: Facts) -> Condition | None:
     return Condition(_state_of(traffic), trouble, remedy, last.replica, facts.output)
 
 
-def _state_of(traffic: Traffic) -> State:
-    return State.FAILING if 2 * traffic.errors > traffic.requests else State.IMPAIRED
+def _state_of(traffic: Traffic) -> ServiceStatus:
+    return ServiceStatus.FAILING if 2 * traffic.errors > traffic.requests else ServiceStatus.IMPAIRED
 
 
 def _more(facts: Facts) -> str:

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import structlog
 
-from loadbalancer.admin.condition import CRASHES_WITHIN, Condition, Facts, Fault, State, judge
+from loadbalancer.admin.condition import CRASHES_WITHIN, Condition, Facts, Fault, ServiceStatus, judge
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.load import ReportedLoad
 from loadbalancer.fleet.replica import Replica
@@ -42,7 +42,7 @@ class Lookout:
         self._well_with: object = None
         """The last change of a replica and the number of failed requests, if all was well with them."""
         self._skipped = 0
-        self._logged: set[State] = set()
+        self._logged: set[ServiceStatus] = set()
         """What the log has told since the service was last well."""
         fleet.board.observers.append(self)
 
@@ -74,7 +74,7 @@ class Lookout:
             self._skipped += 1
             return
         found = self.condition()
-        self._looks.append(found.state.is_outage or found.state is State.IMPAIRED)
+        self._looks.append(found.state.is_outage or found.state is ServiceStatus.IMPAIRED)
         self._well_with, self._skipped = None if any(self._looks) else signs, 0
         words = {
             "service": self._fleet.name,
@@ -94,10 +94,10 @@ class Lookout:
         fleet, snapshot = self._fleet, self._fleet.snapshot
         members = fleet.board.members()
         waits = {
-            State.MAINTENANCE: snapshot.maintenance,
-            State.ASLEEP: fleet.publication.asleep,
-            State.PAUSED: snapshot.paused,
-            State.BUSY: snapshot.busy,
+            ServiceStatus.MAINTENANCE: snapshot.maintenance,
+            ServiceStatus.ASLEEP: fleet.publication.asleep,
+            ServiceStatus.PAUSED: snapshot.paused,
+            ServiceStatus.BUSY: snapshot.busy,
         }
         return Facts(
             service=fleet.name,

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from difflib import get_close_matches
 from enum import StrEnum
 
-from loadbalancer.admin.condition import Condition, State
+from loadbalancer.admin.condition import Condition, ServiceStatus
 from loadbalancer.certificates import standing
 from loadbalancer.certificates.standing import CertificateState
 from loadbalancer.configuration import ServiceSettings
@@ -56,7 +56,7 @@ class ServiceRow:
 
     service: str
     addresses: list[str]
-    state: State
+    state: ServiceStatus
     level: Level
     N: int
     up: int
@@ -78,17 +78,17 @@ def front_of(
     )
 
 
-def level_of(state: State) -> Level:
+def level_of(state: ServiceStatus) -> Level:
     """Return how urgent the state of a service is."""
     if state.is_outage:
         return Level.BAD
-    return Level.GOOD if state in (State.SERVING, State.ASLEEP) else Level.WARN
+    return Level.GOOD if state in (ServiceStatus.SERVING, ServiceStatus.ASLEEP) else Level.WARN
 
 
-def state_for_clients(state: State, certificate: CertificateState | None) -> State:
+def state_for_clients(state: ServiceStatus, certificate: CertificateState | None) -> ServiceStatus:
     """Return the state of a service, which fails with good replicas too if clients refuse its certificate."""
     refused = certificate is not None and _level_of_certificate(certificate) is Level.BAD
-    return State.FAILING if refused and not state.is_outage else state
+    return ServiceStatus.FAILING if refused and not state.is_outage else state
 
 
 def addresses_of(service: ServiceSettings) -> list[str]:
@@ -142,14 +142,14 @@ def verdict_of(rows: Sequence[ServiceRow], problems: Sequence[Problem]) -> tuple
     """Answer in one line whether it works."""
     level = problems[0].level if problems else Level.GOOD
     broken = {name for one in problems if one.level is Level.BAD for name in one.services}
-    idle = (State.STARTING, State.STOPPED, State.PAUSED, State.MAINTENANCE)
+    idle = (ServiceStatus.STARTING, ServiceStatus.STOPPED, ServiceStatus.PAUSED, ServiceStatus.MAINTENANCE)
     broken.update(row.service for row in rows if row.state in idle)
     but = "" if level is Level.GOOD else ", but something needs attention"
     if len(rows) == 1:
         (row,) = rows
         up = (
             "asleep until a request comes"
-            if row.state is State.ASLEEP
+            if row.state is ServiceStatus.ASLEEP
             else f"{row.up} of {row.N} replicas are up"
         )
         return level, f"Not serving{', though' if row.up else ':'} {up}" if broken else f"Serving: {up}{but}"
@@ -166,7 +166,7 @@ def _uses(service: ServiceSettings, certificate: CertificateState) -> bool:
 
 
 def _level_of_certificate(certificate: CertificateState) -> Level:
-    if certificate.state in (standing.State.EXPIRED, standing.State.MISSING):
+    if certificate.state in (standing.CertificateStatus.EXPIRED, standing.CertificateStatus.MISSING):
         return Level.BAD
     return Level.WARN if certificate.trouble else Level.GOOD
 

@@ -11,7 +11,7 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from loadbalancer.certificates.by_hand import ByHand
-from loadbalancer.certificates.standing import CertificateFacts, CertificateState, State
+from loadbalancer.certificates.standing import CertificateFacts, CertificateState, CertificateStatus
 from loadbalancer.surroundings import WallClock, wall_time
 from loadbalancer.tls import Certificate
 
@@ -100,12 +100,14 @@ class Certificates(Collector):
         for one in self._standings():
             state = one.state(now)
             news = self._told[one.name] = (state, one.validity, one.trouble)
-            well = state in (State.VALID, State.ORDERING)
+            well = state in (CertificateStatus.VALID, CertificateStatus.ORDERING)
             if news == told.get(one.name, news if well else None):
                 continue
             shown = one.describe(now)
             # Failed orders and failed reloads have lines of their own.
-            if state in (State.ENDING, State.EXPIRED) or (state is State.MISSING and one.source == "file"):
+            if state in (CertificateStatus.ENDING, CertificateStatus.EXPIRED) or (
+                state is CertificateStatus.MISSING and one.source == "file"
+            ):
                 log.error(
                     f"certificate {state}",
                     cert=one.name,

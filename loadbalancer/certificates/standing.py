@@ -17,7 +17,7 @@ REPLACE = f"put a good certificate and its key in place, then {RETRY}"
 MEND = f"docs/https.md#what-goes-wrong; {RETRY} tries again at once"
 
 
-class State(StrEnum):
+class CertificateStatus(StrEnum):
     """The state of a certificate."""
 
     VALID = "valid"
@@ -33,10 +33,10 @@ class State(StrEnum):
 
 
 _WORDS = {
-    State.FAILING: "it cannot be renewed",
-    State.ENDING: "it ends soon",
-    State.EXPIRED: "it has expired",
-    State.MISSING: "there is none",
+    CertificateStatus.FAILING: "it cannot be renewed",
+    CertificateStatus.ENDING: "it ends soon",
+    CertificateStatus.EXPIRED: "it has expired",
+    CertificateStatus.MISSING: "there is none",
 }
 
 
@@ -47,7 +47,7 @@ class CertificateState:
     name: str
     hosts: list[str]
     source: Source
-    state: State
+    state: CertificateStatus
     ends: str | None
     renews: str | None
     trouble: str | None
@@ -74,18 +74,18 @@ class CertificateFacts:
     trouble: str = ""
     renews: float | None = None
 
-    def state(self, now: float) -> State:
+    def state(self, now: float) -> CertificateStatus:
         """Return the state at a time."""
         if self.validity is None and self.trouble:
-            return State.MISSING
+            return CertificateStatus.MISSING
         if self.validity is None:
-            return State.VALID if self.source == "file" else State.ORDERING
+            return CertificateStatus.VALID if self.source == "file" else CertificateStatus.ORDERING
         left = self.validity.ends - now
         if left <= 0:
-            return State.EXPIRED
+            return CertificateStatus.EXPIRED
         if left < min(WARNING, WARNING_SHARE * self.validity.life):
-            return State.ENDING
-        return State.FAILING if self.trouble else State.VALID
+            return CertificateStatus.ENDING
+        return CertificateStatus.FAILING if self.trouble else CertificateStatus.VALID
 
     def describe(self, now: float) -> CertificateState:
         """Return what users see at a time."""

@@ -18,7 +18,7 @@ from loadbalancer.proxy.front.front import front_of
 from loadbalancer.proxy.prefix import Prefix
 from loadbalancer.proxy.records import Records
 from loadbalancer.proxy.router import Router
-from loadbalancer.proxy.service import Address, Service, Services
+from loadbalancer.proxy.service import Address, ProxiedService, Services
 from loadbalancer.publication import Publication, Switch, at_once
 from loadbalancer.routing.snapshot import Snapshot, snapshot_maker
 from loadbalancer.routing.upstream import Upstream
@@ -55,7 +55,7 @@ class Served:
         self.metrics = metrics
         self.switch = Switch(Publication(snapshots(service.settings, rng)(()), lambda: service.described))
         """Its snapshots."""
-        self._proxied: dict[str, Service] = {}
+        self._proxied: dict[str, ProxiedService] = {}
         self._front = front_of(service)
         self._label = "" if service.name == DEFAULT else service.name
 
@@ -68,7 +68,7 @@ class Served:
                 self._proxied, self._front = {}, front
         self.service = service
 
-    def proxied(self, path: str, records: Records | None) -> Service:
+    def proxied(self, path: str, records: Records | None) -> ProxiedService:
         """Return what the data path has to know of it.
 
         Args:
@@ -80,7 +80,7 @@ class Served:
             settings = self.service.settings
             others = next(iter(self._proxied.values()), None)  # They share the queue and the retries.
             accounting = AccountingByVersion if settings.http3 else Accounting
-            self._proxied[stripped] = Service.of(
+            self._proxied[stripped] = ProxiedService.of(
                 others.router if others else Router.of(self.switch, settings, self.metrics),
                 settings,
                 accounting(self.metrics, records and replace(records, service=self._label)),

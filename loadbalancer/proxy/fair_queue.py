@@ -21,7 +21,7 @@ SLACK = 64
 
 
 @dataclass(order=True, slots=True)
-class Entry(Generic[T]):
+class Ticket(Generic[T]):
     """The place of an item in the queue.
 
     Args:
@@ -43,7 +43,7 @@ class FairQueue(Generic[T]):
     """The queue. Each operation takes a time that grows with the logarithm of its length."""
 
     def __init__(self) -> None:
-        self._heap: list[Entry[T]] = []
+        self._heap: list[Ticket[T]] = []
         self._waiting: Counter[str] = Counter()
         """Items of each client."""
         self._numbers: dict[str, int] = {}
@@ -56,16 +56,16 @@ class FairQueue(Generic[T]):
     def __len__(self) -> int:
         return self._length
 
-    def join(self, client: str, item: T) -> Entry[T]:
+    def join(self, client: str, item: T) -> Ticket[T]:
         """Put an item at the end of its client's items, and return its place."""
         number = max(self._served, self._numbers.get(client, 0)) + 1
         self._arrivals += 1
         self._numbers[client] = number
-        entry = Entry(number, self._arrivals, client, item)
+        entry = Ticket(number, self._arrivals, client, item)
         self._add(entry)
         return entry
 
-    def take(self) -> Entry[T] | None:
+    def take(self) -> Ticket[T] | None:
         """Take the next item out of the queue, to serve it or to put it back; None: the queue is empty."""
         while self._heap:
             entry = heappop(self._heap)
@@ -74,16 +74,16 @@ class FairQueue(Generic[T]):
                 return entry
         return None
 
-    def served(self, entry: Entry[T]) -> None:
+    def served(self, entry: Ticket[T]) -> None:
         """Record that an item that was taken has had its turn."""
         self._served = max(self._served, entry.number)
 
-    def put_back(self, entry: Entry[T]) -> None:
+    def put_back(self, entry: Ticket[T]) -> None:
         """Put an item that was taken back to its place."""
         self._numbers[entry.client] = max(entry.number, self._numbers.get(entry.client, 0))
         self._add(entry)
 
-    def leave(self, entry: Entry[T]) -> None:
+    def leave(self, entry: Ticket[T]) -> None:
         """Remove an item, unless it was taken."""
         if entry.waits:
             self._forget(entry)
@@ -91,13 +91,13 @@ class FairQueue(Generic[T]):
                 self._heap = [entry for entry in self._heap if entry.waits]
                 heapify(self._heap)
 
-    def _add(self, entry: Entry[T]) -> None:
+    def _add(self, entry: Ticket[T]) -> None:
         entry.waits = True
         heappush(self._heap, entry)
         self._waiting[entry.client] += 1
         self._length += 1
 
-    def _forget(self, entry: Entry[T]) -> None:
+    def _forget(self, entry: Ticket[T]) -> None:
         entry.waits = False
         self._length -= 1
         self._waiting[entry.client] -= 1

@@ -1,7 +1,7 @@
 """The services behind the address, and the table that finds the one that a request is for.
 
 Each service has its own replicas, router and rules. A lane asks the table once for each request, and reads
-everything else from the `Service` that it gets. With a single service at every address, there is nothing to
+everything else from the `ProxiedService` that it gets. With a single service at every address, there is nothing to
 look up.
 """
 
@@ -27,7 +27,7 @@ from loadbalancer.settings import Settings
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Service:
+class ProxiedService:
     """What belongs to one service.
 
     Args:
@@ -131,8 +131,8 @@ class Services:
 
     __slots__ = ("_hosts", "_named", "_over_https", "_wildcards", "alone", "every")
 
-    def __init__(self, table: Iterable[tuple[Address, Service]]) -> None:
-        hosts: dict[bytes, dict[bytes, Service]] = {}
+    def __init__(self, table: Iterable[tuple[Address, ProxiedService]]) -> None:
+        hosts: dict[bytes, dict[bytes, ProxiedService]] = {}
         for address, service in table:
             paths = hosts.setdefault(address.host.lower().encode(), {})
             if paths.setdefault(address.path.rstrip("/").encode(), service) is not service:
@@ -153,9 +153,9 @@ class Services:
     @classmethod
     def of(cls, router: Router, settings: Settings, accounting: Accounting) -> Self:
         """Make the table of a single service: the one that the options describe."""
-        return cls([(Address(), Service.of(router, settings, accounting))])
+        return cls([(Address(), ProxiedService.of(router, settings, accounting))])
 
-    def find(self, host: bytes, target: bytes) -> Service | None:
+    def find(self, host: bytes, target: bytes) -> ProxiedService | None:
         """Return the service that a request is for; None: there is none.
 
         An exact host comes before `*.example.com`, and that before every host. Of their paths, the longest
@@ -170,11 +170,11 @@ class Services:
         paths = self._hosts.get(host) or self._paths_of(host)  # The usual spelling has no port.
         return paths.whole or paths.find(target)
 
-    def named(self, name: str) -> Service | None:
+    def named(self, name: str) -> ProxiedService | None:
         """Return a service by its name; None: there is none, or it has no address."""
         return self._named.get(name)
 
-    def at(self, host: bytes, target: bytes) -> Service | None:
+    def at(self, host: bytes, target: bytes) -> ProxiedService | None:
         """Return the service whose `--hsts` holds for an answer of our own; None: there is none.
 
         Browsers remember it for a whole host, so for a path without a service another one of the host tells.
@@ -209,13 +209,13 @@ class _Paths:
 
     __slots__ = ("_services", "whole", "widest")
 
-    def __init__(self, services: Sequence[tuple[bytes, Service]]) -> None:
+    def __init__(self, services: Sequence[tuple[bytes, ProxiedService]]) -> None:
         self._services = services
         self.widest = services[-1][1] if services else None
         self.whole = services[0][1] if services and not services[0][0] else None
         """The service that has all paths; None: `find` tells."""
 
-    def find(self, target: bytes) -> Service | None:
+    def find(self, target: bytes) -> ProxiedService | None:
         """Return the service that a request is for; None: there is none."""
         path = b"/" if target == b"*" else target.partition(b"?")[0]
         if 0x25 in path:  # a percent sign
@@ -227,8 +227,8 @@ class _Paths:
 
 
 def _with_fallbacks(
-    host: bytes, hosts: Mapping[bytes, Mapping[bytes, Service]]
-) -> list[tuple[bytes, Service]]:
+    host: bytes, hosts: Mapping[bytes, Mapping[bytes, ProxiedService]]
+) -> list[tuple[bytes, ProxiedService]]:
     """Return the services for a host: first its own, the longest path first, then those for many hosts."""
     return [
         (path, service)

@@ -10,7 +10,7 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from loadbalancer.proxy.fair_queue import Entry, FairQueue
+from loadbalancer.proxy.fair_queue import FairQueue, Ticket
 from loadbalancer.proxy.route import Route
 from loadbalancer.routing.snapshot import SnapshotSource
 from loadbalancer.routing.upstream import Upstream
@@ -107,7 +107,7 @@ class Slots:
         Args:
             all_tickets: Whether to look at every request, because the replicas have changed.
         """
-        skipped: list[Entry[_Ticket]] = []
+        skipped: list[Ticket[_Ticket]] = []
         while (all_tickets or len(skipped) < MAX_SKIPPED) and (entry := self._queue.take()) is not None:
             ticket = entry.item
             if ticket.called.done():

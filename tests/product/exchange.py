@@ -11,14 +11,14 @@ from loadbalancer.proxy.accounting import Accounting
 from loadbalancer.proxy.answer_head import Answered, AnswerHead, status_line
 from loadbalancer.proxy.fast.client import Client, ClientGoneError
 from loadbalancer.proxy.fast.lane import FastLane
-from loadbalancer.proxy.fast.replica import Replica
+from loadbalancer.proxy.fast.replica import ReplicaChannel
 from loadbalancer.proxy.fast.serve import serve
 from loadbalancer.proxy.forwarding import TrustedProxies
 from loadbalancer.proxy.head import Header
 from loadbalancer.proxy.peer import Peer
 from loadbalancer.proxy.route import Route
 from loadbalancer.proxy.router import Router
-from loadbalancer.proxy.service import Service, Services
+from loadbalancer.proxy.service import ProxiedService, Services
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.settings import Settings
 from tests.product.engine import Engine, Request
@@ -63,7 +63,7 @@ class Lane(FastLane):
         self.sent: dict[Upstream, int] = {}
         """Requests in flight, counted here."""
 
-    def replicas(self, service: Service, upstream: Upstream) -> Any:
+    def replicas(self, service: ProxiedService, upstream: Upstream) -> Any:
         """See `FastLane.replicas`."""
         del service
         return Container(self, upstream)
@@ -142,8 +142,8 @@ class SimulatedClient(Client):
         """See `Client.give_up`."""
 
 
-class Connection(Replica):
-    """A connection to a container: see `Replica`. It serves one request.
+class Connection(ReplicaChannel):
+    """A connection to a container: see `ReplicaChannel`. It serves one request.
 
     Args:
         lane: The lane.
@@ -178,32 +178,32 @@ class Connection(Replica):
 
     @property
     def closing(self) -> bool:
-        """See `Replica.closing`."""
+        """See `ReplicaChannel.closing`."""
         return False
 
     def send(self, body: bytes, trailers: list[Header] | None) -> None:
-        """See `Replica.send`: requests have no body."""
+        """See `ReplicaChannel.send`: requests have no body."""
 
     def give_back(self) -> None:
-        """See `Replica.give_back`."""
+        """See `ReplicaChannel.give_back`."""
 
     def close_half(self) -> None:
-        """See `Replica.close_half`: there are no tunnels."""
+        """See `ReplicaChannel.close_half`: there are no tunnels."""
 
     def hold(self, held: bool) -> None:
-        """See `Replica.hold`: answers are short."""
+        """See `ReplicaChannel.hold`: answers are short."""
 
     def finish(self, request_whole: bool) -> None:
-        """See `Replica.finish`."""
+        """See `ReplicaChannel.finish`."""
         del request_whole
         self.drop()
 
     def lose(self) -> None:
-        """See `Replica.lose`."""
+        """See `ReplicaChannel.lose`."""
         self._client.resume(Answered(error=UpstreamClosedError(f"{self.name} is silent")))
 
     def drop(self) -> None:
-        """See `Replica.drop`."""
+        """See `ReplicaChannel.drop`."""
         self._lane.sent[self._upstream] -= 1
         if self._work is not None:
             self._work.cancel()

@@ -18,7 +18,7 @@ from loadbalancer.proxy.answer_head import AnswerHead, last_answer
 from loadbalancer.proxy.asgi.stream import Head, HypercornStream, Owner, hypercorn_parts
 from loadbalancer.proxy.fast.http1_answer import upgrade_lines
 from loadbalancer.proxy.fast.http2.frames import PREFACE, ErrorCode
-from loadbalancer.proxy.fast.replica import Replica
+from loadbalancer.proxy.fast.replica import ReplicaChannel
 from loadbalancer.routing.upstream import Upstream
 
 CHUNKED = b"Transfer-Encoding: chunked\r\n"
@@ -58,10 +58,10 @@ class _Client(HypercornStream):
         self.login = self.owner.login.upstream
         self._speaker = speaker
 
-    def keep(self, connection: Replica) -> bool:
+    def keep(self, connection: ReplicaChannel) -> bool:
         return self.owner.login.keep(self.upstream, connection)
 
-    def own_connection(self, upstream: Upstream) -> Replica | None:
+    def own_connection(self, upstream: Upstream) -> ReplicaChannel | None:
         return self.owner.login.take(upstream)
 
     def _head(self, head: AnswerHead) -> bytes:

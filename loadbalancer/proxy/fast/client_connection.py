@@ -31,7 +31,7 @@ from loadbalancer.proxy.fast.http1_answer import AnswerWriter
 from loadbalancer.proxy.fast.http2.connection import Http2Connection
 from loadbalancer.proxy.fast.http2.frames import PREFACE
 from loadbalancer.proxy.fast.login import Login
-from loadbalancer.proxy.fast.replica import NEWS, Replica
+from loadbalancer.proxy.fast.replica import NEWS, ReplicaChannel
 from loadbalancer.proxy.fast.serve import serve
 from loadbalancer.proxy.fast.upstream import UpstreamConnection
 from loadbalancer.proxy.peer import Peer
@@ -275,7 +275,7 @@ class ClientConnection(Client):
         """Whether the connection ends after the current answer for a reason outside this answer."""
         return self.lane.closing or (self.half_closed and not self.side.unread)
 
-    def keep(self, connection: Replica) -> bool:
+    def keep(self, connection: ReplicaChannel) -> bool:
         """See `Asker.keep`."""
         kept = self.side.state is not CLOSED and self._login.keep(self.upstream, connection)
         self.login = self._login.upstream

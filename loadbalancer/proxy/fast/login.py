@@ -1,7 +1,7 @@
 """The replica's connection on which a client has logged in: see `logins`."""
 
-from loadbalancer.proxy.fast.replica import Replica
-from loadbalancer.proxy.fast.replica_side import ReplicaState
+from loadbalancer.proxy.fast.replica import ReplicaChannel
+from loadbalancer.proxy.fast.replica_side import ReplicaSideState
 from loadbalancer.proxy.fast.upstream import UpstreamConnection
 from loadbalancer.routing.upstream import Upstream
 
@@ -16,7 +16,7 @@ class Login:
         """The replica; None: the client has not logged in."""
         self._connection: UpstreamConnection | None = None
 
-    def keep(self, upstream: Upstream | None, connection: Replica) -> bool:
+    def keep(self, upstream: Upstream | None, connection: ReplicaChannel) -> bool:
         """Keep a connection, and return whether that is possible."""
         if upstream is None or not isinstance(connection, UpstreamConnection):
             return False
@@ -31,7 +31,7 @@ class Login:
         if connection is None:
             return None
         connection.pool.own.discard(connection)
-        if home is upstream and connection.side.state is ReplicaState.IDLE and not connection.closing:
+        if home is upstream and connection.side.state is ReplicaSideState.IDLE and not connection.closing:
             return connection
         connection.transport.close()
         return None

@@ -36,7 +36,7 @@ _UNTIL_CLOSE: Final = 1 << 61
 """Stands for the length of a body that ends with its connection."""
 
 
-class ReplicaState(Enum):
+class ReplicaSideState(Enum):
     """The progress of the current answer."""
 
     IDLE = auto()
@@ -52,11 +52,11 @@ class ReplicaState(Enum):
 
 
 # Members of an enumeration are slow to look up.
-IDLE: Final = ReplicaState.IDLE
-ASKED: Final = ReplicaState.ASKED
-ANSWER: Final = ReplicaState.ANSWER
-TUNNEL: Final = ReplicaState.TUNNEL
-CLOSED: Final = ReplicaState.CLOSED
+IDLE: Final = ReplicaSideState.IDLE
+ASKED: Final = ReplicaSideState.ASKED
+ANSWER: Final = ReplicaSideState.ANSWER
+TUNNEL: Final = ReplicaSideState.TUNNEL
+CLOSED: Final = ReplicaSideState.CLOSED
 
 
 class ReplicaSide(Http1Side):

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from loadbalancer.admin.condition import Condition, Facts, Fault, State, judge
+from loadbalancer.admin.condition import Condition, Facts, Fault, ServiceStatus, judge
 from loadbalancer.admin.overview import (
     Level,
     ServiceRow,
@@ -26,8 +26,11 @@ WELL = Facts("shop", wanted=2, up=2)
 FAILURE = Failure(0.0, "GET", "/", 500, "shop-1", 0.1)
 SHOP = ServiceSettings("shop", Settings.model_construct(), hosts=("shop.example",))
 API = ServiceSettings("api", Settings.model_construct(), hosts=("other.test",), paths=("/orders",))
-BOTH = [(one, Condition(State.SERVING)) for one in (SHOP, API)]
-ROWS = [ServiceRow(name, [], State.SERVING, Level.GOOD, 1, 1, 1, Traffic(), None) for name in ("shop", "api")]
+BOTH = [(one, Condition(ServiceStatus.SERVING)) for one in (SHOP, API)]
+ROWS = [
+    ServiceRow(name, [], ServiceStatus.SERVING, Level.GOOD, 1, 1, 1, Traffic(), None)
+    for name in ("shop", "api")
+]
 
 
 @pytest.mark.parametrize(
@@ -45,7 +48,7 @@ ROWS = [ServiceRow(name, [], State.SERVING, Level.GOOD, 1, 1, 1, Traffic(), None
 )
 def test_each_cause_has_its_remedy_and_the_output_stands_apart(how: str, output: str, remedy: str) -> None:
     found = judge(replace(WELL, up=0, faults=[Fault("shop-1", with_last_words(how, output))]))
-    assert (found.state, found.output) == (State.DOWN, output)
+    assert (found.state, found.output) == (ServiceStatus.DOWN, output)
     assert found.trouble == f"no replica is in rotation: shop-1: {how}"
     assert remedy in found.remedy
 
@@ -53,27 +56,31 @@ def test_each_cause_has_its_remedy_and_the_output_stands_apart(how: str, output:
 @pytest.mark.parametrize(
     ("facts", "state"),
     [
-        (WELL, State.SERVING),
-        (replace(WELL, up=1), State.SERVING),
-        (replace(WELL, up=0), State.STARTING),
-        (replace(WELL, up=0, waits=State.BUSY), State.BUSY),
-        (replace(WELL, waits=State.PAUSED), State.PAUSED),
-        (Facts(obstacle=NOT_BEGUN), State.STARTING),
-        (Facts(), State.STOPPED),
-        (Facts(waits=State.ASLEEP), State.ASLEEP),
-        (replace(WELL, obstacle="the engine is away"), State.IMPAIRED),
-        (replace(WELL, faults=[Fault("shop-1", "killed", False, 1)]), State.SERVING),
-        (replace(WELL, faults=[Fault("shop-1", "killed", False, 3)]), State.IMPAIRED),
-        (replace(WELL, traffic=Traffic(1000, 9), failure=FAILURE), State.SERVING),
-        (replace(WELL, traffic=Traffic(100, 9), failure=FAILURE), State.IMPAIRED),
-        (replace(WELL, traffic=Traffic(10, 9), failure=FAILURE), State.FAILING),
-        (replace(WELL, traffic=Traffic(10, 9)), State.SERVING),
+        (WELL, ServiceStatus.SERVING),
+        (replace(WELL, up=1), ServiceStatus.SERVING),
+        (replace(WELL, up=0), ServiceStatus.STARTING),
+        (replace(WELL, up=0, waits=ServiceStatus.BUSY), ServiceStatus.BUSY),
+        (replace(WELL, waits=ServiceStatus.PAUSED), ServiceStatus.PAUSED),
+        (Facts(obstacle=NOT_BEGUN), ServiceStatus.STARTING),
+        (Facts(), ServiceStatus.STOPPED),
+        (Facts(waits=ServiceStatus.ASLEEP), ServiceStatus.ASLEEP),
+        (replace(WELL, obstacle="the engine is away"), ServiceStatus.IMPAIRED),
+        (replace(WELL, faults=[Fault("shop-1", "killed", False, 1)]), ServiceStatus.SERVING),
+        (replace(WELL, faults=[Fault("shop-1", "killed", False, 3)]), ServiceStatus.IMPAIRED),
+        (replace(WELL, traffic=Traffic(1000, 9), failure=FAILURE), ServiceStatus.SERVING),
+        (replace(WELL, traffic=Traffic(100, 9), failure=FAILURE), ServiceStatus.IMPAIRED),
+        (replace(WELL, traffic=Traffic(10, 9), failure=FAILURE), ServiceStatus.FAILING),
+        (replace(WELL, traffic=Traffic(10, 9)), ServiceStatus.SERVING),
     ],
 )
-def test_every_trouble_has_a_remedy(facts: Facts, state: State) -> None:
+def test_every_trouble_has_a_remedy(facts: Facts, state: ServiceStatus) -> None:
     found = judge(facts)
     assert found.state is state
-    assert bool(found.trouble) == bool(found.remedy) == (state not in (State.SERVING, State.ASLEEP))
+    assert (
+        bool(found.trouble)
+        == bool(found.remedy)
+        == (state not in (ServiceStatus.SERVING, ServiceStatus.ASLEEP))
+    )
 
 
 @pytest.mark.parametrize(
@@ -90,7 +97,7 @@ def test_a_certificate_counts_for_the_services_that_use_it(day: int, level: Leve
     )
     assert verdict_of(ROWS, problems_of(BOTH, [certificate], [], [])) == (level, verdict)
     assert [certificate_of(one, [certificate]) for one in (SHOP, API)] == [certificate, None]
-    assert state_for_clients(State.SERVING, certificate).is_outage == (level is Level.BAD)
+    assert state_for_clients(ServiceStatus.SERVING, certificate).is_outage == (level is Level.BAD)
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from loadbalancer.proxy.fast.client_connection import ClientConnection
 from loadbalancer.proxy.fast.lane import FastLane
 from loadbalancer.proxy.prefix import Prefix
 from loadbalancer.proxy.router import Router
-from loadbalancer.proxy.service import Address, Service, Services
+from loadbalancer.proxy.service import Address, ProxiedService, Services
 from loadbalancer.publication import Publication
 from loadbalancer.settings import Settings
 from loadbalancer.telemetry.metrics import Metrics
@@ -20,10 +20,10 @@ from tests.unit.proxy.fast.rig import Wire
 SETTINGS = Settings.model_validate({"queue_timeout": 0})
 
 
-def make_service(name: str) -> Service:
+def make_service(name: str) -> ProxiedService:
     """Make a service without replicas."""
     source = Publication(make_snapshot([]), lambda: False)
-    return Service.of(Router.of(source, SETTINGS, Metrics()), SETTINGS, Accounting(Metrics()), name)
+    return ProxiedService.of(Router.of(source, SETTINGS, Metrics()), SETTINGS, Accounting(Metrics()), name)
 
 
 async def test_the_most_exact_address_counts() -> None:

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loadbalancer.errors import NoReplicaError, UpstreamRefusedError
-from loadbalancer.proxy.fair_queue import Entry, FairQueue
+from loadbalancer.proxy.fair_queue import FairQueue, Ticket
 from loadbalancer.proxy.fast.client import ClientGoneError
 from loadbalancer.proxy.retry import RetryBudget
 from loadbalancer.proxy.route import Route
@@ -27,7 +27,7 @@ from tests.unit.proxy.test_router import stays
 @given(st.lists(st.sampled_from(["a", "b", "c", "take", "leave"]), max_size=60))
 def test_the_queue_is_fair_and_keeps_the_order_of_each_client(steps: list[str]) -> None:
     queue: FairQueue[int] = FairQueue()
-    entries: list[Entry[int]] = []
+    entries: list[Ticket[int]] = []
     model: dict[str, deque[int]] = {"a": deque(), "b": deque(), "c": deque()}
     for number, step in enumerate(steps):
         if step == "take":

@@ -26,7 +26,7 @@ from loadbalancer.udp import NetworkPath, UdpPort
 _OfStream = events.StreamDataReceived | events.StreamReset | events.StopSendingReceived
 
 
-class Owner(Protocol):
+class Http3Owner(Protocol):
     """The endpoint of a connection."""
 
     lane: Common
@@ -51,7 +51,7 @@ class Http3Connection:
     quic: Quic
     gone = False
 
-    def __init__(self, owner: Owner, peer: Peer) -> None:
+    def __init__(self, owner: Http3Owner, peer: Peer) -> None:
         self.lane, self.peer, self._owner = owner.lane, peer, owner
         self._greeted_by = precise_time() + self.lane.limits.head_timeout
         """The end of the time for the handshake; infinity: it is over."""

@@ -29,7 +29,7 @@ from loadbalancer.proxy.peer import Peer
 from loadbalancer.proxy.prefix import Prefix
 from loadbalancer.proxy.request_head import Request, RequestReader
 from loadbalancer.proxy.router import Router
-from loadbalancer.proxy.service import Address, Service, Services
+from loadbalancer.proxy.service import Address, ProxiedService, Services
 from loadbalancer.publication import Publication
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.settings import Settings
@@ -244,7 +244,9 @@ async def bare_rig(
     source = Publication(make_snapshot(upstreams), lambda: bool(replicas))
     accounting = Accounting(Metrics())
     address, router = address or Address(), Router.of(source, settings, accounting.metrics)
-    service = Service.of(router, settings, accounting, prefix=Prefix(address.path) if strip_path else None)
+    service = ProxiedService.of(
+        router, settings, accounting, prefix=Prefix(address.path) if strip_path else None
+    )
     async with FastLane(
         Services([(address, service)]),
         settings,

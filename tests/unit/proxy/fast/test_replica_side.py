@@ -6,10 +6,10 @@ from hypothesis import strategies as st
 
 from loadbalancer.errors import UpstreamGarbledError
 from loadbalancer.proxy.answer_head import UNKNOWN, Answered, UsualAnswers
-from loadbalancer.proxy.fast.replica_side import MAX_HEAD, ReplicaSide, ReplicaState
+from loadbalancer.proxy.fast.replica_side import MAX_HEAD, ReplicaSide, ReplicaSideState
 from tests.unit.proxy.fast.messages import answers
 
-IDLE, ASKED, ANSWER, TUNNEL, CLOSED = ReplicaState
+IDLE, ASKED, ANSWER, TUNNEL, CLOSED = ReplicaSideState
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n"
 SWITCH = b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n"

@@ -10,7 +10,7 @@ import pytest
 from loadbalancer.proxy.delivery import LINGER_IN_ALL
 from loadbalancer.proxy.fast.client_connection import ClientConnection
 from loadbalancer.proxy.fast.lane import FastLane
-from loadbalancer.proxy.fast.replica_side import ReplicaSide, ReplicaState
+from loadbalancer.proxy.fast.replica_side import ReplicaSide, ReplicaSideState
 from loadbalancer.proxy.fast.upstream import UpstreamConnection
 from tests.harness import PATIENCE
 from tests.raw import GET, LAST
@@ -243,7 +243,7 @@ async def early_answer() -> None:
         await until(lambda: bool(writers and made and made[0].write_held), within=PATIENCE)
         writers[0].write(OK)
         await reader.readuntil(b"\r\n\r\nok")
-        await until(lambda: made[0].side.state is ReplicaState.CLOSED, within=PATIENCE)
+        await until(lambda: made[0].side.state is ReplicaSideState.CLOSED, within=PATIENCE)
         writer.close()
         writers[0].close()
         replica.close()
