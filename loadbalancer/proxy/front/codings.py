@@ -5,11 +5,11 @@ The levels are those that cost little for what they save. The windows keep the m
 """
 
 import sys
-import zlib
 from collections.abc import Callable
 from functools import lru_cache
 
 import brotli
+from zlib_ng import zlib_ng
 
 from loadbalancer.proxy.head import weights
 
@@ -35,9 +35,9 @@ LONGEST_ACCEPT = 200
 def _gzip(size: int) -> Encode:
     # The tables are cleared for each answer, so a short one gets small ones.
     bits = min(15, max(10, (size + 262).bit_length())) if size else 15
-    stream = zlib.compressobj(GZIP_LEVEL, wbits=16 + bits, memLevel=bits - 7)
+    stream = zlib_ng.compressobj(GZIP_LEVEL, wbits=16 + bits, memLevel=bits - 7)
     return lambda data, last: (
-        stream.compress(data) + stream.flush(zlib.Z_FINISH if last else zlib.Z_SYNC_FLUSH)
+        stream.compress(data) + stream.flush(zlib_ng.Z_FINISH if last else zlib_ng.Z_SYNC_FLUSH)
     )
 
 
