@@ -29,9 +29,6 @@ from loadbalancer.telemetry.bounded_log import BoundedLog
 PATIENCE = 10.0
 """Seconds for which a request waits for its check."""
 
-AT_ONCE = 4
-"""Requests that go on in one turn of the event loop after a check, for which hundreds may have waited."""
-
 _WITHHELD = Names((b"authorization", USER))
 
 _THREAD = ThreadPoolExecutor(1, "passwords")
@@ -60,8 +57,8 @@ class Passwords(RequestRule):
         self._key = new_token(16).encode()
         self._right: dict[bytes, bytes] = {}
         """For each user who has signed in, the digest of the password."""
-        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        self._going_on = asyncio.Semaphore(AT_ONCE)
+        self._turns: WeakValueDictionary[object, asyncio.Lock] = WeakValueDictionary()
+        """For each client, and for each pair of credentials, the queue of the requests that wait."""
         self._wrong = BoundedLog(partial(log.warning, service=realm), "password refused", most=10)
 
     def admit(self, passage: Passage) -> Answer | Inquiry | None:
@@ -75,31 +72,31 @@ class Passwords(RequestRule):
         return None
 
     async def _inquire(self, passage: Passage, user: bytes, password: bytes) -> Answer | None:
-        turn = self._turns.setdefault(client_of(passage.request), asyncio.Lock())
+        loop, client = asyncio.get_running_loop(), client_of(passage.request)
         try:
-            async with asyncio.timeout(PATIENCE), turn:
-                right = await asyncio.get_running_loop().run_in_executor(_THREAD, self._check, user, password)
+            # Hundreds may wait with the same credentials. So they go on one in each turn of the event loop.
+            async with asyncio.timeout(PATIENCE), self._turn(client), self._turn((user, password)):
+                right = self._was_right(user, password) or await loop.run_in_executor(
+                    _THREAD, matches, password, self._hash_for(user)
+                )
+                if right := right and user in self._hashes:
+                    self._right[user] = self._digest(password)
         except TimeoutError:
             return _OVERLOADED
         if not right:
             # People type their password in place of their name, so the log has neither.
             self._wrong.tell(client=passage.request.identity.client)
             return self._refusal
-        async with self._going_on:
-            await asyncio.sleep(0)
         _let_in(passage, user)
         return None
 
-    def _check(self, user: bytes, password: bytes) -> bool:
-        """Whether credentials are right. This runs in the thread."""
-        if self._was_right(user, password):  # The same ones were earlier in the queue.
-            return True
-        # Hashes may differ in their costs, so an unknown user always gets that of the same known one.
+    def _turn(self, of: object) -> asyncio.Lock:
+        return self._turns.setdefault(of, asyncio.Lock())
+
+    def _hash_for(self, user: bytes) -> bytes:
+        """Return the hash of a user. Costs may differ, so an unknown one always gets the same decoy."""
         decoy = self._decoys[int.from_bytes(self._digest(user)) % len(self._decoys)]
-        right = matches(password, self._hashes.get(user, decoy)) and user in self._hashes
-        if right:
-            self._right[user] = self._digest(password)
-        return right
+        return self._hashes.get(user, decoy)
 
     def _was_right(self, user: bytes, password: bytes) -> bool:
         return self._right.get(user) == self._digest(password)
