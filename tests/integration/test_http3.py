@@ -140,6 +140,15 @@ async def test_trailers_of_a_request_pass(client: Client) -> None:
     assert (await client.ask("/trailing")).body == b"x-sum: 1\r\n"
 
 
+async def test_a_block_without_fields_ends_no_other_request(client: Client) -> None:
+    exchange, empty = client.begin("/", "POST", b"x", ends=False), client.open()
+    for one in (empty, exchange):
+        client.quic.send_stream_data(one.stream, encode_frame(1, b"\0\0"), True)
+    client.transmit()
+    assert (await exchange.ended()).status == 200
+    assert (await client.ask("/")).status == 200
+
+
 async def test_more_requests_than_may_be_open_are_all_answered(client: Client) -> None:
     answers = await asyncio.gather(*(client.ask(f"/x{number}") for number in range(400)))
     assert [answer.json["target"] for answer in answers] == [f"/x{number}" for number in range(400)]

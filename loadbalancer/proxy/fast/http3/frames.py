@@ -66,6 +66,8 @@ class FrameReader:
             raise h3.FrameError("the stream ends within a frame")
 
     def _unpack(self, block: bytes) -> list[Header]:
+        if block == b"\0\0":  # No fields, as trailers may have. The library refuses that.
+            return []
         try:
             return pylsqpack.Decoder(0, 0, max_field_section_size=self._longest).feed_header(0, block)[1]
         except (pylsqpack.DecompressionFailed, pylsqpack.StreamBlocked):
