@@ -1,8 +1,8 @@
 """The services behind the address, and the table that finds the one that a request is for.
 
 Each service has its own replicas, router and rules. A lane asks the table once for each request, and reads
-everything else from the `ProxiedService` that it gets. With a single service at every address, there is nothing to
-look up.
+everything else from the `ProxiedService` that it gets. With a single service at every address, there is
+nothing to look up.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

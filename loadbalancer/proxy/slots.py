@@ -20,7 +20,7 @@ MAX_SKIPPED = 64
 
 
 @dataclass(frozen=True, slots=True)
-class _Ticket:
+class _Waiter:
     """A request that waits.
 
     Args:
@@ -49,7 +49,7 @@ class Slots:
         """Requests in the queue."""
         self._source = source
         self._choose = choose
-        self._queue: FairQueue[_Ticket] = FairQueue()
+        self._queue: FairQueue[_Waiter] = FairQueue()
         if limit < math.inf:
             source.on_change.append(self._snapshot_changed)
             self._snapshot_changed()
@@ -73,7 +73,7 @@ class Slots:
             # The queue waits for other replicas: those before this request cannot use the slot.
             route.hold(upstream)
             return
-        ticket = _Ticket(route, asyncio.get_running_loop().create_future())
+        ticket = _Waiter(route, asyncio.get_running_loop().create_future())
         entry = self._queue.join(route.client, ticket)
         self.queued = len(self._queue)
         try:
@@ -107,7 +107,7 @@ class Slots:
         Args:
             all_tickets: Whether to look at every request, because the replicas have changed.
         """
-        skipped: list[Ticket[_Ticket]] = []
+        skipped: list[Ticket[_Waiter]] = []
         while (all_tickets or len(skipped) < MAX_SKIPPED) and (entry := self._queue.take()) is not None:
             ticket = entry.item
             if ticket.called.done():
