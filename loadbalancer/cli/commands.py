@@ -76,7 +76,7 @@ def _build() -> str:
 
 
 _BUILDS = {
-    "compiled": "Requests are carried by machine code, which is the fastest form.",
+    "compiled": "Requests are carried by machine code.",
     "interpreted": "Requests are carried by plain Python. For speed, install with LOADBALANCER_COMPILE=1.",
 }
 _VERSION = f"loadbalancer, version {__version__} ({_build()})\n{_BUILDS[_build()]}"
