@@ -59,7 +59,7 @@ test-compiled: $(VENV)/.installed-dev
 	cd build/compiled && export PYTHONPATH="$$PWD" PATH="$(abspath $(BIN)):$$PATH" \
 		&& python -m loadbalancer --version | grep compiled \
 		&& python -m pytest -n $(TEST_PROCESSES) --dist loadscope tests/unit/proxy \
-		$(patsubst %,tests/integration/test_%.py,http1 http2 http3 lane grpc websocket) $(ARGS)
+		$(patsubst %,tests/integration/test_%.py,http1 http2 http3 lane grpc websocket front compression) $(ARGS)
 
 wheels: $(VENV)/.installed-dev ## make compiled wheels in dist/ for CPython 3.11 to 3.14, as far as this machine has them
 	@for version in 3.11 3.12 3.13 3.14; do \
