@@ -13,7 +13,14 @@ from loadbalancer.settings import Settings, environment_name, option_name
 from tests.harness import LoadBalancer
 
 ROOT = Path(__file__).parent.parent.parent
-ROOMS = sorted(str(file.parent.relative_to(ROOT)) for file in ROOT.glob("loadbalancer/**/__init__.py"))
+ROOMS = [
+    *sorted(
+        str(file.parent.relative_to(ROOT))
+        for package in ("loadbalancer", "server")
+        for file in ROOT.glob(f"{package}/**/__init__.py")
+    ),
+    *("analysis", "analysis/simulation", "analysis/simulation/complete", "analysis/simulation/exercises"),
+]
 
 
 def test_the_page_of_options_lists_each_with_its_default() -> None:

@@ -1,4 +1,10 @@
-"""The ladder of exercises. `ladder.toml` has their texts and trials, `nodes` the classes to start from."""
+"""The ladder of exercises. `ladder.toml` has their texts and trials, `nodes` the classes to start from.
+
+The modules, in reading order:
+
+- `nodes`: the classes that the exercises start from.
+- `clients`: the clients of the exercises, with the rules that their histories have to keep.
+"""
 
 import tomllib
 from collections.abc import Sequence
