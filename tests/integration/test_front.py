@@ -316,6 +316,22 @@ def test_headers_are_set_and_removed_in_both_directions(lb: Sites) -> None:
     assert (ours.status, ours.headers["X-Frame-Options"]) == (404, "DENY")
 
 
+def test_the_rules_go_with_the_other_options_of_a_service(tmp_path: Path) -> None:
+    others = {"path": "/app", "strip_path": True, "sticky": "seat", "max_concurrency": 1, "replicas": 2}
+    rules = {"basic_auth": ANN, "compress": True, "forward_auth": VERIFY, "forward_auth_header": "X-Seen"}
+    with Sites(tmp_path, {"shop": {**others, **rules}, "auth": {}}) as lb, ThreadPoolExecutor(8) as pool:
+        assert lb.get("shop", "/app/a").status == 401
+        for reply in pool.map(lambda _: lb.get("shop", "/app/a", {**AS_ANN, **SESSION}), range(16)):
+            assert (seen(reply, "Remote-User"), seen(reply, "X-Forwarded-Prefix")) == (["ann"], ["/app"])
+            question = json.loads(seen(reply, "X-Seen")[0])
+            assert (reply.json["line"], values_of(question, "X-Forwarded-Uri")) == (
+                "GET /a HTTP/1.1",
+                ["/app/a"],
+            )
+            cookies = [one.partition("=")[0] for one in reply.headers.get_all("Set-Cookie", [])]
+            assert cookies == ["seat", "session"]
+
+
 def test_the_status_and_the_metrics_tell_what_stands_in_front(lb: Sites) -> None:
     lb.get("staging")
     lb.has_refused("staging", "basic-auth")
