@@ -114,6 +114,8 @@ lock: $(VENV)/.installed-dev ## resolve the dependencies of pyproject.toml into 
 	$(UV) pip compile --quiet --universal --fork-strategy fewest --python-version 3.11 --generate-hashes \
 		--no-header --extra http3 --extra bookings --extra cluster --extra test --extra analysis --constraint requirements.lock \
 		--constraint requirements-server.lock --constraint requirements-build.lock pyproject.toml --output-file requirements-dev.lock
+	printf 'hatchling\nmypy[mypyc]\n' | $(UV) pip compile --quiet --universal --python-version 3.11 --generate-hashes \
+		--no-header --no-annotate --constraint requirements-dev.lock - --output-file requirements-compile.lock
 
 clean: ## remove the environment and every cache
 	rm -rf $(VENV) build *.egg-info .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache .coverage
