@@ -79,7 +79,8 @@ async def held_after(lane: Rig, request: bytes, clients: int = 20) -> float:
         lane.opened[-1].send(OK)
         await pass_time(0.2)
         assert b"ok" in client.written
-        lane.opened[-1].written = b""
+        lane.opened.pop().end()  # Else only a POST would get a new connection to the replica, which counts.
+        await pass_time(0.2)
     gc.collect()
     return (tracemalloc.get_traced_memory()[0] - before) / clients
 
