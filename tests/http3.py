@@ -154,6 +154,8 @@ class Client(QuicConnectionProtocol):
         stream = self.quic.get_next_available_stream_id()
         self.quic.send_stream_data(stream, b"")
         exchange = self.exchanges[stream] = Exchange(stream)
+        if self.end is not None:
+            exchange.over.set()
         return exchange
 
     def begin(

@@ -540,6 +540,24 @@ async def test_clients_of_a_dead_worker_are_told_and_all_others_go_on() -> None:
                     assert (await anew.ask("/")).status == 200
 
 
+async def test_a_client_whose_worker_dies_before_the_end_of_its_handshake_is_told() -> None:
+    with serving("--workers", "2") as lb:
+        lb.wait_for("workers ready")
+        async with connected(lb.port, waits=False) as client:
+            handle = client.quic_event_received
+
+            def kill_before_it_finishes(event: Any) -> None:
+                handle(event)
+                if event is client.greeted:
+                    for worker in workers_of(lb):
+                        os.kill(worker, signal.SIGKILL)
+                    lb.wait_for("worker lost", 2)
+
+            client.quic_event_received = kill_before_it_finishes  # type: ignore[method-assign]
+            client.transmit()
+            assert (await client.ended()).reason_phrase == "stateless reset"
+
+
 async def test_a_request_outlives_the_control_plane_and_the_start_of_the_next(tmp_path: Path) -> None:
     options = ("--workers", "2", "--http3", "--tls-local", "--drain-timeout", "60", "--head-timeout", "60")
     with FakeEngine(tmp_path) as engine, engine.load_balancer(*options, replicas=1) as lb:

@@ -76,15 +76,20 @@ class Endpoint:
             if connection is None and data[0] & 0x80:
                 connection = self._open(data, path, now)
             elif connection is None:
-                # Shorter than what has caused it, so that two servers do not answer each other for ever.
-                noise = bytes.fromhex(new_token(min(len(data) - 18, 26)))
-                self.port.send([(bytes([0x40 | data[0] & 0x3F]) + noise + self._reset_token(to), path)])
+                self._reset(data, path)
             if connection is not None:
                 connection.receive(data, path, now)
         except Exception as error:  # The library does not foresee all that strangers can send.
             self._faults.tell(reason=repr(error), exc_info=error)
             if connection is not None:
                 connection.abort()
+
+    def _reset(self, data: bytes, path: NetworkPath) -> None:
+        """Tell the sender of a datagram that its connection is no more (RFC 9000, section 10.3)."""
+        # Shorter than what has caused it, so that two servers do not answer each other for ever.
+        noise = bytes.fromhex(new_token(min(len(data) - 18, 26)))
+        token = self._reset_token(destination(data))
+        self.port.send([(bytes([0x40 | data[0] & 0x3F]) + noise + token, path)])
 
     def _open(self, data: bytes, path: NetworkPath, now: float) -> Http3Connection | None:
         """Return the connection that a datagram opens; None: it is dropped, or has been answered."""
@@ -93,6 +98,8 @@ class Endpoint:
         except ValueError:
             return None
         ours, theirs, versions = header.destination_cid, header.source_cid, self._options.supported_versions
+        if header.packet_type is packet.QuicPacketType.HANDSHAKE and len(ours) == ID_SIZE:
+            self._reset(data, path)  # Its worker has died before the end of the handshake.
         if len(data) < 1200 or not header.version or header.packet_type is not packet.QuicPacketType.INITIAL:
             return None  # See RFC 9000, section 14.1.
         address, proof = plain(path[0][0]), {"address": path[0], "now": now}
