@@ -11,7 +11,7 @@ from loadbalancer.proxy.accounting import Accounting
 from loadbalancer.proxy.answer_head import Answered, AnswerHead, status_line
 from loadbalancer.proxy.fast.client import Client, ClientGoneError
 from loadbalancer.proxy.fast.lane import FastLane
-from loadbalancer.proxy.fast.replica import ReplicaChannel
+from loadbalancer.proxy.fast.replica import ReplicaChannel, Steps
 from loadbalancer.proxy.fast.serve import serve
 from loadbalancer.proxy.forwarding import TrustedProxies
 from loadbalancer.proxy.head import Header
@@ -115,9 +115,9 @@ class SimulatedClient(Client):
         except AssertionError as fault:
             self.fault = fault
 
-    async def _serve(self) -> None:
+    def _serve(self) -> Steps[None]:
         with suppress(ClientGoneError):
-            await serve(self, self.request)
+            yield from serve(self, self.request)
         if not self._ended.done():
             self._ended.set_result(None)
 

@@ -4,7 +4,7 @@ The modules, in reading order:
 
 - `lane`: accepts clients, and looks at all deadlines.
 - `door`: new connections while the lane is full: operators get in, and others are refused.
-- `serve`: the life of a request: a coroutine that sockets resume, with its attempts as a loop.
+- `serve`: the life of a request: a generator that sockets resume, with its attempts as a loop.
 - `client`: what `serve` knows of a client: a connection, or a stream of HTTP/2.
 - `client_connection`: a client with HTTP/1.1, one request after the other.
 - `replica`: what `serve` knows of a replica: a connection, or a stream.

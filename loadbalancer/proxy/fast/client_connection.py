@@ -31,7 +31,7 @@ from loadbalancer.proxy.fast.http1_answer import AnswerWriter
 from loadbalancer.proxy.fast.http2.connection import Http2Connection
 from loadbalancer.proxy.fast.http2.frames import PREFACE
 from loadbalancer.proxy.fast.login import Login
-from loadbalancer.proxy.fast.replica import NEWS, ReplicaChannel
+from loadbalancer.proxy.fast.replica import ReplicaChannel, Steps
 from loadbalancer.proxy.fast.serve import serve
 from loadbalancer.proxy.fast.upstream import UpstreamConnection
 from loadbalancer.proxy.peer import Peer
@@ -39,11 +39,11 @@ from loadbalancer.proxy.request_head import Request
 from loadbalancer.routing.upstream import Upstream
 
 
-async def converse(client: "ClientConnection") -> None:
+def converse(client: "ClientConnection") -> Steps[None]:
     """Serve the requests of a connection, one after the other, until the client has gone."""
     with suppress(ClientGoneError):
         while True:
-            await serve(client, (client.next_request() if client.side.unread else None) or await NEWS)
+            yield from serve(client, (client.next_request() if client.side.unread else None) or (yield))
             client.finished()
 
 

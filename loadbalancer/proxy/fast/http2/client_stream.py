@@ -13,6 +13,7 @@ from loadbalancer.proxy.fast.client import NONE, TUNNEL, Client, ClientGoneError
 from loadbalancer.proxy.fast.common import Common
 from loadbalancer.proxy.fast.http2.frames import ErrorCode
 from loadbalancer.proxy.fast.http2.websocket import proof
+from loadbalancer.proxy.fast.replica import Steps
 from loadbalancer.proxy.fast.serve import serve
 from loadbalancer.proxy.head import Header, value, without
 from loadbalancer.proxy.request_head import Request
@@ -46,9 +47,9 @@ class ClientStream(Client):
         self.start(self._serve(request))
         self.regulate()
 
-    async def _serve(self, request: Request) -> None:
+    def _serve(self, request: Request) -> Steps[None]:
         try:
-            await serve(self, request)
+            yield from serve(self, request)
         except ClientGoneError:
             pass
         except Exception as error:
