@@ -111,6 +111,8 @@ def _compile(modules: list[str], built: Path) -> None:
     extensions = mypycify(
         [*options, *modules], opt_level="1", debug_level="0", target_dir=work, multi_file=True
     )
+    # Calls between the modules are then direct, and do not go through a table.
+    extensions[0].extra_compile_args += ["-fvisibility=hidden", "-fno-plt"]
 
     class OnAllCores(build_ext):  # type: ignore[misc]
         def build_extensions(self) -> None:
