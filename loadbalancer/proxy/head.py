@@ -106,7 +106,7 @@ def usual_head(first: bytes, beginnings: list[bytes], frequent: bytes, *taken: b
     meant = meant_lines(beginnings).pattern.removeprefix(rb"\n")
     choices = [rb"[^\r%b][^\r]*+" % initials, *[one + rb"[^\r]*+" for one in frequent.split(b"|")], *taken]
     choices.append(rb"(?=[%b])(?!%b|%b)[^\r]*+" % (initials, frequent, meant))
-    return re.compile(rb"%b\r\n(?:%b)*\r\n" % (first, b"|".join([choice + rb"\r\n" for choice in choices])))
+    return re.compile(rb"%b\r\n(?:%b)*?\r\n" % (first, b"|".join([choice + rb"\r\n" for choice in choices])))
 
 
 def name_of(beginning: bytes) -> bytes:

@@ -13,7 +13,7 @@ The modules, in reading order:
 - `connector`: opens them.
 - `login`: the connection that a client has logged in on.
 - `tunnel`: goes on with another protocol.
-- `batching`: writes several messages in a row.
+- `batching`: reads, serves and writes several messages in a row.
 - `common`: what the connections of a lane share.
 
 Pure:

@@ -1,18 +1,26 @@
-"""What a socket gets of a turn of the loop: writes several in a row, and reads a bounded share.
+"""What a socket gets of a turn of the loop. A busy lane does each step for several messages in a row.
 
-A write to a socket wakes the process at its other end if that process sleeps, and a wake-up costs about a
-tenth of the CPU time of a request. Between two writes, the process has handled the first and sleeps again. So
-a busy lane holds whole messages back, and writes up to `BATCH` of them one after the other: a process wakes
-up once for all messages to it.
+The code for one request is more than a CPU keeps in its caches, so between two reads of sockets it runs at
+half its speed. A busy lane therefore receives the packets of a turn, then reads their heads, and then serves
+them. That saves about a tenth of the CPU time of a request.
+
+A write to a socket wakes the process at its other end if that process sleeps, and a wake-up costs another
+tenth. Between two writes, the process has handled the first and sleeps again. So a busy lane holds whole
+messages back, and writes them one after the other: a process wakes up once for all messages to it.
 """
 
 import asyncio
+from abc import abstractmethod
 from collections.abc import Callable
 from typing import Any, Final
 
-BATCH: Final = 32
-"""Maximum number of messages in a batch. The first waits until the last has come, which is about 0.4 ms."""
+from mypy_extensions import trait
 
+FEW: Final = 8
+"""Requests in flight up to which nothing is held back, because a batch would have one or two."""
+
+BATCH: Final = 64
+"""Maximum number of packets, and of messages, in a batch. The first waits for the last: about 1 ms."""
 
 SHARE: Final = 32 * 1024
 """Bytes of chunks or frames that a turn takes of one connection. Each costs time, and they may be tiny."""
@@ -21,32 +29,81 @@ FULL: Final = 250_000
 """Bytes of a read that fills the buffer of the event loop, which would read on, 32 times in one turn."""
 
 
-class WriteBatch:
-    """The messages that a lane holds back, at the longest until the end of the present turn of the loop.
+@trait
+class Receiver:
+    """A connection that takes a packet in two steps. No other bytes of it come between them."""
+
+    __slots__ = ()
+
+    @abstractmethod
+    def read(self, data: bytes) -> Any:
+        """Read bytes, and return what a request has to hear of them; None: nothing."""
+
+    @abstractmethod
+    def deliver(self, news: Any) -> None:
+        """Bring the request what `read` has returned."""
+
+    @abstractmethod
+    def defect(self, error: BaseException) -> None:
+        """Handle an exception of one of these steps."""
+
+
+class Batch:
+    """What a lane holds back, at the longest until the end of the present turn of the loop.
+
+    These are packets that have come, at most one of each connection, and messages that go out. A connection
+    calls `catch_up` before it heeds its own end.
 
     Args:
         defect: Called with an error that writing a message should not raise.
     """
 
-    __slots__ = ("_defect", "_scheduled", "messages")
+    __slots__ = ("_defect", "_messages", "_packets", "_scheduled", "in_flight")
 
     def __init__(self, defect: Callable[[BaseException], None]) -> None:
         self._defect = defect
         self._scheduled = False
         """Whether `_end_of_turn` will be called."""
-        self.messages: list[tuple[asyncio.Transport, bytes]] = []
+        self._packets: dict[Receiver, bytes] = {}
+        self._messages: list[tuple[asyncio.Transport, bytes]] = []
+        self.in_flight = 0
+        """The requests in flight in the lane. `serve` counts them."""
 
-    def grown(self) -> None:
-        """The batch has its first message, or is full. A full batch is written at once."""
-        if len(self.messages) >= BATCH:
+    def take(self, receiver: Receiver, data: bytes, may_wait: bool) -> None:
+        """Take the next bytes of a connection. Unless they are few and may wait, they are served at once."""
+        packets = self._packets
+        busy = self._scheduled or self.in_flight > FEW
+        if busy and may_wait and len(data) <= SHARE and receiver not in packets:
+            packets[receiver] = data
+            if len(packets) >= BATCH:
+                self._serve_all()
+            elif not self._scheduled:
+                self._schedule()
+        else:
+            if packets:
+                self.catch_up(receiver)
+            _serve(receiver, data)
+
+    def catch_up(self, receiver: Receiver) -> None:
+        """Serve the packet of a connection now, if one waits."""
+        if receiver in self._packets:
+            _serve(receiver, self._packets.pop(receiver))
+
+    def post(self, transport: asyncio.Transport, message: bytes) -> None:
+        """Write a message at the latest at the end of the present turn of the loop."""
+        if not self._scheduled:
+            if self.in_flight <= FEW:
+                if not transport.is_closing():
+                    transport.write(message)
+                return
+            self._schedule()
+        self._messages.append((transport, message))
+        if len(self._messages) >= BATCH:
             self.write()
-        elif not self._scheduled:
-            self._scheduled = True
-            asyncio.get_running_loop().call_soon(self._end_of_turn)
 
     def write(self) -> None:
         """Write all messages that are held back, in their order."""
-        messages, self.messages = self.messages, []
+        messages, self._messages = self._messages, []
         for transport, message in messages:
             try:
                 if not transport.is_closing():  # else the connection has ended meanwhile
@@ -54,9 +111,39 @@ class WriteBatch:
             except Exception as error:
                 self._defect(error)
 
+    def _serve_all(self) -> None:
+        packets, self._packets = self._packets, {}
+        came: list[tuple[Receiver, Any]] = []
+        for receiver, data in packets.items():
+            try:
+                if (news := receiver.read(data)) is not None:
+                    came.append((receiver, news))
+            except Exception as error:
+                receiver.defect(error)
+        for receiver, news in came:
+            try:
+                receiver.deliver(news)
+            except Exception as fault:
+                receiver.defect(fault)
+
+    def _schedule(self) -> None:
+        self._scheduled = True
+        asyncio.get_running_loop().call_soon(self._end_of_turn)
+
     def _end_of_turn(self) -> None:
-        self._scheduled = False
-        self.write()
+        try:
+            self._serve_all()
+        finally:
+            self._scheduled = False
+            self.write()
+
+
+def _serve(receiver: Receiver, data: bytes) -> None:
+    try:
+        if (news := receiver.read(data)) is not None:
+            receiver.deliver(news)
+    except Exception as error:
+        receiver.defect(error)
 
 
 class BatchedTransport:
@@ -72,7 +159,7 @@ class BatchedTransport:
 
     __slots__ = ("_batch", "_resting", "_transport", "held", "is_closing")
 
-    def __init__(self, transport: asyncio.Transport, batch: WriteBatch) -> None:
+    def __init__(self, transport: asyncio.Transport, batch: Batch) -> None:
         self._transport = transport
         self._batch = batch
         self.held = False
@@ -83,21 +170,17 @@ class BatchedTransport:
         """Whether the connection is closed, or is being closed."""
 
     def post(self, message: bytes) -> None:
-        """Write a message at the latest at the end of the present turn of the loop."""
-        batch = self._batch
-        batch.messages.append((self._transport, message))
-        if not 1 < len(batch.messages) < BATCH:
-            batch.grown()
+        """Write a whole message: see `Batch.post`."""
+        self._batch.post(self._transport, message)
 
     def write(self, data: bytes) -> None:
         """Write bytes at once."""
-        if self._batch.messages:
-            self._batch.write()
+        self._batch.write()
         self._transport.write(data)
 
     def write_eof(self) -> None:
         """Close this side of the connection after all bytes are written."""
-        self._write_batch()
+        self._batch.write()
         self._transport.write_eof()
 
     def can_write_eof(self) -> bool:
@@ -106,12 +189,12 @@ class BatchedTransport:
 
     def close(self) -> None:
         """Close the connection after all bytes are written."""
-        self._write_batch()
+        self._batch.write()
         self._transport.close()
 
     def abort(self) -> None:
         """Close the connection at once."""
-        self._write_batch()
+        self._batch.write()
         self._transport.abort()
 
     def hold(self, held: bool) -> None:
@@ -153,9 +236,5 @@ class BatchedTransport:
 
     def detach(self) -> asyncio.Transport:
         """Return the transport of the event loop, for a protocol that writes no batches."""
-        self._write_batch()
+        self._batch.write()
         return self._transport
-
-    def _write_batch(self) -> None:
-        if self._batch.messages:
-            self._batch.write()

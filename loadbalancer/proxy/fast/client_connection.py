@@ -7,13 +7,11 @@ import math
 from contextlib import suppress
 from typing import Any
 
-from mypy_extensions import mypyc_attr
-
 from loadbalancer.answers import Answer
 from loadbalancer.errors import HeadTimeoutError, LoadBalancerError
 from loadbalancer.proxy.answer_head import Answered, as_answered, last_answer
 from loadbalancer.proxy.delivery import LINGER, LINGER_IN_ALL, Ending, abort, has_ended
-from loadbalancer.proxy.fast.batching import FULL, SHARE, BatchedTransport
+from loadbalancer.proxy.fast.batching import FULL, SHARE, BatchedTransport, Receiver
 from loadbalancer.proxy.fast.client import NONE, Client, ClientGoneError
 from loadbalancer.proxy.fast.client_side import (
     ANSWER,
@@ -47,8 +45,7 @@ def converse(client: "ClientConnection") -> Steps[None]:
             client.finished()
 
 
-@mypyc_attr(allow_interpreted_subclasses=True)
-class ClientConnection(Client):
+class ClientConnection(Client, Receiver):
     """A client's connection.
 
     Args:
@@ -96,24 +93,31 @@ class ClientConnection(Client):
         self.start(converse(self))
 
     def data_received(self, data: bytes) -> None:
+        """See `read`. The first bytes do not wait, because they may give the socket to HTTP/2."""
+        self.lane.batch.take(self, data, self._served)
+
+    def read(self, data: bytes) -> Request | None:
         """Find a request in the bytes, or pass a part of one on."""
         side = self.side
         if len(data) > SHARE and (side.chunks is not None or len(data) > FULL):
             data = self.transport.share(data, len(data) if side.chunks is None else SHARE, self.data_received)
         self.lane.tallies.received += len(data)
-        try:
-            if side.state is not IDLE and side.state is not HEAD:
-                self._go_on(data)
-            elif self.write_held and self._served and side.state is IDLE:
-                side.keep(data)  # see `next_request`
-                self.regulate()
-            elif (request := self._read_request(data)) is not None:
-                self.resume(request)
-        except Exception as error:
-            self.defect(error)
+        if side.state is not IDLE and side.state is not HEAD:
+            self._go_on(data)
+        elif self.write_held and self._served and side.state is IDLE:
+            side.keep(data)  # see `next_request`
+            self.regulate()
+        elif not self.transport.is_closing():  # else its client takes the request for one that nobody got
+            return self._read_request(data)
+        return None
+
+    def deliver(self, news: Any) -> None:
+        """Begin a request."""
+        self.resume(news)
 
     def eof_received(self) -> bool:
         """The client sends no more: see `Client.has_left`."""
+        self.lane.batch.catch_up(self)
         halves = self.transport.can_write_eof()  # asyncio cannot close one half of a TLS connection
         state = self.side.state
         if halves and state is ClientState.TUNNEL and self.replica is not None:
@@ -296,7 +300,7 @@ class ClientConnection(Client):
             # Who waits for a 100 may omit the body now, so the next bytes are ambiguous.
             self._writer.keeps &= not self.expects_continue and not self.last
         data = self._writer.write(self.request, answered)
-        if self.batches and answered.trailers is not None:
+        if answered.trailers is not None:
             self.lane.tallies.sent += len(data)
             self.transport.post(data)
         else:
@@ -411,6 +415,7 @@ class ClientConnection(Client):
 
         A new connection has some time for its first request, which may be on its way.
         """
+        self.lane.batch.catch_up(self)
         if self.side.state is not IDLE or self.side.unread:
             return
         if self._served:

@@ -57,7 +57,7 @@ class Wire:
     """The transport of one connection, and the other end of the connection."""
 
     def __init__(self) -> None:
-        self.protocol: asyncio.Protocol
+        self.protocol: Any
         self.written = b""
         self.closed = False
         """Whether the lane has closed it."""
@@ -156,7 +156,6 @@ class Rig:
         """Whether replicas refuse new connections."""
         self.asgi = False
         """Whether Hypercorn speaks with the clients."""
-        self._others = 0
         for upstream in (one for one in upstreams if not one.http2):
             pool = lane.pool(self.service, upstream)
             pool.open = self._opener(partial(self.connection, pool))  # type: ignore[method-assign]
@@ -211,14 +210,13 @@ class Rig:
         return wire
 
     def crowd(self, others: int) -> None:
-        """Count so many further requests as in flight, because a busy lane writes in batches."""
-        self._others += others
-        self.lane.accounting.metrics.in_flight += others
+        """Count so many further requests as in flight, because a busy lane works in batches."""
+        self.lane.batch.in_flight += others
 
     @property
     def in_flight(self) -> int:
         """The requests in flight, without those of `crowd`."""
-        return self.lane.accounting.metrics.in_flight - self._others
+        return self.lane.accounting.metrics.in_flight
 
     async def settle(self) -> None:
         """Let the event loop run all work that is due, and the work that follows from it."""

@@ -1,11 +1,11 @@
-"""A busy lane writes messages in batches, each message to its own connection, in the original order."""
+"""A busy lane reads and writes in batches. A connection's bytes keep their order, and its end is last."""
 
 import asyncio
+from collections.abc import Callable
 
 import pytest
 
-from loadbalancer.proxy.fast.batching import BATCH, BatchedTransport, WriteBatch
-from loadbalancer.proxy.fast.serve import FEW
+from loadbalancer.proxy.fast.batching import BATCH, FEW, SHARE, Batch, BatchedTransport
 from tests.unit.proxy.fast.rig import Rig, Wire, rig
 
 SHORT = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
@@ -19,7 +19,8 @@ class Sink(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None: ...
 
 
-def wires(count: int, batch: WriteBatch) -> tuple[list[Wire], list[BatchedTransport]]:
+def wires(count: int, batch: Batch) -> tuple[list[Wire], list[BatchedTransport]]:
+    batch.in_flight = FEW + 1
     made = [Wire() for _ in range(count)]
     for wire in made:
         wire.connect(Sink())
@@ -31,7 +32,7 @@ def raised(error: BaseException) -> None:
 
 
 async def test_posted_messages_are_written_at_the_end_of_the_turn() -> None:
-    ends, transports = wires(3, WriteBatch(raised))
+    ends, transports = wires(3, Batch(raised))
     for number, transport in enumerate(transports):
         transport.post(b"%d" % number)
     assert [end.written for end in ends] == [b""] * 3
@@ -43,7 +44,7 @@ async def test_posted_messages_are_written_at_the_end_of_the_turn() -> None:
 
 
 async def test_a_full_batch_is_written_at_once() -> None:
-    [end], [transport] = wires(1, WriteBatch(raised))
+    [end], [transport] = wires(1, Batch(raised))
     for _ in range(BATCH - 1):
         transport.post(b"x")
     assert end.written == b""
@@ -56,7 +57,7 @@ async def test_a_full_batch_is_written_at_once() -> None:
 
 @pytest.mark.parametrize("step", ["write", "write_eof", "close", "abort", "detach"])
 async def test_what_was_posted_comes_before_everything_else(step: str) -> None:
-    [end], [transport] = wires(1, WriteBatch(raised))
+    [end], [transport] = wires(1, Batch(raised))
     transport.post(b"posted,")
     getattr(transport, step)(*([b"written"] if step == "write" else []))
     assert end.written == (b"posted,written" if step == "write" else b"posted,")
@@ -67,7 +68,7 @@ async def test_what_was_posted_comes_before_everything_else(step: str) -> None:
 
 
 async def test_a_connection_that_has_ended_loses_its_message_alone() -> None:
-    ends, transports = wires(3, WriteBatch(raised))
+    ends, transports = wires(3, Batch(raised))
     for transport in transports:
         transport.post(b"message")
     ends[1].lose()
@@ -77,7 +78,7 @@ async def test_a_connection_that_has_ended_loses_its_message_alone() -> None:
 
 async def test_an_error_of_one_write_is_told_and_costs_no_other_its_message() -> None:
     defects: list[BaseException] = []
-    ends, transports = wires(3, WriteBatch(defects.append))
+    ends, transports = wires(3, Batch(defects.append))
 
     def fail(data: bytes) -> None:
         raise RuntimeError("no")
@@ -91,7 +92,7 @@ async def test_an_error_of_one_write_is_told_and_costs_no_other_its_message() ->
 
 
 async def test_a_message_that_is_posted_while_a_batch_is_written_is_in_the_next() -> None:
-    [one, other], [first, second] = wires(2, WriteBatch(raised))
+    [one, other], [first, second] = wires(2, Batch(raised))
     one.on_write = lambda data: second.post(b"more")
     first.post(b"message")
     await asyncio.sleep(0)
@@ -102,7 +103,7 @@ async def test_a_message_that_is_posted_while_a_batch_is_written_is_in_the_next(
 
 async def busy(fast: Rig) -> tuple[Wire, Wire]:
     """Make the lane write all usual messages in batches. Return an idle replica connection and a client."""
-    fast.crowd(FEW)
+    fast.crowd(FEW + 1)
     return fast.warm(), fast.client()
 
 
@@ -139,6 +140,7 @@ async def test_the_last_answer_is_written_before_the_connection_closes() -> None
         client.send(b"GET /a HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
         await fast.settle()
         behind.send(SHORT)
+        await fast.settle()
         assert client.closed
         assert client.written.endswith(b"connection: close\r\n\r\nok")
 
@@ -160,6 +162,7 @@ async def test_a_replica_that_closes_before_a_posted_request_is_stale() -> None:
         behind.send(SHORT)
         await fast.settle()
         client.send(get(b"/second"))
+        fast.lane.batch.catch_up(client.protocol)
         behind.lose()
         await fast.settle()
         [_, fresh] = fast.opened
@@ -169,3 +172,118 @@ async def test_a_replica_that_closes_before_a_posted_request_is_stale() -> None:
         await fast.settle()
         assert client.written.count(b"\r\n\r\nok") == 2
         client.lose()
+
+
+async def served_once(fast: Rig) -> tuple[Wire, Wire]:
+    """Return a replica connection and a client of a busy lane whose next packets wait."""
+    behind, client = await busy(fast)
+    client.send(get(b"/first"))
+    await fast.settle()
+    behind.send(SHORT)
+    await fast.settle()
+    behind.written = client.written = b""
+    return behind, client
+
+
+async def test_a_calm_lane_holds_nothing_back() -> None:
+    async with rig() as fast:
+        behind, client = fast.warm(), fast.client()
+        for number in (1, 2):
+            client.send(get(b"/a"))
+            assert behind.written.count(b"GET /a ") == number
+            behind.send(SHORT)
+            assert client.written.count(b"\r\n\r\nok") == number
+        assert fast.lane.batch.in_flight == 0
+
+
+async def test_a_packet_waits_for_the_end_of_the_turn() -> None:
+    async with rig() as fast:
+        behind, client = await served_once(fast)
+        client.send(get(b"/a"))
+        assert fast.in_flight == 0
+        await asyncio.sleep(0)
+        assert behind.written.startswith(b"GET /a ")
+        client.lose()
+
+
+@pytest.mark.parametrize("size", [5, SHARE + 1])
+async def test_a_second_packet_of_a_turn_comes_after_the_first(size: int) -> None:
+    async with rig() as fast:
+        behind, client = await served_once(fast)
+        client.send(b"PUT /a HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % size)
+        client.send(b"~" * size)
+        await fast.settle()
+        assert behind.written.endswith(b"\r\n\r\n" + b"~" * size)
+        behind.send(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % size)
+        behind.send(b"^" * size)
+        await fast.settle()
+        assert client.written.endswith(b"\r\n\r\n" + b"^" * size)
+
+
+@pytest.mark.parametrize("end", [Wire.end, Wire.lose, lambda wire: wire.lose(ConnectionResetError())])
+async def test_an_answer_comes_before_the_end_of_its_connection(end: Callable[[Wire], None]) -> None:
+    async with rig() as fast:
+        behind, client = await served_once(fast)
+        client.send(b"POST /a HTTP/1.1\r\nHost: x\r\n\r\n")
+        await fast.settle()
+        behind.send(SHORT)
+        end(behind)
+        await fast.settle()
+        assert client.written.startswith(b"HTTP/1.1 200 ")
+
+
+async def test_a_request_comes_before_the_end_of_its_half_of_the_connection() -> None:
+    async with rig(half_close=True) as fast:
+        behind, client = await served_once(fast)
+        client.send(get(b"/a"))
+        client.end()
+        await fast.settle()
+        behind.send(SHORT)
+        await fast.settle()
+        assert (client.written[-2:], client.closed) == (b"ok", True)
+
+
+async def test_a_lane_that_closes_serves_the_request_that_has_come() -> None:
+    async with rig() as fast:
+        behind, client = await served_once(fast)
+        client.send(get(b"/a"))
+        client.protocol.drain()
+        await fast.settle()
+        behind.send(SHORT)
+        await fast.settle()
+        assert client.written.endswith(b"ok")
+
+
+async def test_no_replica_gets_a_request_whose_connection_was_closed_as_idle() -> None:
+    """Its client will send it again, even a POST."""
+    async with rig() as fast:
+        behind, client = await served_once(fast)
+        client.send(b"POST /a HTTP/1.1\r\nHost: x\r\n\r\n")
+        client.protocol.expired()
+        await fast.settle()
+        assert (behind.written, client.closed) == (b"", True)
+
+
+async def test_what_a_replica_sends_after_its_answer_is_not_the_answer_to_another_client() -> None:
+    async with rig() as fast:
+        behind, other = await served_once(fast)
+        client = fast.client()
+        client.send(get(b"/a"))
+        await fast.settle()
+        other.send(get(b"/b"))
+        behind.send(SHORT)
+        behind.send(SHORT.replace(b"ok", b"no"))
+        await fast.settle()
+        assert (client.written[-2:], other.written, behind.closed) == (b"ok", b"", True)
+        other.lose()
+
+
+async def test_a_full_batch_of_packets_is_served_at_once() -> None:
+    async with rig() as fast:
+        pairs = [await served_once(fast) for _ in range(BATCH)]
+        for _, client in pairs:
+            assert fast.in_flight == 0
+            client.send(get(b"/a"))
+        assert fast.in_flight == BATCH
+        for _, client in pairs:
+            client.lose()

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loadbalancer.proxy.fast.serve import FEW
+from loadbalancer.proxy.fast.batching import FEW
 from tests.unit.fleet.fakes import pass_time, run
 from tests.unit.proxy.fast.echoing import (
     ANSWERS,

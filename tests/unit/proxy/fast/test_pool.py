@@ -15,7 +15,7 @@ from loadbalancer.errors import (
     UpstreamRefusedError,
     UpstreamUnreachableError,
 )
-from loadbalancer.proxy.fast.batching import BatchedTransport, WriteBatch
+from loadbalancer.proxy.fast.batching import Batch, BatchedTransport
 from loadbalancer.proxy.fast.pool import CONNECTS_AT_ONCE, SURE, Pool
 from loadbalancer.proxy.fast.upstream import UpstreamConnection
 from loadbalancer.proxy.limits import Clock, Limits
@@ -40,7 +40,7 @@ class Controlled(Pool):
 
     def __init__(self, connect_timeout: float = 1) -> None:
         options = Settings.model_validate({"connect_timeout": connect_timeout, "queue_timeout": 2})
-        super().__init__("S1", "192.0.2.1", 1, 1.5, Clock(), Limits.of(options), WriteBatch(raised))
+        super().__init__("S1", "192.0.2.1", 1, 1.5, Clock(), Limits.of(options), Batch(raised))
         self.opening: list[asyncio.Future[UpstreamConnection]] = []
 
     async def open(self) -> UpstreamConnection:
@@ -227,7 +227,7 @@ async def test_nothing_stays_of_a_connection_that_the_replica_refuses() -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))  # It never listens, and nobody else can.
         port = taken.getsockname()[1]
-        pool = Pool("S1", "127.0.0.1", port, 1.5, Clock(), Limits.of(options), WriteBatch(raised))
+        pool = Pool("S1", "127.0.0.1", port, 1.5, Clock(), Limits.of(options), Batch(raised))
         with pytest.raises(UpstreamRefusedError):
             await pool.obtain()
     gc.collect()
