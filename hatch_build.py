@@ -33,7 +33,8 @@ VERSION = re.compile(r'(?<=^__version__ = ")[^"]+', re.MULTILINE)
 HOT = re.compile(
     r"loadbalancer/proxy/(accounting|answer_head|head|headers|records|request_head|route"
     r"|fast/(batching|client|client_connection|client_side|http1_answer|replica|replica_side|serve|side|upstream)"
-    r"|fast/http2/(blocks|client_side|client_stream|fields|hpack|output|replica_side|request|side|streams?))\.py"
+    r"|fast/http2/(blocks|client_side|client_stream|connection|fields|hpack|output|replica_connection"
+    r"|replica_side|request|shell|side|streams?))\.py"
 )
 """The modules in which a request spends most of its time. `--version` looks at `headers`."""
 

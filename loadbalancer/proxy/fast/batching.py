@@ -31,7 +31,10 @@ FULL: Final = 250_000
 
 @trait
 class Receiver:
-    """A connection that takes a packet in two steps. No other bytes of it come between them."""
+    """A connection that takes a packet in two steps. No other bytes of it come between them.
+
+    If this module is compiled, those of all receivers must be, too: see `HOT` in `hatch_build.py`.
+    """
 
     __slots__ = ()
 
@@ -58,7 +61,7 @@ class Batch:
         defect: Called with an error that writing a message should not raise.
     """
 
-    __slots__ = ("_defect", "_messages", "_packets", "_scheduled", "in_flight")
+    __slots__ = ("_defect", "_flushes", "_messages", "_packets", "_scheduled", "in_flight")
 
     def __init__(self, defect: Callable[[BaseException], None]) -> None:
         self._defect = defect
@@ -66,6 +69,7 @@ class Batch:
         """Whether `_end_of_turn` will be called."""
         self._packets: dict[Receiver, bytes] = {}
         self._messages: list[tuple[asyncio.Transport, bytes]] = []
+        self._flushes: list[Callable[[], None]] = []
         self.in_flight = 0
         """The requests in flight in the lane. `serve` counts them."""
 
@@ -101,6 +105,12 @@ class Batch:
         if len(self._messages) >= BATCH:
             self.write()
 
+    def at_end(self, flush: Callable[[], None]) -> None:
+        """Have a connection with HTTP/2 write its frames at the end of the present turn, busy or not."""
+        self._flushes.append(flush)
+        if not self._scheduled:
+            self._schedule()
+
     def write(self) -> None:
         """Write all messages that are held back, in their order."""
         messages, self._messages = self._messages, []
@@ -133,9 +143,18 @@ class Batch:
     def _end_of_turn(self) -> None:
         try:
             self._serve_all()
-        finally:
+        finally:  # Whatever has failed, the other connections get their bytes.
             self._scheduled = False
             self.write()
+            self._flush_all()
+
+    def _flush_all(self) -> None:
+        flushes, self._flushes = self._flushes, []
+        for flush in flushes:
+            try:
+                flush()
+            except Exception as error:
+                self._defect(error)
 
 
 def _serve(receiver: Receiver, data: bytes) -> None:

@@ -5,10 +5,10 @@ Each request has a `ClientStream`.
 
 import math
 from enum import Enum, auto
-from typing import Final
+from typing import Any, Final
 
 from loadbalancer.proxy.delivery import Ending, has_ended
-from loadbalancer.proxy.fast.batching import SHARE, BatchedTransport
+from loadbalancer.proxy.fast.batching import SHARE, BatchedTransport, Receiver
 from loadbalancer.proxy.fast.client import log_pause
 from loadbalancer.proxy.fast.common import Common
 from loadbalancer.proxy.fast.http2.client_side import Http2ClientSide, Received
@@ -45,7 +45,7 @@ _END: Final = _Waiting.END
 _STREAM_CLOSED: Final = StreamState.CLOSED
 
 
-class Http2Connection(Http2Shell):
+class Http2Connection(Http2Shell, Receiver):
     """A client's connection.
 
     Args:
@@ -59,7 +59,7 @@ class Http2Connection(Http2Shell):
         self.peer = peer
         self.requests = Http2ClientSide(lane.reader(peer))
         """The side of the connection, which finds the requests."""
-        super().__init__(self.requests, transport.detach())
+        super().__init__(self.requests, transport.detach(), lane.batch)
         self._reading = transport
         """It alone pauses and resumes the socket, which it may have paused already."""
         self._clients: dict[Stream, ClientStream] = {}
@@ -83,16 +83,16 @@ class Http2Connection(Http2Shell):
     # -- asyncio.Protocol --------------------------------------------------------------------------------
 
     def data_received(self, data: bytes) -> None:
+        self._batch.take(self, data, True)
+
+    def read(self, data: bytes) -> dict[Stream, Received] | None:
         if len(data) > SHARE:
             data = self._reading.share(data, SHARE, self.data_received)
         self.lane.tallies.received += len(data)
-        if self.side.state is CLOSED:
-            return
-        try:
-            came = self.requests.receive(data, self.lane.now)
-        except Exception as error:
-            self.defect(error)
-            return
+        return None if self.side.state is CLOSED else self.requests.receive(data, self.lane.now)
+
+    def deliver(self, news: Any) -> None:
+        came: dict[Stream, Received] = news
         if came and self._waiting in (_REQUEST, _HEAD) and not self.side.within_head:
             # The time begins anew, also if these requests are answered before `_watch` sees them.
             self._waiting, self._until = _STREAMS, math.inf
@@ -106,6 +106,7 @@ class Http2Connection(Http2Shell):
 
     def eof_received(self) -> bool:
         """The client sends no more, and so has gone, unless there is `--half-close`: as with HTTP/1.1."""
+        self._batch.catch_up(self)
         if not self.lane.limits.half_close:
             self._abandon_all()
             return False
@@ -163,6 +164,7 @@ class Http2Connection(Http2Shell):
 
     def drain(self) -> None:
         """Accept no more requests. The connection ends when those in flight are answered."""
+        self._batch.catch_up(self)
         self.side.drain()
         self.flush_soon()
 

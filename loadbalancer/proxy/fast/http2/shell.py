@@ -3,10 +3,10 @@
 Frames are written once in each turn of the event loop, so that the frames of all streams go out together.
 """
 
-import asyncio
 from abc import ABC, abstractmethod
 from typing import Any, Final
 
+from loadbalancer.proxy.fast.batching import Batch
 from loadbalancer.proxy.fast.http2.side import Http2Side
 from loadbalancer.proxy.fast.http2.stream import Stream
 
@@ -20,11 +20,13 @@ class Http2Shell(ABC):
     Args:
         side: The side.
         transport: The connection. Nothing else may write to it.
+        batch: The batch of the lane.
     """
 
-    def __init__(self, side: Http2Side, transport: Any) -> None:
+    def __init__(self, side: Http2Side, transport: Any, batch: Batch) -> None:
         self.side = side
         self._transport = transport
+        self._batch = batch
         self._write_held = False
         """Whether the socket currently takes no more bytes."""
         self._scheduled = False
@@ -34,7 +36,7 @@ class Http2Shell(ABC):
         """Write the frames that wait, at the latest at the end of this turn of the loop."""
         if not self._scheduled and not self._transport.is_closing():
             self._scheduled = True
-            asyncio.get_running_loop().call_soon(self._flush)
+            self._batch.at_end(self._flush)
 
     def _flush(self) -> None:
         self._scheduled = False

@@ -186,7 +186,7 @@ class Rig:
             pool.open = self._opener(partial(self._http2_connection, pool))  # type: ignore[method-assign]
 
     def _http2_connection(self, pool: Http2Pool) -> ReplicaConnection:
-        connection = ReplicaConnection(pool, pool.calls)
+        connection = ReplicaConnection(pool, pool.calls, pool.batch)
         self._open(connection)
         return connection
 
