@@ -61,12 +61,12 @@ class Batch:
         defect: Called with an error that writing a message should not raise.
     """
 
-    __slots__ = ("_defect", "_flushes", "_messages", "_packets", "_scheduled", "in_flight")
+    __slots__ = ("_defect", "_flushes", "_messages", "_packets", "begun", "in_flight")
 
     def __init__(self, defect: Callable[[BaseException], None]) -> None:
         self._defect = defect
-        self._scheduled = False
-        """Whether `_end_of_turn` will be called."""
+        self.begun = False
+        """Whether this turn holds something back, so that `_end_of_turn` will be called."""
         self._packets: dict[Receiver, bytes] = {}
         self._messages: list[tuple[asyncio.Transport, bytes]] = []
         self._flushes: list[Callable[[], None]] = []
@@ -76,40 +76,39 @@ class Batch:
     def take(self, receiver: Receiver, data: bytes, may_wait: bool) -> None:
         """Take the next bytes of a connection. Unless they are few and may wait, they are served at once."""
         packets = self._packets
-        busy = self._scheduled or self.in_flight > FEW
-        if busy and may_wait and len(data) <= SHARE and receiver not in packets:
+        if receiver in packets:
+            self.catch_up(receiver)
+        elif may_wait and (self.begun or self.in_flight > FEW) and len(data) <= SHARE:
             packets[receiver] = data
             if len(packets) >= BATCH:
                 self._serve_all()
-            elif not self._scheduled:
-                self._schedule()
-        else:
-            if packets:
-                self.catch_up(receiver)
-            _serve(receiver, data)
+            elif not self.begun:
+                self._begin()
+            return
+        try:
+            if (news := receiver.read(data)) is not None:
+                receiver.deliver(news)
+        except Exception as error:
+            receiver.defect(error)
 
     def catch_up(self, receiver: Receiver) -> None:
         """Serve the packet of a connection now, if one waits."""
         if receiver in self._packets:
-            _serve(receiver, self._packets.pop(receiver))
+            self.take(receiver, self._packets.pop(receiver), False)
 
-    def post(self, transport: asyncio.Transport, message: bytes) -> None:
-        """Write a message at the latest at the end of the present turn of the loop."""
-        if not self._scheduled:
-            if self.in_flight <= FEW:
-                if not transport.is_closing():
-                    transport.write(message)
-                return
-            self._schedule()
+    def add(self, transport: asyncio.Transport, message: bytes) -> None:
+        """Hold a message back. A full batch is written at once."""
         self._messages.append((transport, message))
         if len(self._messages) >= BATCH:
             self.write()
+        elif not self.begun:
+            self._begin()
 
     def at_end(self, flush: Callable[[], None]) -> None:
         """Have a connection with HTTP/2 write its frames at the end of the present turn, busy or not."""
         self._flushes.append(flush)
-        if not self._scheduled:
-            self._schedule()
+        if not self.begun:
+            self._begin()
 
     def write(self) -> None:
         """Write all messages that are held back, in their order."""
@@ -136,15 +135,15 @@ class Batch:
             except Exception as fault:
                 receiver.defect(fault)
 
-    def _schedule(self) -> None:
-        self._scheduled = True
+    def _begin(self) -> None:
+        self.begun = True
         asyncio.get_running_loop().call_soon(self._end_of_turn)
 
     def _end_of_turn(self) -> None:
         try:
             self._serve_all()
         finally:  # Whatever has failed, the other connections get their bytes.
-            self._scheduled = False
+            self.begun = False
             self.write()
             self._flush_all()
 
@@ -155,14 +154,6 @@ class Batch:
                 flush()
             except Exception as error:
                 self._defect(error)
-
-
-def _serve(receiver: Receiver, data: bytes) -> None:
-    try:
-        if (news := receiver.read(data)) is not None:
-            receiver.deliver(news)
-    except Exception as error:
-        receiver.defect(error)
 
 
 class BatchedTransport:
@@ -189,8 +180,12 @@ class BatchedTransport:
         """Whether the connection is closed, or is being closed."""
 
     def post(self, message: bytes) -> None:
-        """Write a whole message: see `Batch.post`."""
-        self._batch.post(self._transport, message)
+        """Write a message at the latest at the end of the present turn of the loop."""
+        batch = self._batch
+        if batch.begun or batch.in_flight > FEW:
+            batch.add(self._transport, message)
+        elif not self._transport.is_closing():
+            self._transport.write(message)
 
     def write(self, data: bytes) -> None:
         """Write bytes at once."""
