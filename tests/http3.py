@@ -92,6 +92,7 @@ class Client(QuicConnectionProtocol):
         self.exchanges: dict[int, Exchange] = {}
         self.greeted: events.HandshakeCompleted | None = None
         self.end: events.ConnectionTerminated | None = None
+        self._over = asyncio.Event()
         self.control = b""
         """The bytes of the server's control stream."""
         self.deaf = False
@@ -127,6 +128,7 @@ class Client(QuicConnectionProtocol):
             self.greeted = event
         elif isinstance(event, events.ConnectionTerminated):
             self.end = self.end or event
+            self._over.set()
             for exchange in self.exchanges.values():
                 exchange.over.set()
         elif isinstance(event, events.StreamDataReceived) and event.stream_id == 3:
@@ -181,8 +183,8 @@ class Client(QuicConnectionProtocol):
     async def ended(self) -> events.ConnectionTerminated:
         """Wait for the end of the connection."""
         async with asyncio.timeout(PATIENCE):
-            while self.end is None:  # noqa: ASYNC110
-                await asyncio.sleep(0.01)
+            await self._over.wait()
+        assert self.end is not None
         return self.end
 
 
