@@ -1,8 +1,8 @@
 """What a socket gets of a turn of the loop. A busy lane does each step for several messages in a row.
 
-The code for one request is more than a CPU keeps in its caches, so between two reads of sockets it runs at
-half its speed. A busy lane therefore receives the packets of a turn, then reads their heads, and then serves
-them. That saves about a tenth of the CPU time of a request.
+A short piece of code runs faster many times in a row than in turn with others and with the kernel. So a busy
+lane receives the packets of a turn, then reads their heads, and then serves them. That saves about a tenth of
+the CPU time of a request. More steps than these save no more.
 
 A write to a socket wakes the process at its other end if that process sleeps, and a wake-up costs another
 tenth. Between two writes, the process has handled the first and sleeps again. So a busy lane holds whole
@@ -20,7 +20,7 @@ FEW: Final = 8
 """Requests in flight up to which nothing is held back, because a batch would have one or two."""
 
 BATCH: Final = 64
-"""Maximum number of packets, and of messages, in a batch. The first waits for the last: about 1 ms."""
+"""Maximum number of packets, and of messages, in a batch. The first waits for the last."""
 
 SHARE: Final = 32 * 1024
 """Bytes of chunks or frames that a turn takes of one connection. Each costs time, and they may be tiny."""
@@ -54,8 +54,8 @@ class Receiver:
 class Batch:
     """What a lane holds back, at the longest until the end of the present turn of the loop.
 
-    These are packets that have come, at most one of each connection, and messages that go out. A connection
-    calls `catch_up` before it heeds its own end.
+    These are packets that have come, at most one of each connection, and messages and frames that go out. A
+    connection calls `catch_up` before it heeds its own end.
 
     Args:
         defect: Called with an error that writing a message should not raise.
@@ -141,7 +141,8 @@ class Batch:
 
     def _end_of_turn(self) -> None:
         try:
-            self._serve_all()
+            while self._packets:  # TLS brings the last bytes of a connection while that is being closed.
+                self._serve_all()
         finally:  # Whatever has failed, the other connections get their bytes.
             self.begun = False
             self.write()

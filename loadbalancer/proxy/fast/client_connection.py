@@ -348,10 +348,8 @@ class ClientConnection(Client, Receiver):
 
     def regulate(self) -> None:
         """See `Client.regulate`: bytes are read only if they can be passed on, or are dropped."""
-        if self.transport.is_closing():
-            return
         pause = bool(self.side.unread) or self.must_wait
-        if pause is not self.transport.held:
+        if pause is not self.transport.held and not self.transport.is_closing():
             self.transport.hold(pause)
             if pause:
                 self.lane.paused.add(self)

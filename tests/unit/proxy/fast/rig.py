@@ -215,7 +215,7 @@ class Rig:
 
     @property
     def in_flight(self) -> int:
-        """The requests in flight, without those of `crowd`."""
+        """The requests in flight."""
         return self.lane.accounting.metrics.in_flight
 
     async def settle(self) -> None:

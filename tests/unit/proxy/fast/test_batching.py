@@ -6,6 +6,8 @@ from collections.abc import Callable
 import pytest
 
 from loadbalancer.proxy.fast.batching import BATCH, FEW, SHARE, Batch, BatchedTransport
+from loadbalancer.proxy.fast.http2.frames import PREFACE
+from tests.unit.proxy.fast.http2 import frames
 from tests.unit.proxy.fast.rig import Rig, Wire, rig
 
 SHORT = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
@@ -287,3 +289,26 @@ async def test_a_full_batch_of_packets_is_served_at_once() -> None:
         assert fast.in_flight == BATCH
         for _, client in pairs:
             client.lose()
+
+
+async def test_a_packet_that_comes_while_a_batch_is_served_is_served_too() -> None:
+    async with rig() as fast:
+        _, other = await served_once(fast)
+        _, client = await served_once(fast)
+        client.send(b"no HTTP at all\r\n\r\n")
+        client.on_write = lambda _: other.send(get(b"/b"))
+        await asyncio.sleep(0)
+        assert (client.written[:12], fast.in_flight) == (b"HTTP/1.1 400", 1)
+        other.lose()
+
+
+async def test_a_request_with_http2_that_has_come_is_served_when_the_lane_closes() -> None:
+    async with rig() as fast:
+        behind, client = await busy(fast)
+        client.send(PREFACE + frames.frame(frames.SETTINGS))
+        await fast.settle()
+        client.send(frames.headers(1))
+        client.protocol.drain()
+        await fast.settle()
+        assert behind.written.startswith(b"GET /")
+        client.lose()

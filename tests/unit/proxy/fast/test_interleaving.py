@@ -87,7 +87,7 @@ def played(scripts: list[Script], seed: int, few: int, faults: float = 0.0) -> t
     Args:
         scripts: One script for each client.
         seed: Seed of the order and the sizes of packets.
-        few: Maximum number of requests in flight at which messages are written at once instead of in batches.
+        few: Maximum number of requests in flight at which the lane makes no batches.
         faults: Fraction of the packets of replicas at which the replica breaks the connection or falls silent
             instead. If it is not 0, time passes when nothing else happens, so that time-outs end.
 

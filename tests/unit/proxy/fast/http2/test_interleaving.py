@@ -16,6 +16,7 @@ import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
+from loadbalancer.proxy.fast.batching import FEW
 from loadbalancer.proxy.fast.http2 import pool, replica_side, stream, streams
 from loadbalancer.proxy.fast.http2.connection import Http2Connection
 from loadbalancer.proxy.fast.http2.frames import PREFACE
@@ -81,6 +82,7 @@ class Play:
             options["response_timeout"] = 3
         async with rig(replicas=2, **options) as lane:
             lane.on_open = self._accept
+            lane.crowd(self.chance.choice([0, FEW, FEW + 1]))
             if self.http2:
                 lane.wire_http2()
             for plan in made:
