@@ -9,8 +9,8 @@ PYTEST := $(BIN)/python -m pytest
 UV     := $(or $(shell command -v uv),$(BIN)/uv)
 # The lock files are complete, so nothing else is looked for.
 SYNC   := $(UV) pip install --quiet --python $(BIN)/python --no-deps
-# Makes a wheel with the compiled hot path, for the interpreter that follows.
-COMPILE := LOADBALANCER_COMPILE=1 $(UV) build --quiet --wheel --python
+# Makes a wheel with the compiled hot path, for the interpreter that follows. MODULES=hot: as in the image.
+COMPILE := LOADBALANCER_COMPILE=$(or $(MODULES),1) $(UV) build --quiet --wheel --python
 # The certificates of the system count, as they do for pip.
 export UV_SYSTEM_CERTS := true
 # Python then compiles each module once, and not in each process of a replica.
