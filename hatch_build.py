@@ -36,7 +36,10 @@ HOT = re.compile(
     r"|fast/http2/(blocks|client_side|client_stream|connection|fields|hpack|output|replica_connection"
     r"|replica_side|request|shell|side|streams?))\.py"
 )
-"""The modules in which a request spends most of its time. `--version` looks at `headers`."""
+"""The modules in which a request spends most of its time. `--version` looks at `headers`.
+
+A class with a compiled base has to be compiled, too, unless that base allows plain subclasses. A trait never
+does: the process would crash. `make compiled MODULES=hot` tests this choice."""
 
 
 def version_of_code() -> str:

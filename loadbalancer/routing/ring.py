@@ -228,7 +228,7 @@ class Ring:
             return owners[self._held.find(_MARK)]
         # An array is not written: `changed_to` copies it, and its slots that are not held must be 0.
         if not isinstance(owners, array):
-            block = slot - slot % Unshared.BLOCK  # The one before may not be written yet.
+            block = slot - slot % Unshared.BLOCK  # The block before may not be written yet.
             first = max(block, self._held.rfind(_MARK, block, slot) + 1)
             owners[first:held] = owners[held : held + 1] * (held - first)
         return owners[held]

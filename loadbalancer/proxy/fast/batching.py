@@ -17,7 +17,7 @@ from typing import Any, Final
 from mypy_extensions import trait
 
 FEW: Final = 8
-"""Requests in flight up to which nothing is held back, because a batch would have one or two."""
+"""Requests in flight up to which only HTTP/2 begins a batch, because that would have one message or two."""
 
 BATCH: Final = 64
 """Maximum number of packets, and of messages, in a batch. The first waits for the last."""
@@ -48,17 +48,17 @@ class Receiver:
 
     @abstractmethod
     def defect(self, error: BaseException) -> None:
-        """Handle an exception of one of these steps."""
+        """Handle an exception of one of these steps, or raise it for the log."""
 
 
 class Batch:
     """What a lane holds back, at the longest until the end of the present turn of the loop.
 
     These are packets that have come, at most one of each connection, and messages and frames that go out. A
-    connection calls `catch_up` before it heeds its own end.
+    connection calls `catch_up` before it heeds the end of its peer's bytes, or the end of the lane.
 
     Args:
-        defect: Called with an error that writing a message should not raise.
+        defect: Called with an unforeseen error that no connection handles.
     """
 
     __slots__ = ("_defect", "_flushes", "_messages", "_packets", "begun", "in_flight")
@@ -74,7 +74,7 @@ class Batch:
         """The requests in flight in the lane. `serve` counts them."""
 
     def take(self, receiver: Receiver, data: bytes, may_wait: bool) -> None:
-        """Take the next bytes of a connection. Unless they are few and may wait, they are served at once."""
+        """Take the next bytes of a connection. Its first packet of a turn may wait, up to `SHARE` bytes."""
         packets = self._packets
         if receiver in packets:
             self.catch_up(receiver)
@@ -89,7 +89,7 @@ class Batch:
             if (news := receiver.read(data)) is not None:
                 receiver.deliver(news)
         except Exception as error:
-            receiver.defect(error)
+            self._failed(receiver, error)
 
     def catch_up(self, receiver: Receiver) -> None:
         """Serve the packet of a connection now, if one waits."""
@@ -128,27 +128,29 @@ class Batch:
                 if (news := receiver.read(data)) is not None:
                     came.append((receiver, news))
             except Exception as error:
-                receiver.defect(error)
+                self._failed(receiver, error)
         for receiver, news in came:
             try:
                 receiver.deliver(news)
             except Exception as fault:
-                receiver.defect(fault)
+                self._failed(receiver, fault)
+
+    def _failed(self, receiver: Receiver, error: Exception) -> None:
+        """Tell a connection of its defect. Whatever becomes of that, the others are served."""
+        try:
+            receiver.defect(error)
+        except Exception as unhandled:
+            self._defect(unhandled)
 
     def _begin(self) -> None:
         self.begun = True
         asyncio.get_running_loop().call_soon(self._end_of_turn)
 
     def _end_of_turn(self) -> None:
-        try:
-            while self._packets:  # TLS brings the last bytes of a connection while that is being closed.
-                self._serve_all()
-        finally:  # Whatever has failed, the other connections get their bytes.
-            self.begun = False
-            self.write()
-            self._flush_all()
-
-    def _flush_all(self) -> None:
+        while self._packets:  # TLS brings the last bytes of a connection while that is being closed.
+            self._serve_all()
+        self.begun = False
+        self.write()
         flushes, self._flushes = self._flushes, []
         for flush in flushes:
             try:

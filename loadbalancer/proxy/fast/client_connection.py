@@ -4,7 +4,6 @@
 """
 
 import math
-from contextlib import suppress
 from typing import Any
 
 from loadbalancer.answers import Answer
@@ -39,10 +38,15 @@ from loadbalancer.routing.upstream import Upstream
 
 def converse(client: "ClientConnection") -> Steps[None]:
     """Serve the requests of a connection, one after the other, until the client has gone."""
-    with suppress(ClientGoneError):
+    try:
         while True:
             yield from serve(client, (client.next_request() if client.side.unread else None) or (yield))
             client.finished()
+    except ClientGoneError:
+        pass
+    except Exception as error:  # Nobody would serve its next request.
+        client.lane.defect(error)
+        client.abort()
 
 
 class ClientConnection(Client, Receiver):
@@ -107,7 +111,7 @@ class ClientConnection(Client, Receiver):
         elif self.write_held and self._served and side.state is IDLE:
             side.keep(data)  # see `next_request`
             self.regulate()
-        elif not self.transport.is_closing():  # else its client takes the request for one that nobody got
+        elif not self.transport.is_closing():  # Else the request is dropped: its client will send it again.
             return self._read_request(data)
         return None
 

@@ -4,11 +4,12 @@ import asyncio
 from collections.abc import Callable
 
 import pytest
+from structlog.testing import capture_logs
 
 from loadbalancer.proxy.fast.batching import BATCH, FEW, SHARE, Batch, BatchedTransport
 from loadbalancer.proxy.fast.http2.frames import PREFACE
 from tests.unit.proxy.fast.http2 import frames
-from tests.unit.proxy.fast.rig import Rig, Wire, rig
+from tests.unit.proxy.fast.rig import Rig, Wire, bare_rig, rig
 
 SHORT = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 
@@ -312,3 +313,50 @@ async def test_a_request_with_http2_that_has_come_is_served_when_the_lane_closes
         await fast.settle()
         assert behind.written.startswith(b"GET /")
         client.lose()
+
+
+def fails_once(error: Exception) -> Callable[..., None]:
+    errors = [error]
+
+    def call(*_: object) -> None:
+        if errors:
+            raise errors.pop()
+
+    return call
+
+
+@pytest.mark.parametrize("others", [0, FEW + 1], ids=["calm", "busy"])
+@pytest.mark.parametrize("http2", [False, True], ids=["http1", "http2"])
+async def test_a_defect_behind_an_answer_is_logged_and_costs_no_other_client(
+    others: int, http2: bool
+) -> None:
+    with capture_logs() as records:
+        async with bare_rig() as fast:
+            fast.crowd(others)
+            pairs = []
+            first = PREFACE + frames.frame(frames.SETTINGS) + frames.headers(1) if http2 else get(b"/")
+            for _ in range(2):
+                pairs.append((fast.warm(), fast.client()))
+                pairs[-1][1].send(first)
+                await fast.settle()
+            fast.lane.accounting.metrics.count = fails_once(RuntimeError("unforeseen"))  # type: ignore[method-assign]
+            for behind, _ in pairs:
+                behind.send(SHORT)
+            await fast.settle()
+            (_, unlucky), (_, other) = pairs
+            assert (unlucky.closed, other.closed, other.written[-2:]) == (not http2, False, b"ok")
+    assert [record["reason"] for record in records] == ["RuntimeError('unforeseen')"]
+
+
+async def test_a_defect_that_its_connection_cannot_handle_is_logged_and_costs_no_other_client() -> None:
+    with capture_logs() as records:
+        async with bare_rig() as fast:
+            (_, other), (_, unlucky) = await served_once(fast), await served_once(fast)
+            unlucky.on_write = fails_once(RuntimeError("first"))
+            unlucky.abort = fails_once(RuntimeError("second"))  # type: ignore[method-assign]
+            unlucky.send(b"no HTTP at all\r\n\r\n")
+            other.send(get(b"/a"))
+            await fast.settle()
+            assert fast.in_flight == 1
+            other.lose()
+    assert [record["reason"] for record in records] == ["RuntimeError('first')", "RuntimeError('second')"]
