@@ -112,6 +112,8 @@ class Batch:
 
     def write(self) -> None:
         """Write all messages that are held back, in their order."""
+        if not self._messages:
+            return
         messages, self._messages = self._messages, []
         for transport, message in messages:
             try:
