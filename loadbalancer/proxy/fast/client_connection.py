@@ -122,6 +122,8 @@ class ClientConnection(Client, Receiver):
     def eof_received(self) -> bool:
         """The client sends no more: see `Client.has_left`."""
         self.lane.batch.catch_up(self)
+        if isinstance(self.replica, UpstreamConnection):  # What has come of its answer is not overtaken.
+            self.lane.batch.catch_up(self.replica)
         halves = self.transport.can_write_eof()  # asyncio cannot close one half of a TLS connection
         state = self.side.state
         if halves and state is ClientState.TUNNEL and self.replica is not None:

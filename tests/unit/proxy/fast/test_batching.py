@@ -360,3 +360,32 @@ async def test_a_defect_that_its_connection_cannot_handle_is_logged_and_costs_no
             assert fast.in_flight == 1
             other.lose()
     assert [record["reason"] for record in records] == ["RuntimeError('first')", "RuntimeError('second')"]
+
+
+@pytest.mark.parametrize("half_close", [False, True])
+async def test_an_early_answer_that_has_come_is_passed_on_before_the_end_of_its_client(
+    half_close: bool,
+) -> None:
+    async with rig(half_close=half_close) as fast:
+        behind, client = await served_once(fast)
+        client.send(b"PUT /a HTTP/1.1\r\nHost: x\r\nContent-Length: 999999\r\n\r\n")
+        await fast.settle()
+        behind.send(b"HTTP/1.1 413 Large\r\nContent-Length: 0\r\n\r\n")
+        client.end()
+        await fast.settle()
+        assert client.written.startswith(b"HTTP/1.1 413 ")
+
+
+async def test_the_end_of_events_that_has_come_is_passed_on_before_the_end_of_their_client() -> None:
+    async with rig() as fast:
+        behind, client = await served_once(fast)
+        client.send(get(b"/a"))
+        await fast.settle()
+        behind.send(
+            b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n"
+        )
+        await fast.settle()
+        behind.send(b"3\r\nbye\r\n0\r\n\r\n")
+        client.end()
+        await fast.settle()
+        assert client.written.endswith(b"bye\r\n0\r\n\r\n")
