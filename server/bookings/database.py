@@ -155,6 +155,9 @@ class Database:
     async def watch(self, work: Work[T], timeout: float) -> T:
         """Read once, on a separate connection that requests do not use.
 
+        Opening that connection may take as long as a request. It needs many round trips and a login, and
+        one that is given up has to begin anew.
+
         Args:
             work: Gets the connection.
             timeout: Seconds after which the read has failed.
@@ -163,6 +166,7 @@ class Database:
             UnavailableError: The database did not answer in time, or cannot be reached.
         """
         try:
+            await self._bounded(self._read_once(self._watcher, lambda _: None), self._timeout)  # Opens it.
             return await self._bounded(self._read_once(self._watcher, work), timeout)
         except (RefusedError, UnavailableError):
             raise
@@ -311,7 +315,7 @@ class _Attempt:
 def _postgresql(settings: Settings, node: str) -> tuple[AsyncEngine, AsyncEngine, AsyncEngine]:
     milliseconds = str(int(settings.request_timeout * 1000))
     connect_args = {
-        "timeout": min(2.0, settings.request_timeout),
+        "timeout": settings.request_timeout,
         "server_settings": {
             "application_name": f"bookings/{node}"[:63],
             "statement_timeout": milliseconds,

@@ -52,7 +52,7 @@ class Settings(BaseModel):
     )
     database_pool: int = Field(8, ge=1, le=100, description="most connections of a node for requests")
     request_timeout: Seconds = Field(
-        3.0, description="seconds in which the database must have done a request"
+        3.0, description="seconds in which the database must have done a request, or opened a connection"
     )
     hold_seconds: Seconds = Field(900.0, description="seconds until a hold expires")
     cache_entries: int = Field(20, ge=1, le=100_000, description="most bookings in the cache of a node")

@@ -88,7 +88,7 @@ class Watch:
             try:
                 self._database.open()
                 await self._database.write(migrate, timeout=30.0)
-                self._became(Health.READY)
+                break  # The first read makes the node ready: its connection is open then.
             except UnavailableError as error:
                 if error.reason != self.reason:
                     write_line(json.dumps({"event": "database", "state": "opening", "reason": error.reason}))
@@ -117,7 +117,7 @@ class Watch:
     async def _listen_once(self, url: str) -> None:
         """Receive notifications until the connection ends."""
         ended = asyncio.Event()
-        connection = await asyncpg.connect(url, timeout=2.0)
+        connection = await asyncpg.connect(url, timeout=self._settings.request_timeout)
         try:
             connection.add_termination_listener(lambda _: ended.set())
             await connection.add_listener(CHANNEL, lambda *message: self._cache.drop(message[3]))

@@ -1,4 +1,4 @@
-"""A proxy in front of PostgreSQL that simulates faults: refused connections, silence, a lost answer."""
+"""A proxy in front of PostgreSQL that simulates faults: refusals, slow logins, silence, a lost answer."""
 
 import asyncio
 from contextlib import suppress
@@ -31,6 +31,8 @@ class Proxy:
         self.lost = asyncio.Event()
         """Set when the answer to a commit has been lost."""
         self.refuse_after_loss = False
+        self.opens_in = 0.0
+        """Seconds until the first bytes of a new connection reach the database."""
 
     async def __aenter__(self) -> Self:
         self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
@@ -80,6 +82,7 @@ class Proxy:
     async def _to(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, answers: asyncio.Event
     ) -> None:
+        await asyncio.sleep(self.opens_in)
         with suppress(OSError):
             while data := await reader.read(65536):
                 await self._flows.wait()

@@ -111,6 +111,13 @@ async def test_a_node_is_not_ready_while_the_database_is_away(
         assert await client.left() == 3
 
 
+async def test_silence_is_noticed_long_before_the_time_out_of_requests(proxy: Proxy) -> None:
+    async with nodes(proxy.url, REQUEST_TIMEOUT="3600") as (client,):
+        proxy.be_silent()
+        await until_away(client)
+        proxy.be_well()
+
+
 async def test_a_node_starts_without_its_database(proxy: Proxy) -> None:
     proxy.refuse()
 
@@ -122,6 +129,35 @@ async def test_a_node_starts_without_its_database(proxy: Proxy) -> None:
     async with nodes(proxy.url) as (client,):  # `nodes` waits until the node is ready.
         await client.offer(1)
     await coming
+
+
+@pytest.fixture
+async def slow_to_connect(proxy: Proxy) -> AsyncIterator[Client]:
+    """A node that has lost its connections. Each new one takes seconds, but less than `REQUEST_TIMEOUT`."""
+    async with nodes(proxy.url) as (client,):
+        await client.offer(5)
+        proxy.refuse()
+        await until_away(client)
+        proxy.opens_in = 2.5
+        proxy.be_well()
+        yield client
+
+
+async def test_a_request_waits_for_a_connection_as_long_as_for_an_answer(slow_to_connect: Client) -> None:
+    replies = await asyncio.gather(slow_to_connect.book(), slow_to_connect.call("GET", "/offers/f1"))
+    assert [reply.status for reply in replies] == [201, 200]
+
+
+async def test_a_database_that_is_slow_to_connect_counts_as_back(slow_to_connect: Client) -> None:
+    await until_well(slow_to_connect)
+
+
+@pytest.mark.usefixtures("slow_to_connect")
+async def test_a_database_that_is_slow_to_connect_is_listened_to(postgresql: str) -> None:
+    other = await asyncpg.connect(postgresql)
+    query = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND query LIKE 'LISTEN%'"
+    await until(lambda: other.fetchval(query))
+    await other.close()
 
 
 async def test_a_lock_that_somebody_else_holds_ends_in_503(postgresql: str) -> None:
