@@ -254,6 +254,6 @@ class BatchedTransport:
         return self._transport.get_extra_info(name)
 
     def detach(self) -> asyncio.Transport:
-        """Return the transport of the event loop, for a protocol that writes no batches."""
+        """Return the transport of the event loop, for HTTP/2, which collects its frames itself."""
         self._batch.write()
         return self._transport
