@@ -17,6 +17,8 @@ from aioquic.h3.connection import H3Connection
 from aioquic.quic import events
 from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.connection import QuicConnection
+from aioquic.quic.packet_builder import QuicPacketBuilder
+from aioquic.quic.stream import QuicStream
 from aioquic.tls import SessionTicket
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
@@ -77,6 +79,16 @@ class Connection(QuicConnection):
     def _write_stream_limits(self, *args: Any, **kwargs: Any) -> None:
         if self.reads:
             super()._write_stream_limits(*args, **kwargs)
+
+    # The library would also break off a stream that it may not open yet (RFC 9000, section 4.6).
+
+    def _write_reset_stream_frame(self, builder: QuicPacketBuilder, stream: QuicStream) -> None:
+        if not stream.is_blocked:
+            super()._write_reset_stream_frame(builder, stream)
+
+    def _write_stop_sending_frame(self, builder: QuicPacketBuilder, stream: QuicStream) -> None:
+        if not stream.is_blocked:
+            super()._write_stop_sending_frame(builder, stream)
 
 
 class Client(QuicConnectionProtocol):

@@ -327,12 +327,13 @@ async def test_an_upload_waits_at_its_client_while_there_is_no_replica() -> None
             assert (await upload.ended()).json["length"] == 5_000_000
 
 
-async def test_a_client_that_only_cancels_is_ended(client: Client) -> None:
+@pytest.mark.parametrize("how", ["reset_stream", "stop_stream"])
+async def test_a_client_that_only_cancels_is_ended(client: Client, how: str) -> None:
     async with asyncio.timeout(2 * PATIENCE):
         while client.end is None:
-            cancelled = [client.open() for _ in range(50)]
+            cancelled = [client.open() for _ in range(200)]  # more than may be open at once
             for exchange in cancelled:
-                client.quic.reset_stream(exchange.stream, ErrorCode.H3_REQUEST_CANCELLED)
+                getattr(client.quic, how)(exchange.stream, ErrorCode.H3_REQUEST_CANCELLED)
             client.transmit()
             await cancelled[-1].ended()
     assert client.end.reason_phrase == "too many cancelled requests"
