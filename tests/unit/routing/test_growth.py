@@ -4,6 +4,7 @@ import random
 import time
 from collections.abc import Callable
 from typing import get_args
+from weakref import WeakValueDictionary
 
 import pytest
 
@@ -81,7 +82,10 @@ def test_a_pick_whose_owner_is_full_costs_the_same_with_3_and_with_1000_replicas
     assert alike(lambda: [few.pick(KEYS[0]) for _ in KEYS], lambda: [many.pick(KEYS[0]) for _ in KEYS])
 
 
-def test_a_ring_change_costs_little_with_100_members() -> None:
+def test_a_ring_change_costs_little_with_100_members(monkeypatch: pytest.MonkeyPatch) -> None:
+    # A ring that an earlier test still holds would be shared, and so cost nothing.
+    monkeypatch.setattr("loadbalancer.routing.snapshot._rings", WeakValueDictionary())
+
     def change(n: int) -> Callable[[], object]:
         upstreams = [Upstream(f"Server-{number}", number, "fake", number) for number in range(1, n + 1)]
         make = snapshot_maker("consistent-hash", "default", 1.25, random.Random(1))
