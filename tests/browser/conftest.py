@@ -8,12 +8,18 @@ of the whole session: each module here says `pytestmark = pytest.mark.asyncio(lo
 import shutil
 from collections.abc import AsyncIterator
 from importlib.resources import files
+from typing import Any
 
 import pytest
 import pytest_asyncio
-from playwright.async_api import Browser, ConsoleMessage, Page, async_playwright, expect
+from playwright.async_api import Browser, BrowserContext, ConsoleMessage, Page, async_playwright, expect
 
-expect.set_options(timeout=15_000)  # a busy machine is slow; a page that is right never waits for it
+from tests.harness import PATIENCE
+
+PAGE_PATIENCE = 3 * PATIENCE * 1000
+"""Milliseconds after which a wait for a page fails. A page takes seconds of processor time, and the browsers
+of all processes of pytest run at the same time."""
+expect.set_options(timeout=PAGE_PATIENCE)
 
 NAMES = ("chromium", "chromium-browser", "google-chrome")
 STEADY = ("--heartbeat-timeout", "20")
@@ -41,6 +47,13 @@ async def browser(chromium: str) -> AsyncIterator[Browser]:
         await running.close()
 
 
+async def new_context(browser: Browser, **options: Any) -> BrowserContext:
+    """Open a window that shares nothing with others, and whose pages have `PAGE_PATIENCE`."""
+    context = await browser.new_context(**options)
+    context.set_default_timeout(PAGE_PATIENCE)
+    return context
+
+
 def is_complaint(message: ConsoleMessage) -> bool:
     """Whether the page has written an error. Chromium breaks requests when a container comes or goes."""
     return message.type == "error" and "ERR_NETWORK_CHANGED" not in message.text
@@ -49,8 +62,7 @@ def is_complaint(message: ConsoleMessage) -> bool:
 @pytest_asyncio.fixture(scope="session", loop_scope="session")
 async def shared_page(browser: Browser) -> AsyncIterator[tuple[Page, list[str]]]:
     """The page of all tests, and its complaints. A new one would take a second of processor time."""
-    context = await browser.new_context(accept_downloads=True)
-    context.set_default_timeout(20_000)
+    context = await new_context(browser, accept_downloads=True)
     page = await context.new_page()
     heard: list[str] = []
     page.on("console", lambda message: heard.append(message.text) if is_complaint(message) else None)

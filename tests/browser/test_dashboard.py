@@ -51,7 +51,7 @@ async def agree(page: Page, **fields: str) -> None:
 async def outcome(page: Page, text: str) -> None:
     """Wait until the newest outcome is a success with this text."""
     newest = page.locator("#outcomes li").first
-    await expect(newest).to_have_class("good", timeout=30_000)
+    await expect(newest).to_have_class("good")
     await expect(newest).to_contain_text(text)
 
 
@@ -133,12 +133,12 @@ async def test_a_version_is_deployed_and_rolled_back(page: Page, lb: LoadBalance
     await press(page, "Deploy", env="COLOUR=blue\nNOTHING", canary="34", bake="0.5")
     await outcome(page, "has begun")
     await expect(page.locator("#stages .present, #stages .past").first).to_be_visible()
-    await expect(page.locator("#deployment-text")).to_contain_text(": done", timeout=30_000)
+    await expect(page.locator("#deployment-text")).to_contain_text(": done")
     await expect(page.locator("#deployment-progress")).to_contain_text("3 of 3")
     await expect(version).not_to_have_text(before)
     await press(page, "Roll back")
     await outcome(page, "rolling-back")
-    await expect(page.locator("#deployment-text")).to_contain_text(": rolled-back", timeout=30_000)
+    await expect(page.locator("#deployment-text")).to_contain_text(": rolled-back")
     await expect(version).to_have_text(before)
     await expect(page.locator("#journal")).to_contain_text("rolled-back")
 
@@ -211,7 +211,7 @@ async def test_the_page_survives_a_restart_of_the_load_balancer(page: Page, comp
         lb.kill()
         await expect(page.locator("#connection")).to_contain_text("Connection lost at")
         await asyncio.to_thread(lb.start)
-        await expect(page.locator("#connection")).to_have_text("Live", timeout=20_000)
+        await expect(page.locator("#connection")).to_have_text("Live")
         await expect(page.locator("#journal")).to_contain_text("the load balancer was restarted")
         await expect(page.locator('[data-value="up"]')).to_have_text("2 of 2")
         await press(page, "Add", n="1", hostnames="")

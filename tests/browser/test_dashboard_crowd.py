@@ -90,7 +90,7 @@ async def crowd(chromium: str) -> AsyncIterator[Crowd]:
 async def test_a_hundred_replicas_change_each_second_without_a_stutter(crowd: Crowd, page: Page) -> None:
     await page.goto(f"http://127.0.0.1:{crowd.port}/lb/")
     await expect(page.locator("#rows tr")).to_have_count(CROWD)
-    await expect(page.locator('[data-value="up"]')).to_have_text("100 of 100", timeout=20_000)
+    await expect(page.locator('[data-value="up"]')).to_have_text("100 of 100")
     await expect(page.locator("#ring-picture path").first).to_be_attached()
     rate = page.locator('tr[data-hostname="Server-100"] td.rate')
     await expect(rate).not_to_have_text("0")

@@ -113,7 +113,7 @@ async def test_a_deployment_that_was_rolled_back_is_not_green(page: Page, lb: Lo
     fails = f"{sys.executable} -c 'raise SystemExit(3)'"
     assert lb.call("POST", "/lb/deploy", {"command": fails, "bake": 0}).status == 202
     state = page.locator("#stages [aria-current=step]")
-    await expect(state).to_have_text("Rolled back", timeout=30_000)
+    await expect(state).to_have_text("Rolled back")
     background = "element => getComputedStyle(element).backgroundColor"
     up = row(page, "Server-1").locator(".badge[data-state=up]")
     assert await state.evaluate(background) != await up.evaluate(background)

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 from playwright.async_api import Browser, Page, expect
 
-from tests.browser.conftest import barriers, check_sizes_and_schemes
+from tests.browser.conftest import barriers, check_sizes_and_schemes, new_context
 from tests.browser.test_dashboard import agree, open_page, press, row
 from tests.harness import LoadBalancer
 from tests.integration.test_seen import SERVICES
@@ -66,6 +66,7 @@ async def test_visitors_get_a_page(page: Page, lb: LoadBalancer, complaints: lis
 
 async def test_the_end_of_the_certificate_is_on_the_page(browser: Browser) -> None:
     with LoadBalancer("--tls-local", replicas=0) as lb:
-        async with await browser.new_page(ignore_https_errors=True) as page:
+        async with await new_context(browser, ignore_https_errors=True) as context:
+            page = await context.new_page()
             await page.goto(f"https://localhost:{lb.port}/lb/")
             await expect(page.locator("#place")).to_contain_text("Certificate: valid, until 2")

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 from playwright.async_api import Browser, Page, expect
 
-from tests.browser.conftest import check_sizes_and_schemes
+from tests.browser.conftest import check_sizes_and_schemes, new_context
 from tests.browser.test_dashboard import open_page, press
 from tests.integration.front import ANN, Sites
 from tests.replicas.shop import PROSE
@@ -46,7 +46,9 @@ async def test_the_page_shows_the_rules_and_what_they_have_refused(page: Page, l
 
 
 async def test_a_browser_signs_in_and_reads_a_compressed_page(browser: Browser, lb: Sites) -> None:
-    async with await browser.new_page(http_credentials={"username": "ann", "password": "sesame"}) as page:
+    ann = {"username": "ann", "password": "sesame"}
+    async with await new_context(browser, http_credentials=ann) as context:
+        page = await context.new_page()
         for _ in range(2):  # The second one is a 304.
             answer = await page.goto(f"http://localhost:{lb.port}/text/200000")
             assert answer is not None

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from playwright.async_api import BrowserContext, Error, Page, async_playwright, expect
 
-from tests.browser.conftest import ARGUMENTS, STEADY, check_sizes_and_schemes
+from tests.browser.conftest import ARGUMENTS, PAGE_PATIENCE, STEADY, check_sizes_and_schemes, new_context
 from tests.browser.test_https import Network, check
 from tests.browser.test_https import network as network
 from tests.harness import LoadBalancer, free_port, replica, until
@@ -40,7 +40,7 @@ async def visiting(
         async with async_playwright() as playwright:
             browser = await playwright.chromium.launch(executable_path=chromium, args=arguments)
             try:
-                yield lb, await browser.new_context(base_url=f"https://127.0.0.1:{lb.port}")
+                yield lb, await new_context(browser, base_url=f"https://127.0.0.1:{lb.port}")
             finally:
                 await browser.close()
 
@@ -62,7 +62,7 @@ async def with_http3(page: Page, network: Network) -> None:
     async def has_it() -> bool:
         return await load(page, network) == ["h3"]
 
-    await until(has_it)
+    await until(has_it, PAGE_PATIENCE / 1000)
 
 
 @pytest.mark.parametrize("megabytes", [10, pytest.param(100, marks=pytest.mark.long)])

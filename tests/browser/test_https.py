@@ -11,7 +11,7 @@ import pytest_asyncio
 import trustme
 from playwright.async_api import Browser, Error, Page
 
-from tests.browser.conftest import STEADY
+from tests.browser.conftest import STEADY, new_context
 from tests.harness import LoadBalancer, replica
 from tests.replicas.browsing import IMAGES
 
@@ -70,8 +70,7 @@ def site(chromium: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[st
 @pytest_asyncio.fixture(scope="module", loop_scope="session")
 async def visit(browser: Browser, site: str, network: Network) -> AsyncIterator[Page]:
     """The site, as a browser shows it that trusts the certificate."""
-    context = await browser.new_context(ignore_https_errors=True)
-    context.set_default_timeout(60_000)
+    context = await new_context(browser, ignore_https_errors=True)
     page = await context.new_page()
     loads = True
     while loads:

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from playwright.async_api import Browser, Page, expect
 
-from tests.browser.conftest import barriers, check_sizes_and_schemes
+from tests.browser.conftest import barriers, check_sizes_and_schemes, new_context
 from tests.harness import PATIENCE, LoadBalancer, eventually
 from tests.harness import request as get
 
@@ -92,7 +92,7 @@ async def test_clients_notice_nothing_of_a_replica_that_is_offline(likes: str, p
 
 
 async def test_likes_move_on_two_open_pages_at_once(likes: str, page: Page, browser: Browser) -> None:
-    context = await browser.new_context()
+    context = await new_context(browser)
     other = await context.new_page()
     for each in (page, other):
         await each.goto(f"{likes}#cats")

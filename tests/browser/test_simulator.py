@@ -18,7 +18,7 @@ from playwright.async_api import Browser, Locator, Page, Route, expect
 
 from analysis.simulation import algorithm, exercises, trials
 from analysis.simulation.page import runtime, site
-from tests.browser.conftest import check_sizes_and_schemes, is_complaint
+from tests.browser.conftest import check_sizes_and_schemes, is_complaint, new_context
 from tests.unit.simulation.half_solutions import HANDED_IN, MISTAKES, WAITS, half, handed_in, right, shipped
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
@@ -47,8 +47,7 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 @pytest_asyncio.fixture(scope="module", loop_scope="session")
 async def opened(browser: Browser, address: str) -> AsyncIterator[tuple[Page, list[str]]]:
     """The page, and its complaints. A request to another host is one."""
-    context = await browser.new_context(accept_downloads=True)
-    context.set_default_timeout(20_000)
+    context = await new_context(browser, accept_downloads=True)
     page = await context.new_page()
     heard: list[str] = []
 
@@ -361,7 +360,7 @@ async def test_an_endless_loop_is_stopped_and_a_link_carries_the_text(simulator:
     await simulator.locator("#speed").fill("100")
     await press(simulator, "Run")
     note = simulator.locator("#note")
-    await expect(note).to_contain_text(f"at line {line}, and does not come back", timeout=30_000)
+    await expect(note).to_contain_text(f"at line {line}, and does not come back")
     await expect(simulator.locator("#lines b")).to_have_text(f"✗ {line}\n")
     await press(simulator, "Stop")
     await choose(simulator, "majority")
