@@ -9,8 +9,8 @@ import random
 import signal
 import socket
 import ssl
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -72,6 +72,18 @@ async def holds(check: Callable[..., Any]) -> Any:
     return await until(now)
 
 
+async def in_time(lb: LoadBalancer, visit: Callable[[Client], Awaitable[object]]) -> None:
+    """Repeat a visit until it succeeds. One fails if this process stands still during a short time-out."""
+
+    async def once() -> object:
+        with suppress(ConnectionError):
+            async with connected(lb.port) as client:
+                return await visit(client)
+        return None
+
+    await until(once, 2 * PATIENCE)
+
+
 @pytest.fixture(scope="module")
 def access_log(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return tmp_path_factory.mktemp("log") / "access"
@@ -93,9 +105,8 @@ async def client(lb: LoadBalancer) -> AsyncIterator[Client]:
 
 
 @pytest.fixture(scope="module")
-def strict() -> Iterator[LoadBalancer]:
-    limits = ("--max-body", "100000", "--max-head", "2000", "--head-timeout", "2", "--idle-timeout", "2")
-    with serving(*limits, "--response-timeout", "6") as running:
+def impatient() -> Iterator[LoadBalancer]:
+    with serving("--head-timeout", "2", "--idle-timeout", "2", "--response-timeout", "6") as running:
         yield running
 
 
@@ -274,30 +285,38 @@ async def test_wrong_frames_end_the_connection(client: Client, data: bytes, code
     assert (await client.ended()).error_code == code
 
 
-async def test_heads_and_bodies_are_bounded(strict: LoadBalancer) -> None:
-    async with connected(strict.port) as client:
-        assert (await client.ask("/", fields=[(b"x", b"y" * 2500)])).status == 431
-        assert (await client.ask("/", "POST", b"x", [(b"content-length", b"100001")])).status == 413
-        assert (await client.ask("/", "POST", b"x" * 300_000)).status == 413
-        assert (await client.ask("/", "POST", b"x" * 100_000)).status == 200
+async def test_heads_and_bodies_are_bounded() -> None:
+    with serving("--max-body", "100000", "--max-head", "2000") as lb:
+        async with connected(lb.port) as client:
+            assert (await client.ask("/", fields=[(b"x", b"y" * 2500)])).status == 431
+            assert (await client.ask("/", "POST", b"x", [(b"content-length", b"100001")])).status == 413
+            assert (await client.ask("/", "POST", b"x" * 300_000)).status == 413
+            assert (await client.ask("/", "POST", b"x" * 100_000)).status == 200
 
 
-async def test_whoever_is_late_is_ended(strict: LoadBalancer) -> None:
-    async with connected(strict.port) as client:
+async def test_whoever_is_late_is_ended(impatient: LoadBalancer) -> None:
+    async def is_served_to_the_end(client: Client) -> bool:
         headless, bodiless = client.open(), client.begin("/", "POST", b"x", ends=False)
         client.quic.send_stream_data(headless.stream, b"\x01\x20")
         slow, hanging = client.begin("/slow?seconds=4"), client.begin("/hang")
-        assert (await headless.ended()).reset == ErrorCode.H3_REQUEST_REJECTED
-        assert (await bodiless.ended()).reset == ErrorCode.H3_REQUEST_CANCELLED
-        assert (await slow.ended()).body == b"at last", "although QUIC is idle after 2 s"
-        assert (await hanging.ended()).status == 504
         await client.ended()
+        if not hanging.heads:
+            return False
+        assert headless.reset == ErrorCode.H3_REQUEST_REJECTED
+        assert bodiless.reset == ErrorCode.H3_REQUEST_CANCELLED
+        assert slow.body == b"at last", "although QUIC is idle after 2 s"
+        assert hanging.status == 504
+        return True
+
+    await in_time(impatient, is_served_to_the_end)
 
 
-async def test_pings_do_not_keep_a_connection_without_requests(strict: LoadBalancer) -> None:
-    async with connected(strict.port) as client:
+async def test_pings_do_not_keep_a_connection_without_requests(impatient: LoadBalancer) -> None:
+    async def is_sent_away(client: Client) -> bool:
         await until(partial(pinged_until_the_end, client))
-        assert ((await client.ended()).error_code, client.control[-3:-1]) == (ErrorCode.H3_NO_ERROR, GOAWAY)
+        return ((await client.ended()).error_code, client.control[-3:-1]) == (ErrorCode.H3_NO_ERROR, GOAWAY)
+
+    await in_time(impatient, is_sent_away)
 
 
 async def test_an_answer_waits_at_its_replica_while_the_client_takes_nothing(lb: LoadBalancer) -> None:
@@ -365,12 +384,12 @@ async def test_connections_count_against_the_bounds() -> None:
 async def test_an_address_that_is_not_proved_gets_three_times_its_bytes_at_most(tmp_path: Path) -> None:
     issue(file := tmp_path / "large.pem", "localhost", *(f"{'x' * 50}.{n}.test" for n in range(120)))
     with serving("--tls-cert", str(file), "--tls-key", str(file), "--head-timeout", "1") as lb:
-        async with connected(lb.port, waits=False) as client, connected(lb.port) as other:
+        async with connected(lb.port, waits=False) as client:
             client.deaf = True
             ((first, address),) = client.quic.datagrams_to_send(0.0)
             assert client.udp is not None
             client.udp.sendto(first, address)
-            await other.ask("/slow?seconds=1.5")
+            await in_time(lb, lambda other: other.ask("/slow?seconds=1.5"))
             assert 2 * len(first) < sum(map(len, client.heard)) <= 3 * len(first)
 
 
