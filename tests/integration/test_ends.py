@@ -238,13 +238,15 @@ def read_steadily(port: int) -> tuple[int, float]:
 def test_a_steady_client_gets_all_however_slowly_the_kernel_finds_room() -> None:
     """The kernel reports room when a third of its queue is free. That takes too long."""
 
-    def get_all(lane: str) -> bool:
+    def gets_all(port: int) -> bool:
+        received, late = read_steadily(port)
+        assert received > WHOLE or late >= 0.5  # On a busy machine, the client may not be steady.
+        return received > WHOLE
+
+    def check(lane: str) -> None:
         options = ("--lane", lane, "--idle-timeout", "1.6", "--command", replica("odd"))
         with LoadBalancer(*options, replicas=1) as running:
-            while True:
-                received, late = read_steadily(running.port)
-                if received > WHOLE or late < 0.5:  # On a busy machine, the client may not be steady.
-                    return received > WHOLE
+            eventually(lambda: gets_all(running.port), "the client is steady", 4 * PATIENCE)
 
     with ThreadPoolExecutor() as pool:
-        assert all(pool.map(get_all, ("fast", "asgi")))
+        list(pool.map(check, ("fast", "asgi")))
