@@ -9,8 +9,9 @@ import random
 import signal
 import socket
 import ssl
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -72,16 +73,28 @@ async def holds(check: Callable[..., Any]) -> Any:
     return await until(now)
 
 
-async def in_time(lb: LoadBalancer, visit: Callable[[Client], Awaitable[object]]) -> None:
-    """Repeat a visit until it succeeds. One fails if this process stands still during a short time-out."""
+async def standstill() -> None:
+    """Return when this process has stood still for half a second."""
+    before = now = time.monotonic()
+    while now - before < 0.5:
+        await asyncio.sleep(0.05)
+        before, now = now, time.monotonic()
 
-    async def once() -> object:
-        with suppress(ConnectionError):
+
+async def in_time(lb: LoadBalancer, visit: Callable[[Client], Awaitable[None]]) -> None:
+    """Visit a load balancer with short time-outs, and again if that fails while this process stands still."""
+    for attempts_left in reversed(range(5)):
+        watch = asyncio.create_task(standstill())
+        try:
             async with connected(lb.port) as client:
-                return await visit(client)
-        return None
-
-    await until(once, 2 * PATIENCE)
+                await visit(client)
+            return
+        except Exception:
+            stood_still, _ = await asyncio.wait([watch], timeout=0.1)
+            if not (stood_still and attempts_left):
+                raise
+        finally:
+            watch.cancel()
 
 
 @pytest.fixture(scope="module")
@@ -295,28 +308,25 @@ async def test_heads_and_bodies_are_bounded() -> None:
 
 
 async def test_whoever_is_late_is_ended(impatient: LoadBalancer) -> None:
-    async def is_served_to_the_end(client: Client) -> bool:
+    async def visit(client: Client) -> None:
         headless, bodiless = client.open(), client.begin("/", "POST", b"x", ends=False)
         client.quic.send_stream_data(headless.stream, b"\x01\x20")
         slow, hanging = client.begin("/slow?seconds=4"), client.begin("/hang")
+        assert (await headless.ended()).reset == ErrorCode.H3_REQUEST_REJECTED
+        assert (await bodiless.ended()).reset == ErrorCode.H3_REQUEST_CANCELLED
+        assert (await slow.ended()).body == b"at last", "although QUIC is idle after 2 s"
+        assert (await hanging.ended()).status == 504
         await client.ended()
-        if not hanging.heads:
-            return False
-        assert headless.reset == ErrorCode.H3_REQUEST_REJECTED
-        assert bodiless.reset == ErrorCode.H3_REQUEST_CANCELLED
-        assert slow.body == b"at last", "although QUIC is idle after 2 s"
-        assert hanging.status == 504
-        return True
 
-    await in_time(impatient, is_served_to_the_end)
+    await in_time(impatient, visit)
 
 
 async def test_pings_do_not_keep_a_connection_without_requests(impatient: LoadBalancer) -> None:
-    async def is_sent_away(client: Client) -> bool:
+    async def visit(client: Client) -> None:
         await until(partial(pinged_until_the_end, client))
-        return ((await client.ended()).error_code, client.control[-3:-1]) == (ErrorCode.H3_NO_ERROR, GOAWAY)
+        assert ((await client.ended()).error_code, client.control[-3:-1]) == (ErrorCode.H3_NO_ERROR, GOAWAY)
 
-    await in_time(impatient, is_sent_away)
+    await in_time(impatient, visit)
 
 
 async def test_an_answer_waits_at_its_replica_while_the_client_takes_nothing(lb: LoadBalancer) -> None:
@@ -382,6 +392,9 @@ async def test_connections_count_against_the_bounds() -> None:
 
 
 async def test_an_address_that_is_not_proved_gets_three_times_its_bytes_at_most(tmp_path: Path) -> None:
+    async def outlast_the_handshake(other: Client) -> None:
+        assert (await other.ask("/slow?seconds=1.5")).status == 200
+
     issue(file := tmp_path / "large.pem", "localhost", *(f"{'x' * 50}.{n}.test" for n in range(120)))
     with serving("--tls-cert", str(file), "--tls-key", str(file), "--head-timeout", "1") as lb:
         async with connected(lb.port, waits=False) as client:
@@ -389,7 +402,7 @@ async def test_an_address_that_is_not_proved_gets_three_times_its_bytes_at_most(
             ((first, address),) = client.quic.datagrams_to_send(0.0)
             assert client.udp is not None
             client.udp.sendto(first, address)
-            await in_time(lb, lambda other: other.ask("/slow?seconds=1.5"))
+            await in_time(lb, outlast_the_handshake)
             assert 2 * len(first) < sum(map(len, client.heard)) <= 3 * len(first)
 
 
