@@ -19,11 +19,12 @@ from playwright.async_api import Browser, Locator, Page, Route, expect
 from analysis.simulation import algorithm, exercises, trials
 from analysis.simulation.page import runtime, site
 from tests.browser.conftest import check_sizes_and_schemes, is_complaint, new_context
+from tests.harness import PATIENCE
 from tests.unit.simulation.half_solutions import HANDED_IN, MISTAKES, WAITS, half, handed_in, right, shipped
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
-LOADS_WITHIN = 120_000
+LOADS_WITHIN = 4 * PATIENCE * 1000
 """Milliseconds until Python has loaded on a busy machine."""
 READ = 'return self.storage.get("value")'
 FURTHER = re.compile(r"step ([2-9]|\d\d)")

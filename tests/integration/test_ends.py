@@ -246,7 +246,7 @@ def test_a_steady_client_gets_all_however_slowly_the_kernel_finds_room() -> None
     def check(lane: str) -> None:
         options = ("--lane", lane, "--idle-timeout", "1.6", "--command", replica("odd"))
         with LoadBalancer(*options, replicas=1) as running:
-            eventually(lambda: gets_all(running.port), "the client is steady", 4 * PATIENCE)
+            eventually(lambda: gets_all(running.port), "the client is steady", 2 * PATIENCE)
 
     with ThreadPoolExecutor() as pool:
         list(pool.map(check, ("fast", "asgi")))
