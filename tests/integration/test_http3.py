@@ -10,6 +10,7 @@ import signal
 import socket
 import ssl
 import time
+import warnings
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack
 from functools import partial
@@ -89,10 +90,11 @@ async def in_time(lb: LoadBalancer, visit: Callable[[Client], Awaitable[None]]) 
             async with connected(lb.port) as client:
                 await visit(client)
             return
-        except Exception:
+        except Exception as error:
             stood_still, _ = await asyncio.wait([watch], timeout=0.1)
             if not (stood_still and attempts_left):
                 raise
+            warnings.warn(f"a visit is repeated after a standstill: {error!r}", stacklevel=2)
         finally:
             watch.cancel()
 
