@@ -7,6 +7,7 @@ The modules, in reading order:
 - `tolerated_errors`: configuration errors that `serve` only reports, and that `apply` rejects.
 - `process_tables`: validates the `[process.NAME]` tables of a service.
 - `cron_tables`: validates the `[cron.NAME]` tables of a service.
+- `named_tables`: checks that both kinds of tables have in common.
 - `middleware_checks`: validates middleware options, and reads the files that they name.
 - `upstream_checks`: validates the options of a service whose servers run elsewhere.
 - `service_tables`: parses `[service.NAME]` tables and `LB_SERVICE_*` variables.

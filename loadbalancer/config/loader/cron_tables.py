@@ -1,24 +1,19 @@
 """Validates the `[cron.NAME]` tables of a service."""
 
 import re
-from collections.abc import Callable, Mapping
 from typing import Any
 
-from pydantic import ValidationError
-
 from loadbalancer.config.cron_options import CronOptions
-from loadbalancer.config.loader.option_origins import DescribeOrigin, SettingsError, suggest_name
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.config.loader.named_tables import DescribeError, iter_tables, validate_table
+from loadbalancer.config.loader.option_origins import SettingsError
 
 MAX_CRON_JOBS = 64
 """How many cron jobs a service may have."""
 
 _NAME_PATTERN = re.compile(r"[a-z0-9][a-z0-9_-]{0,39}")
 
-_DescribeError = Callable[[ValidationError, DescribeOrigin], str]
 
-
-def parse_cron_tables(tables: Any, origin: str, describe_error: _DescribeError) -> dict[str, CronOptions]:
+def parse_cron_tables(tables: Any, origin: str, describe_error: DescribeError) -> dict[str, CronOptions]:
     """Return the options of each cron job, by name.
 
     Args:
@@ -29,33 +24,12 @@ def parse_cron_tables(tables: Any, origin: str, describe_error: _DescribeError) 
     Raises:
         SettingsError: A name or an option is invalid.
     """
-    if not isinstance(tables, dict) or not all(isinstance(table, dict) for table in tables.values()):
-        raise SettingsError(f"{origin}: must be tables such as [service.NAME.cron.nightly]")
-    if len(tables) > MAX_CRON_JOBS:
-        raise SettingsError(f"{origin}: has {len(tables)} jobs, and the limit is {MAX_CRON_JOBS}")
-    return {name: _parse_table(name, table, origin, describe_error) for name, table in tables.items()}
-
-
-def _parse_table(
-    name: str, table: Mapping[str, Any], origin: str, describe_error: _DescribeError
-) -> CronOptions:
-    def locate(key: str) -> str:
-        return f"cron.{name}{key and '.'}{key}{origin.removeprefix('cron')}"
-
-    if not _NAME_PATTERN.fullmatch(name):
-        raise SettingsError(
-            f"{locate('')}: a name must be at most 40 lowercase letters, digits, hyphens and underscores"
-        )
-    for key in table:
-        if key not in CronOptions.model_fields:
+    jobs = {}
+    for location, table in iter_tables(tables, origin, kind="cron", example="nightly", limit=MAX_CRON_JOBS):
+        if not _NAME_PATTERN.fullmatch(location.name):
             raise SettingsError(
-                f"{locate(key)}: unknown option{suggest_name(key, CronOptions.model_fields)}",
-                code=ErrorCode.UNKNOWN_OPTION,
+                f"{location.describe()}: a name must be at most 40 lowercase letters, digits, hyphens and "
+                "underscores"
             )
-    for key, field in CronOptions.model_fields.items():
-        if field.is_required() and key not in table:
-            raise SettingsError(f"{locate(key)}: is missing", code=ErrorCode.MISSING_OPTION)
-    try:
-        return CronOptions.model_validate(table)
-    except ValidationError as error:
-        raise SettingsError(describe_error(error, locate)) from None
+        jobs[location.name] = validate_table(CronOptions, table, location, describe_error)
+    return jobs

@@ -1,18 +1,12 @@
 """Validates the `[process.NAME]` tables of a service, and decides whether the service has a web process."""
 
 import re
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from pydantic import ValidationError
-
-from loadbalancer.config.loader.option_origins import (
-    DescribeOrigin,
-    SettingsError,
-    normalize_keys,
-    suggest_name,
-)
+from loadbalancer.config.loader.named_tables import DescribeError, TableLocation, iter_tables, validate_table
+from loadbalancer.config.loader.option_origins import DescribeOrigin, SettingsError, normalize_keys
 from loadbalancer.config.loader.service_tables import ROUTE_FIELDS
 from loadbalancer.config.process_options import PROCESS_LIMITS, ProcessOptions
 from loadbalancer.config.service_spec import WEB, format_worker_prefix
@@ -29,8 +23,6 @@ MAX_WORKER_PREFIX_LENGTH = 43
 
 _RESERVED_NAMES = {WEB: "the service's own options describe it", "release": "use release-command"}
 
-DescribeError = Callable[[ValidationError, DescribeOrigin], str]
-
 
 def parse_process_tables(
     tables: Any, origin: str, describe_error: DescribeError
@@ -45,42 +37,30 @@ def parse_process_tables(
     Raises:
         SettingsError: A name or an option is invalid.
     """
-    if not isinstance(tables, dict) or not all(isinstance(table, dict) for table in tables.values()):
-        raise SettingsError(f"{origin}: must be tables such as [service.NAME.process.worker]")
-    if len(tables) > MAX_PROCESS_TYPES:
-        raise SettingsError(f"{origin}: has {len(tables)} types, and the limit is {MAX_PROCESS_TYPES}")
-    return {name: _parse_table(name, table, origin, describe_error) for name, table in tables.items()}
+    found = iter_tables(tables, origin, kind="process", example="worker", limit=MAX_PROCESS_TYPES)
+    return {location.name: _parse_table(location, table, describe_error) for location, table in found}
 
 
 def _parse_table(
-    name: str, table: Mapping[str, Any], origin: str, describe_error: DescribeError
+    location: TableLocation, table: Mapping[str, Any], describe_error: DescribeError
 ) -> ProcessOptions:
-    if name in _RESERVED_NAMES:
-        raise SettingsError(f"{_locate(origin, name)}: the name is reserved; {_RESERVED_NAMES[name]}")
-    if not PROCESS_NAME_PATTERN.fullmatch(name):
+    if reason := _RESERVED_NAMES.get(location.name):
+        raise SettingsError(f"{location.describe()}: the name is reserved; {reason}")
+    if not PROCESS_NAME_PATTERN.fullmatch(location.name):
         raise SettingsError(
-            f"{_locate(origin, name)}: a name must be at most 20 lowercase letters, digits, hyphens and "
+            f"{location.describe()}: a name must be at most 20 lowercase letters, digits, hyphens and "
             "underscores"
         )
-    values = normalize_keys(table, _locate(origin, name))
+    values = normalize_keys(table, location.describe())
     for field in values:
-        if field in ProcessOptions.model_fields:
-            continue
         if field in ROUTE_FIELDS:
             problem = "a worker has no route; only the service's web process gets requests"
-        elif field in Settings.model_fields:
+        elif field in Settings.model_fields and field not in ProcessOptions.model_fields:
             problem = "cannot be set for one process type; move it to the service"
         else:
-            raise SettingsError(
-                f"{_locate(origin, name, field)}: unknown option"
-                f"{suggest_name(field, ProcessOptions.model_fields)}",
-                code=ErrorCode.UNKNOWN_OPTION,
-            )
-        raise SettingsError(f"{_locate(origin, name, field)}: {problem}", code=ErrorCode.MISPLACED_OPTION)
-    try:
-        return ProcessOptions.model_validate(values)
-    except ValidationError as error:
-        raise SettingsError(describe_error(error, lambda field: _locate(origin, name, field))) from None
+            continue
+        raise SettingsError(f"{location.describe(field)}: {problem}", code=ErrorCode.MISPLACED_OPTION)
+    return validate_table(ProcessOptions, values, location, describe_error)
 
 
 def resolve_process_options(
@@ -103,12 +83,13 @@ def resolve_process_options(
     """
     resolved = {}
     for name, process in settings.process.items():
-        _check_process(name, process, settings, origin("process"))
+        location = TableLocation("process", name, origin("process"))
+        _check_process(process, settings, location)
         sources = settings.model_copy(update={"env": process.env, "env_file": process.env_file})
         try:
             env = sources.read_environment(environ, notices)
         except ValueError as error:
-            key = _locate(origin("process"), name, "env_file" if process.env_file else "env")
+            key = location.describe("env_file" if process.env_file else "env")
             raise SettingsError(f"{key}: {error}", code=ErrorCode.INVALID_ENVIRONMENT) from None
         resolved[name] = process.model_copy(update={"env": env, "env_file": ()})
     has_web = settings.web
@@ -135,25 +116,25 @@ def _names_web_process(settings: Settings, provided: Collection[str], is_named: 
     return is_routed and settings.effective_backend() != "process"
 
 
-def _check_process(name: str, process: ProcessOptions, settings: Settings, origin: str) -> None:
+def _check_process(process: ProcessOptions, settings: Settings, location: TableLocation) -> None:
     if process.command is None and not settings.procfile:
-        raise SettingsError(f"{_locate(origin, name, 'command')}: is missing", code=ErrorCode.MISSING_OPTION)
+        raise SettingsError(f"{location.describe('command')}: is missing", code=ErrorCode.MISSING_OPTION)
     if process.replicas > settings.max_replicas:
         raise SettingsError(
-            f"{_locate(origin, name, 'replicas')}: {process.replicas} is more than max-replicas "
+            f"{location.describe('replicas')}: {process.replicas} is more than max-replicas "
             f"{settings.max_replicas}",
             code=ErrorCode.CONFLICTING_OPTIONS,
         )
     for field in PROCESS_LIMITS if settings.effective_backend() == "process" else ():
         if getattr(process, field) is not None:
             raise SettingsError(
-                f"{_locate(origin, name, field)}: requires containers; use --backend docker",
+                f"{location.describe(field)}: requires containers; use --backend docker",
                 code=ErrorCode.UNSUPPORTED_BY_BACKEND,
             )
     for field in () if process.health_command else ("health_interval", "health_timeout"):
         if field in process.model_fields_set:
             raise SettingsError(
-                f"{_locate(origin, name, field)}: has no effect without health-command",
+                f"{location.describe(field)}: has no effect without health-command",
                 code=ErrorCode.MISSING_OPTION,
             )
 
@@ -186,9 +167,3 @@ def _list_worker_prefixes(services: Iterable[ServiceSettings]) -> Iterable[tuple
         owner = "" if service.name == DEFAULT_SERVICE else service.name
         for name in service.settings.process:
             yield format_worker_prefix(owner, name), f"[{owner and f'service.{owner}.'}process.{name}]"
-
-
-def _locate(origin: str, name: str, field: str = "") -> str:
-    """Extend "process in FILE" to "process.NAME.KEY in FILE"."""
-    key = f".{field.replace('_', '-')}" if field else ""
-    return f"process.{name}{key}{origin.removeprefix('process')}"
