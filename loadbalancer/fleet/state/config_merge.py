@@ -6,10 +6,11 @@ retried.
 """
 
 import shlex
+from collections.abc import Iterator
 from typing import Any
 
 from loadbalancer.config.procfile import strip_procfile
-from loadbalancer.config.service_spec import NameValuePairs, ProcessSpec, ServiceSpec, ServiceVersion
+from loadbalancer.config.service_spec import ProcessSpec, ServiceSpec, ServiceVersion
 
 OPTION_BY_FIELD = {
     "image": "--image",
@@ -54,47 +55,54 @@ do not affect a running replica. The field `files` is omitted because it has no 
 KEY_VALUE_FIELDS = ("env", "labels", "log_options")
 """Fields that hold name-value pairs, which are merged pair by pair."""
 
+_COLLECTION_FIELDS = (*KEY_VALUE_FIELDS, "processes", "cron")
+"""Fields that hold named entries. The order of the entries has no effect on a replica."""
+
 
 def diff_options(old: ServiceSpec, new: ServiceSpec) -> list[str]:
-    """Return the command-line options, such as `--image`, whose values differ between two service specs. What
-    a Procfile has contributed belongs to the code, and is ignored.
-    """
-    old, new = strip_procfile(old), strip_procfile(new)
-    return [
-        option for name, option in OPTION_BY_FIELD.items() if _get_value(old, name) != _get_value(new, name)
-    ]
-
-
-def _get_value(spec: ServiceSpec, name: str) -> Any:
-    """Return the value of a spec field for comparison. Name-value pairs are returned as a dict, because their
-    order has no effect on a replica. Nor has the replica count of a process type.
-    """
-    if name == "processes":
-        return {
-            process.name: {**dict(process), "env": dict(process.env), "replicas": None}
-            for process in spec.processes
-            if process != ProcessSpec(name=process.name, replicas=process.replicas)
-        }
-    if name == "cron":
-        return {job.name: job for job in spec.cron}
-    return dict(getattr(spec, name)) if name in KEY_VALUE_FIELDS else getattr(spec, name)
+    """Return the command-line options, such as `--image`, whose values differ between two service specs."""
+    return [*dict.fromkeys(option for option, _ in _diff_specs(old, new))]
 
 
 def diff_fields(old: ServiceSpec, new: ServiceSpec) -> list[str]:
     """Return the configuration file keys whose values differ between two service specs, such as `image` or
     `env.NAME`.
     """
-    old, new, fields = strip_procfile(old), strip_procfile(new), []
-    for name, option in OPTION_BY_FIELD.items():
-        before, after, key = getattr(old, name), getattr(new, name), option.removeprefix("--")
-        if name in KEY_VALUE_FIELDS:
-            fields += sorted({f"{key}.{pair}" for pair, _ in {*before} ^ {*after}})
-        elif name in ("processes", "cron"):
-            before, after = _get_value(old, name), _get_value(new, name)
-            fields += [f"{key}.{kind}" for kind in {**before, **after} if before.get(kind) != after.get(kind)]
-        elif before != after:
-            fields.append(key)
-    return fields
+    return [option.removeprefix("--") + suffix for option, suffix in _diff_specs(old, new)]
+
+
+def _diff_specs(old: ServiceSpec, new: ServiceSpec) -> Iterator[tuple[str, str]]:
+    """Yield the option of each difference, with `.NAME` for an entry of a collection or else with "". What a
+    Procfile has contributed belongs to the code, and is ignored.
+    """
+    old, new = strip_procfile(old), strip_procfile(new)
+    for field, option in OPTION_BY_FIELD.items():
+        if field in _COLLECTION_FIELDS:
+            yield from ((option, f".{name}") for name in _diff_entries(old, new, field))
+        elif getattr(old, field) != getattr(new, field):
+            yield option, ""
+
+
+def _diff_entries(old: ServiceSpec, new: ServiceSpec, field: str) -> dict[str, str]:
+    """Return `added`, `changed` or `removed` for each entry of a collection that differs."""
+    before, after = _get_entries(old, field), _get_entries(new, field)
+    names = {**before, **after}
+    return {
+        name: "added" if name not in before else "changed" if name in after else "removed"
+        for name in (sorted(names) if field in KEY_VALUE_FIELDS else names)
+        if before.get(name) != after.get(name)
+    }
+
+
+def _get_entries(spec: ServiceSpec, field: str) -> dict[str, Any]:
+    """Return a collection's entries for comparison. A process type's replica count affects no replica."""
+    if field == "processes":
+        return {
+            process.name: {**dict(process), "env": dict(process.env), "replicas": None}
+            for process in spec.processes
+            if process != ProcessSpec(name=process.name, replicas=process.replicas)
+        }
+    return {job.name: job for job in spec.cron} if field == "cron" else dict(getattr(spec, field))
 
 
 def includes_changes(base: ServiceVersion, first: ServiceVersion, second: ServiceVersion) -> bool:
@@ -134,12 +142,11 @@ def describe_version_changes(older: ServiceVersion, newer: ServiceVersion) -> li
     """
     options = diff_options(older.spec, newer.spec)
     changes = [f"another {option}" for option in options if option not in ("--env", "web", "process", "cron")]
-    types = [_get_value(version.spec, "processes") for version in (older, newer)]
     old_types, new_types = older.spec.process_types, newer.spec.process_types
     for name in dict.fromkeys((*old_types, *new_types)):
         if name not in old_types or name not in new_types:
             changes.append(f"process {name} {'added' if name in new_types else 'removed'}")
-        elif types[0].get(name) != types[1].get(name):
+        elif name in _diff_entries(older.spec, newer.spec, "processes"):
             changes.append(f"process {name} changed")
     keys = diff_fields(older.spec, newer.spec)
     changes += [f"cron job {key.removeprefix('cron.')} changed" for key in keys if key.startswith("cron.")]
@@ -147,11 +154,8 @@ def describe_version_changes(older: ServiceVersion, newer: ServiceVersion) -> li
         changes.append("another build of the image")
     if older.spec.files != newer.spec.files:
         changes.append("another folder")
-    before, after = dict(older.spec.env), dict(newer.spec.env)
-    for name in sorted(before.keys() | after.keys()):
-        if before.get(name) != after.get(name):
-            change = "added" if name not in before else "changed" if name in after else "removed"
-            changes.append(f"variable {name} {change}")
+    variables = _diff_entries(older.spec, newer.spec, "env")
+    changes += [f"variable {name} {change}" for name, change in variables.items()]
     return changes or ["a restart"]
 
 
@@ -172,9 +176,8 @@ def plan_version(
     spec = merge_spec(base.spec if force else applied or options, options, base.spec)
     if not diff_options(base.spec, spec):
         return None
-    if (spec.image, spec.files) != (base.spec.image, base.spec.files):
-        return ServiceVersion(spec=spec, cause="config")
-    return ServiceVersion(spec=spec, cause="config", image_id=base.image_id)
+    is_same_code = (spec.image, spec.files) == (base.spec.image, base.spec.files)
+    return ServiceVersion(spec=spec, cause="config", image_id=base.image_id if is_same_code else None)
 
 
 def infer_legacy_options(running: ServiceSpec, configured: ServiceSpec) -> ServiceSpec:
@@ -196,10 +199,8 @@ def format_deploy_command(running: ServiceSpec, configured: ServiceSpec) -> str:
     args = ["deploy", *([configured.image] if configured.image != running.image else [])]
     if configured.command and configured.command != running.command:
         args += ["--command", "COMMAND"]  # Like variable values, the command may contain a password.
-    before, after = dict(running.env), dict(configured.env)
-    for name in {**before, **after}:
-        if before.get(name) != after.get(name):
-            args += ["--env", f"{name}=VALUE" if name in after else name]
+    for name, change in _diff_entries(running, configured, "env").items():
+        args += ["--env", name if change == "removed" else f"{name}=VALUE"]
     return shlex.join(args)
 
 
@@ -207,38 +208,25 @@ def merge_spec(previous: ServiceSpec, current: ServiceSpec, running: ServiceSpec
     """Apply the changes between the `previous` and `current` options to the `running` spec."""
     running = strip_procfile(running)  # The new version reads its own Procfile.
     changes = {
-        name: _merge_pairs(getattr(previous, name), getattr(current, name), getattr(running, name))
-        if name in KEY_VALUE_FIELDS
-        else getattr(current, name)
-        for name in OPTION_BY_FIELD
-        if getattr(previous, name) != getattr(current, name)
+        field: _merge_field(previous, current, running, field)
+        for field in OPTION_BY_FIELD
+        if getattr(previous, field) != getattr(current, field)
     }
-    if "processes" in changes:
-        changes["processes"] = _merge_processes(previous, current, running)
     if "folder" in changes:
         changes["files"] = ""
     return running.model_copy(update={**changes, "pull": current.pull})
 
 
-def _merge_processes(
-    previous: ServiceSpec, current: ServiceSpec, running: ServiceSpec
-) -> tuple[ProcessSpec, ...]:
-    """Apply the changes between the `previous` and `current` process types to the `running` ones."""
-    before, after = _get_value(previous, "processes"), _get_value(current, "processes")
-    removed = before.keys() - after.keys()
-    merged = {process.name: process for process in running.processes if process.name not in removed}
-    for process in current.processes:
-        if before.get(process.name) != after.get(process.name):
-            merged[process.name] = process
-    return tuple(merged.values())
+def _merge_field(previous: ServiceSpec, current: ServiceSpec, running: ServiceSpec, field: str) -> Any:
+    """Return the merged value of a changed field. Pairs and process types are merged one by one."""
+    if field not in (*KEY_VALUE_FIELDS, "processes"):
+        return getattr(current, field)
+    changed = _diff_entries(previous, current, field)
+    kept = {_get_name(entry): entry for entry in getattr(running, field)}
+    kept = {name: entry for name, entry in kept.items() if changed.get(name) != "removed"}
+    updates = {_get_name(entry): entry for entry in getattr(current, field) if _get_name(entry) in changed}
+    return tuple((kept | updates).values())
 
 
-def _merge_pairs(
-    previous: NameValuePairs, current: NameValuePairs, running: NameValuePairs
-) -> NameValuePairs:
-    """Apply the changes between the `previous` and `current` pairs to the `running` pairs."""
-    before, after, merged = dict(previous), dict(current), dict(running)
-    for name in before.keys() - after.keys():
-        merged.pop(name, None)
-    merged.update({name: value for name, value in after.items() if before.get(name) != value})
-    return tuple(merged.items())
+def _get_name(entry: tuple[str, str] | ProcessSpec) -> str:
+    return entry.name if isinstance(entry, ProcessSpec) else entry[0]
