@@ -1,10 +1,10 @@
 """Rollout state machine: takes the observed replicas and the time, and returns actions. No I/O.
 
     replacing ◄──► baking
-        │  └─────────│─────────► done ──────┐
-        └─────┬──────┘                      │ on request
-              ▼                             │
-        rolling-back ◄──────────────────────┘
+        │  └─────────│─────────► done
+        └─────┬──────┘
+              ▼
+        rolling-back
               └──► rolled-back, or failed when the old version cannot be started either
 
 A rollout moves all replicas to a new version in batches. The first replicas are canaries, and the rest follow
@@ -16,7 +16,7 @@ time and the outcome.
 
 The state machine is level-triggered: each step compares every replica's version with its target, and no past
 actions are tracked. Replicas may therefore join, leave or crash at any time, and a restarted load balancer
-can resume an unfinished deployment.
+can resume an unfinished deployment. A user's rollback changes the record, from which a new machine starts.
 """
 
 from collections.abc import Iterable, Sequence
@@ -128,10 +128,6 @@ class RolloutStateMachine:
         self._retry_at: dict[str, float] = {}
 
     @property
-    def is_running(self) -> bool:
-        return self.is_rolling_forward or self.stage is DeploymentStage.ROLLING_BACK
-
-    @property
     def is_rolling_forward(self) -> bool:
         """Whether the deployment is moving replicas to the new version."""
         return self.stage in (DeploymentStage.REPLACING, DeploymentStage.BAKING)
@@ -145,19 +141,13 @@ class RolloutStateMachine:
 
     # Events
 
-    def roll_back(self, reason: str, cause: RollbackCause) -> bool:
-        """Start a rollback to the old version, even if the deployment has finished.
+    def _is_on_trial(self, version: int) -> bool:
+        """Return whether a failure of `version` causes a rollback."""
+        return self.is_rolling_forward and version == self.rollout.new
 
-        Returns:
-            False if the deployment has already been rolled back.
-        """
-        if self.stage is DeploymentStage.ROLLED_BACK:
-            return False
-        if self.stage is not DeploymentStage.ROLLING_BACK:
-            self.stage, self.reason, self.cause = DeploymentStage.ROLLING_BACK, reason, cause
-            self._attempts.clear()
-            self._retry_at.clear()
-        return True
+    def _roll_back(self, reason: str, cause: RollbackCause) -> None:
+        self.stage, self.reason, self.cause = DeploymentStage.ROLLING_BACK, reason, cause
+        self._retry_at.clear()
 
     def record_start_failure(self, hostname: str, version: int, reason: str, now: float) -> None:
         """Record that a replacement instance of `version` failed to start or was not ready in time.
@@ -165,8 +155,8 @@ class RolloutStateMachine:
         During a rollout, this starts a rollback. During a rollback, the replacement is retried with backoff,
         up to `MAX_ROLLBACK_ATTEMPTS` attempts in all.
         """
-        if self.is_rolling_forward and version == self.rollout.new:
-            self.roll_back(f"the new version was not ready: {reason}", RollbackCause.START_FAILED)
+        if self._is_on_trial(version):
+            self._roll_back(f"the new version was not ready: {reason}", RollbackCause.START_FAILED)
         elif self.stage is DeploymentStage.ROLLING_BACK and version == self.rollout.old:
             attempts = self._attempts[hostname] = self._attempts.get(hostname, 0) + 1
             if attempts >= MAX_ROLLBACK_ATTEMPTS:
@@ -183,9 +173,9 @@ class RolloutStateMachine:
 
     def record_exit(self, hostname: str, version: int, reason: str) -> None:
         """Record that a replica has exited, and roll back if it ran the new version."""
-        if self.is_rolling_forward and version == self.rollout.new:
+        if self._is_on_trial(version):
             self._failed_replica = hostname
-            self.roll_back(f"{hostname} of the new version went down: {reason}", RollbackCause.REPLICA_DOWN)
+            self._roll_back(f"{hostname} of the new version went down: {reason}", RollbackCause.REPLICA_DOWN)
 
     def update_exit_reason(self, hostname: str, reason: str) -> None:
         """If the exit of this replica caused the rollback, replace the rollback's reason with the more
@@ -208,13 +198,11 @@ class RolloutStateMachine:
             old: Request outcomes of the old version.
             new: Request outcomes of the new version.
         """
-        is_relevant = (
-            self.is_rolling_forward and version == self.rollout.new and not self._is_old_version_down
-        )
+        is_relevant = self._is_on_trial(version) and not self._is_old_version_down
         if is_relevant and has_higher_failure_rate(
             new, old, likelihood_ratio=EJECTION_LIKELIHOOD_RATIO, min_requests=1
         ):
-            self.roll_back(f"{hostname} of the new version was {reason}", RollbackCause.REPLICA_EJECTED)
+            self._roll_back(f"{hostname} of the new version was {reason}", RollbackCause.REPLICA_EJECTED)
 
     # Decisions
 
@@ -235,10 +223,10 @@ class RolloutStateMachine:
             and not self._is_old_version_down
             and has_higher_failure_rate(new, old, likelihood_ratio=ROLLBACK_LIKELIHOOD_RATIO)
         ):
-            self.roll_back(f"the new version failed {new}, the old one {old}", RollbackCause.ERROR_RATE)
+            self._roll_back(f"the new version failed {new}, the old one {old}", RollbackCause.ERROR_RATE)
         self._had_replicas |= bool(replicas)
         if self.is_rolling_forward and self._had_replicas and not replicas and not self._is_baked:
-            self.roll_back("no replicas are left to test the new version on", RollbackCause.NO_REPLICAS)
+            self._roll_back("no replicas are left to test the new version on", RollbackCause.NO_REPLICAS)
         if self.is_rolling_forward:
             return self._plan_rollout(replicas, now)
         if self.stage is DeploymentStage.ROLLING_BACK:
@@ -281,13 +269,9 @@ class RolloutStateMachine:
         )
         budget = min(target_count - started, rollout.batch - in_progress)
         # A crashed replica restarts in its own version. It is replaced while down only if that fails.
-        candidates = [
-            replica
-            for replica in self._find_replaceable(replicas, rollout.new, now)
-            if replica.is_up or replica.down_count > 1
-        ]
+        candidates = [replica for replica in replicas if replica.is_up or replica.down_count > 1]
         candidates.sort(key=lambda replica: not replica.is_up)
-        return [ReplaceReplica(replica.hostname, rollout.new) for replica in candidates[: max(0, budget)]]
+        return self._replace_first(candidates, rollout.new, budget, now)
 
     def _update_bake(self, groups: Iterable[Sequence[ObservedReplica]], now: float) -> None:
         updated: list[ObservedReplica] = []
@@ -328,28 +312,25 @@ class RolloutStateMachine:
             for replica in replicas
         )
         # Replicas that are down go first because they serve nothing. Newly adopted ones may still come up.
-        candidates = [
-            replica
-            for replica in self._find_replaceable(replicas, rollout.old, now)
-            if replica.is_up or replica.down_count
-        ]
+        candidates = [replica for replica in replicas if replica.is_up or replica.down_count]
         candidates.sort(key=lambda replica: replica.is_up)
-        return [ReplaceReplica(replica.hostname, rollout.old) for replica in candidates[: max(0, budget)]]
+        return self._replace_first(candidates, rollout.old, budget, now)
 
-    def _find_replaceable(
-        self, replicas: Iterable[ObservedReplica], version: int, now: float
-    ) -> list[ObservedReplica]:
-        """Return the replicas that run a version other than `version`, except those that are already being
-        replaced, are still being added, or are waiting for a retry.
+    def _replace_first(
+        self, candidates: Iterable[ObservedReplica], version: int, budget: int, now: float
+    ) -> list[RolloutAction]:
+        """Return replacements for the first `budget` candidates that run a version other than `version`. Skip
+        those that are already being replaced, are still being added, or are waiting for a retry.
         """
-        return [
-            replica
-            for replica in replicas
+        replacements: list[RolloutAction] = [
+            ReplaceReplica(replica.hostname, version)
+            for replica in candidates
             if replica.version != version
             and replica.successor_version is None
             and replica.is_member
             and self._retry_at.get(replica.hostname, now) <= now
         ]
+        return replacements[: max(0, budget)]
 
 
 def _group_by_process(replicas: Iterable[ObservedReplica]) -> list[list[ObservedReplica]]:

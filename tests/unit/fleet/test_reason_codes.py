@@ -67,7 +67,7 @@ def test_other_stored_rollbacks_are_failures(changes: dict[str, str]) -> None:
 def test_first_rollback_cause_is_kept() -> None:
     decider = RolloutStateMachine(make_deployment(1, 2))
     decider.record_exit("a", 2, "any wording")
-    decider.roll_back("any wording", RollbackCause.MANUAL)
+    decider.record_start_failure("b", 2, "any wording", 0.0)
     assert decider.cause is RollbackCause.REPLICA_DOWN
 
 

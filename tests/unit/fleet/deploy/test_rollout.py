@@ -18,7 +18,7 @@ from loadbalancer.fleet.deploy.rollout import (
 from loadbalancer.fleet.model.failure_rates import RequestOutcomes
 from loadbalancer.fleet.state.desired import DeploymentStage, RollbackCause
 from tests.error_assertions import assert_mentions
-from tests.unit.fleet.deploy.records import make_deployment
+from tests.unit.fleet.deploy.records import make_deployment, roll_back_manually
 
 OLD, NEW = 1, 2
 NO_REQUESTS = RequestOutcomes()
@@ -91,7 +91,7 @@ def test_down_replica_is_replaced_last_and_rolled_back_first() -> None:
         "it comes back as what it was"
     )
     assert step(machine, [loops, ObservedReplica("s2", NEW)]) == [ReplaceReplica("s1", NEW)]
-    machine.roll_back("asked", RollbackCause.MANUAL)
+    machine = roll_back_manually(machine)
     starts = ObservedReplica("s3", NEW, is_up=False)
     assert step(
         machine, [ObservedReplica("s1", NEW), ObservedReplica("s2", NEW, is_up=False, down_count=1), starts]
@@ -226,7 +226,7 @@ def test_ejection_rolls_back_unless_old_version_fails_equally() -> None:
 
 def test_rollback_fails_after_max_attempts() -> None:
     machine = start_rollout()
-    machine.roll_back("asked", RollbackCause.MANUAL)
+    machine = roll_back_manually(machine)
     now = 0.0
     for _ in range(MAX_ROLLBACK_ATTEMPTS):
         assert step(machine, make_replicas(NEW), now) == [ReplaceReplica("s1", OLD)]
@@ -235,8 +235,8 @@ def test_rollback_fails_after_max_attempts() -> None:
         now += MAX_BACKOFF_SECONDS
     assert machine.stage is DeploymentStage.FAILED
     assert_mentions(machine.reason, "asked", "s1", "no such image")
-    assert machine.roll_back("asked again", RollbackCause.MANUAL), "a person may try again"
-    assert step(machine, make_replicas(NEW), now) == [ReplaceReplica("s1", OLD)]
+    machine = roll_back_manually(machine, "asked again")
+    assert step(machine, make_replicas(NEW), now) == [ReplaceReplica("s1", OLD)], "a person may try again"
 
 
 def test_new_version_is_trusted_after_bake() -> None:
@@ -252,7 +252,7 @@ def test_waits_for_joining_old_replicas() -> None:
     machine = start_rollout(bake=0)
     newcomer = ObservedReplica("s3", OLD, is_up=False, is_member=False)
     assert step(machine, [*make_replicas(NEW, NEW), newcomer]) == []
-    assert machine.is_running
+    assert machine.is_rolling_forward
     assert step(machine, [*make_replicas(NEW, NEW), replace(newcomer, is_up=True, is_member=True)]) == [
         ReplaceReplica("s3", NEW)
     ]
@@ -267,10 +267,11 @@ def test_bake_restarts_when_canary_is_removed() -> None:
     assert step(machine, make_replicas(NEW, OLD), 20.0) == [ReplaceReplica("s2", NEW)]
 
 
-def test_cannot_roll_back_twice() -> None:
-    assert not RolloutStateMachine(make_deployment(OLD, NEW, DeploymentStage.ROLLED_BACK)).roll_back(
-        "asked", RollbackCause.MANUAL
-    )
+@pytest.mark.parametrize("ending", [DeploymentStage.DONE, DeploymentStage.ROLLED_BACK])
+def test_exit_does_not_reopen_a_finished_deployment(ending: DeploymentStage) -> None:
+    machine = RolloutStateMachine(make_deployment(OLD, NEW, ending))
+    machine.record_exit("s1", NEW, "killed")
+    assert (machine.stage, step(machine, make_replicas(NEW))) == (ending, [])
 
 
 @given(st.integers(20, 2000), st.integers(0, 100), st.integers(20, 2000))

@@ -13,8 +13,8 @@ from loadbalancer.fleet.deploy.rollout import (
     RolloutStateMachine,
 )
 from loadbalancer.fleet.model.failure_rates import RequestOutcomes
-from loadbalancer.fleet.state.desired import DeploymentStage, RollbackCause
-from tests.unit.fleet.deploy.records import make_deployment
+from loadbalancer.fleet.state.desired import DeploymentStage
+from tests.unit.fleet.deploy.records import make_deployment, roll_back_manually, save_progress
 
 NO_REQUESTS = RequestOutcomes()
 
@@ -72,7 +72,7 @@ class DeploymentMachine(RuleBasedStateMachine):
     def pick(self, data: st.DataObject, names: list[str]) -> ObservedReplica | None:
         return self.replicas[data.draw(st.sampled_from(sorted(names)))] if names else None
 
-    @precondition(lambda self: self.machine is None or not self.machine.is_running)
+    @precondition(lambda self: self.machine is None or not save_progress(self.machine).is_running)
     @rule(batch=st.integers(1, 3), canary=st.integers(1, 100), bake=st.sampled_from([0.0, 2.0]))
     def deploy(self, batch: int, canary: int, bake: float) -> None:
         old = self.get_default_version()
@@ -170,7 +170,8 @@ class DeploymentMachine(RuleBasedStateMachine):
     @rule()
     def roll_back(self) -> None:
         assert self.machine is not None
-        self.machine.roll_back("asked", RollbackCause.MANUAL)
+        if self.machine.stage is not DeploymentStage.ROLLED_BACK:
+            self.machine = roll_back_manually(self.machine)
         self.react()
 
     @precondition(lambda self: self.machine is not None)
@@ -178,8 +179,7 @@ class DeploymentMachine(RuleBasedStateMachine):
     def restart(self) -> None:
         """Kill the load balancer. The next one finds one instance of each replica, and the record."""
         assert self.machine is not None
-        progress = {"stage": self.machine.stage, "reason": self.machine.reason}
-        self.machine = RolloutStateMachine(self.machine.rollout.model_copy(update=progress))
+        self.machine = RolloutStateMachine(save_progress(self.machine))
         self.lost |= {name for name, seen in self.replicas.items() if not seen.is_member}
         self.replicas = {
             name: replace(seen, successor_version=None, is_draining=False, is_member=True)
@@ -212,7 +212,7 @@ class DeploymentMachine(RuleBasedStateMachine):
         if self.machine is None:
             return
         for _ in range(200):
-            if not self.machine.is_running:
+            if not save_progress(self.machine).is_running:
                 break
             for name, seen in list(self.replicas.items()):
                 self.replicas[name] = replace(
@@ -225,7 +225,7 @@ class DeploymentMachine(RuleBasedStateMachine):
                 )
             self.now += MAX_BACKOFF_SECONDS
             self.react()
-        assert not self.machine.is_running
+        assert not save_progress(self.machine).is_running
         if self.machine.stage is not DeploymentStage.FAILED:
             self.ends_in_one_version()
 
