@@ -22,8 +22,8 @@ export UV_SYSTEM_CERTS := true
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help run load quick test test-extended test-all long test-long coverage fuzz fuzz-compiled fuzz-speedups chaos soak
-.PHONY: compiled compile test-compiled wheels bench analysis check hooks format lock clean
+.PHONY: help run load quick test test-extended test-all long test-long coverage fuzz fuzz-compiled fuzz-speedups fuzz-history
+.PHONY: chaos soak compiled compile test-compiled wheels bench analysis check hooks format lock clean
 
 help: ## list all targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## /\t/' | expand -t 16
@@ -64,6 +64,9 @@ fuzz-compiled: $(VENV)/.installed-dev
 
 fuzz: $(VENV)/.installed-dev ## run the property-based tests with 25 times as many examples
 	FUZZ=$(or $(FUZZ),25) $(PYTEST) --timeout 3600 --show-capture=no $$(grep -rlE "^from (hypothesis|tests.fuzzing) " tests --include='test_*.py') $(ARGS)
+
+fuzz-history: $(VENV)/.installed-dev ## compare the version history with its model in 20,000 sequences (for 1,000: SEEDS="1 10")
+	$(BIN)/python -m tests.unit.control.history_fuzz run $(or $(SEEDS),1 200) build/fuzz-history
 
 fuzz-speedups: $(VENV)/.installed-dev ## fuzz the C extension for 30 minutes (needs clang; for one minute: ARGS=-max_total_time=60)
 	$(BIN)/python -m tests.speedups.fuzz -max_total_time=1800 $(ARGS)
