@@ -342,7 +342,7 @@ async def _run_standalone(node: BalancerProcessContext) -> AsyncIterator[_AdminH
     own = node.settings
     with claim_state(get_state_folder(), own.fleet, own.host, own.port, node.configuration.file) as location:
         await host.open()
-        control_plane = ControlPlane(node, make_backend)
+        control_plane = ControlPlane(node, make_backend, standby_demand=lambda _: RequestDemand())
         try:
             await control_plane.start()
             yield control_plane.admin, control_plane.prepare_stop
@@ -442,4 +442,4 @@ def _create_control_plane(
             shut_down=node.shutdown.fail,
         )
 
-    return ControlPlane(node, make_backend, ElectionRole.ACTIVE.value, standby_demand)
+    return ControlPlane(node, make_backend, ElectionRole.ACTIVE.value, standby_demand=standby_demand)

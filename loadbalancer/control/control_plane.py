@@ -41,8 +41,8 @@ from loadbalancer.telemetry.webhook import WebhookSender
 from loadbalancer.tls import manual_certificates
 from loadbalancer.tls.status import CertificateState
 from loadbalancer.util.clock_and_random import new_token, wall_time
-from loadbalancer.util.tasks import JobGroup, SupervisedTask, get_task_result
-from loadbalancer.util.time_slicing import run_in_steps, yield_if_needed
+from loadbalancer.util.tasks import JobGroup, get_task_result, run_supervised
+from loadbalancer.util.time_slicing import yield_if_needed
 
 log = structlog.get_logger("loadbalancer")
 
@@ -64,9 +64,8 @@ class ControlPlane:
     Args:
         node: The process-wide state, which outlives the leadership term.
         make_backend: Creates the backend that runs a service's replicas.
+        standby_demand: Returns the counts of the requests that standbys send to the named service.
         role: The role that `/lb/health` reports, or "" if there is no leader election.
-        standby_demand: Returns the counts of the requests that standbys send to the named service. This
-            argument is None if there is no leader election.
     """
 
     def __init__(
@@ -74,7 +73,8 @@ class ControlPlane:
         node: BalancerProcessContext,
         make_backend: Callable[[ServiceSettings], Backend],
         role: str = "",
-        standby_demand: Callable[[str], RequestDemand] | None = None,
+        *,
+        standby_demand: Callable[[str], RequestDemand],
     ) -> None:
         settings, registry = node.settings, node.registry
         self._node = node
@@ -175,11 +175,7 @@ class ControlPlane:
                 startup_config is not None
                 and (await to_loaded_config(startup_config)).services == loaded.services
             )
-            await self._manager.update(
-                lambda desired: (desired.merge_config(loaded) if is_config_file else desired).with_services(
-                    loaded.services
-                )
-            )
+            await self._manager.update(loaded.services, loaded if is_config_file else self._desired.given)
             self._users_errors = []
         failures = [*await self._wait_until_applied(force=force), *unusable]
         deployments = {
@@ -195,32 +191,26 @@ class ControlPlane:
         A configuration that comes from a standby is ignored unless it was read later than the last merged
         one.
         """
-
-        def merge(desired: DesiredServices) -> DesiredServices:
-            return desired.merge_config(loaded) if loaded else desired
-
         async with self._apply_lock:
             desired, is_local = self._desired, loaded is self._node.loaded_config
             if loaded and not is_local and loaded.read_at <= desired.given.read_at:
                 return
-            services = (await self._reload_users(merge(desired), loaded)).wanted
+            merged = await self._merge(desired, loaded)
             is_new_config = loaded is not None and (is_local or loaded.services != desired.given.services)
-            if has_changes := is_new_config or services != desired.wanted:
-                changes = self._describe_changes(services)
+            if has_changes := is_new_config or merged.wanted != desired.wanted:
+                changes = self._describe_changes(merged.wanted, {})
                 log.info("configuration applied", code=LogCode.CONFIG_APPLIED, changes=changes)
-            await self._manager.update(lambda desired: merge(desired).with_services(services))
+            await self._manager.update(merged.wanted, merged.given)
         if has_changes:
             await self._wait_until_applied()
 
-    async def _reload_users(
-        self, desired: DesiredServices, just_read: LoadedConfig | None
-    ) -> DesiredServices:
-        errors: list[str] = []
-        desired = await run_in_steps(reload_users(desired, just_read, errors))
-        self._users_errors = errors
-        for error in errors:
+    async def _merge(self, desired: DesiredServices, loaded: LoadedConfig | None) -> DesiredServices:
+        """Return `desired` with the changes in the configuration and in the htpasswd files."""
+        merged = desired.merge_config(loaded) if loaded else desired
+        merged, self._users_errors = await reload_users(merged, loaded)
+        for error in self._users_errors:
             log_config_failure(error, ConfigFailureCause.INVALID_USERS_FILE)
-        return desired
+        return merged
 
     def start_users_reload(self) -> bool:
         """Start reloading the htpasswd files in the background. Return False if there are none."""
@@ -233,10 +223,10 @@ class ControlPlane:
         self._commands.start(self._reload(loaded), "configuration change")
 
     def _describe_changes(
-        self, services: Sequence[ServiceEntry], forced: Mapping[str, list[str]] | None = None
+        self, services: Sequence[ServiceEntry], forced: Mapping[str, list[str]]
     ) -> list[str]:
         unapplied = {
-            name: [*controller.unapplied_options, *(forced or {}).get(name, ())]
+            name: [*controller.unapplied_options, *forced.get(name, ())]
             for name, controller in self._manager.controllers.items()
         }
         return self._desired.describe_changes(services, unapplied)
@@ -273,11 +263,11 @@ class ControlPlane:
         if desired is None and loaded is None:
             raise BackendError(node.config_error, code=ErrorCode.INVALID_OPTION)
         desired = desired or DesiredServices()
-        # A standby whose configuration predates the last change must not revert that change.
-        if loaded and (not node.has_started or (node.config_json and loaded.read_at > desired.given.read_at)):
+        # A standby's configuration and htpasswd files may predate the last change, and must not revert it.
+        if not node.has_started:
+            desired = await self._merge(desired, loaded)
+        elif loaded and node.config_json and loaded.read_at > desired.given.read_at:
             desired = desired.merge_config(loaded)
-        if not node.has_started:  # A standby's copy of a file may be older than the applied one.
-            desired = await self._reload_users(desired, loaded)
         if loaded and (
             changes := DesiredServices(services=desired.wanted).describe_changes(loaded.services, {})
         ):
@@ -336,20 +326,10 @@ class ControlPlane:
         node = self._node
         node.shutdown.on_force = self._force_shutdown
         if (webhook := self._webhook) is not None:
-            sender = SupervisedTask(webhook.run, "webhook")
-            sender.start()
-            self._stack.push_async_callback(sender.stop)
+            await self._stack.enter_async_context(run_supervised(webhook.run, "webhook"))
             self._stack.push_async_callback(webhook.flush, WEBHOOK_FLUSH_SECONDS)
         self._stack.enter_context(node.certificates.subscribe(self._publish_certificate_event))
-        sampling = SupervisedTask(
-            lambda: run_samplers(
-                lambda: [controller.sampler for controller in self._manager.controllers.values()],
-                node.registry.metrics.counters,
-            ),
-            "recorder",
-        )
-        sampling.start()
-        self._stack.push_async_callback(sampling.stop)
+        await self._stack.enter_async_context(run_supervised(self._sample_traffic, "recorder"))
         self._stack.push_async_callback(self._state_backend.close)
         await node.shutdown.run_with_grace(
             self._run_to_completion(self._resume(serving)), node.settings.stop_timeout
@@ -382,9 +362,14 @@ class ControlPlane:
         finally:
             await self._stack.aclose()
 
-    def _create_controller(self, entry: ServiceEntry) -> ServiceController:
+    async def _sample_traffic(self) -> None:
+        controllers, counters = self._manager.controllers.values(), self._node.registry.metrics.counters
+        await run_samplers(lambda: [controller.sampler for controller in controllers], counters)
+
+    def _create_controller(self, entry: ServiceEntry, startup: StartupContext | None) -> ServiceController:
         controller = ServiceController(
             entry,
+            startup,
             self._node,
             self._make_backend,
             self._standby_demand,

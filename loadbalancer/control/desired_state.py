@@ -67,7 +67,8 @@ class ServiceEntry(BaseModel):
 
     def has_routes_of(self, other: "ServiceEntry") -> bool:
         """Return whether this entry has all routes of `other`, and the same `strip_path`."""
-        return self.strip_path == other.strip_path and {*other.routes} <= {*self.routes}
+        is_same = (self.hosts, self.paths, self.without) == (other.hosts, other.paths, other.without)
+        return self.strip_path == other.strip_path and (is_same or {*other.routes} <= {*self.routes})
 
     @property
     def access(self) -> dict[str, Any]:
@@ -90,9 +91,9 @@ class ServiceEntry(BaseModel):
             return self
         return self.model_copy(update={"options": options, "gates": overrides})
 
-    def build_settings(self, global_settings: GlobalOptions) -> Settings:
-        """Return the service's settings, built from its stored options and the global options. Stored options
-        that this release does not know are ignored.
+    def build_service(self, global_settings: GlobalOptions) -> ServiceSettings:
+        """Return the service with its routes, its stored options and the global options. Stored options that
+        this release does not know are ignored.
 
         Raises:
             BackendError: Another release stored a value that this release rejects.
@@ -107,13 +108,9 @@ class ServiceEntry(BaseModel):
                 f"cannot read the saved state ({option} of {self.name}); to reset it, run: serve --fresh",
                 code=ErrorCode.STATE_CORRUPTED,
             ) from None
-        return ServiceSettings(self.name, settings).with_global_settings(global_settings).settings
-
-    def build_service(self, settings: Settings) -> ServiceSettings:
-        """Return a `ServiceSettings` with the given settings and this entry's name and routes."""
         return ServiceSettings(
             self.name, settings, self.hosts, self.paths, self.strip_path, excluded_routes=self.without
-        )
+        ).with_global_settings(global_settings)
 
     def diff(self, other: "ServiceEntry") -> list[str]:
         """Return the configuration file keys of the routes and options in which `other` differs from this
@@ -186,13 +183,13 @@ class DesiredServices(StoredState):
     services: tuple[ServiceEntry, ...] = ()
     retired: tuple[str, ...] = ()
 
-    def with_services(self, services: Sequence[ServiceEntry]) -> Self:
-        """Return a copy of this state with `wanted` set to `services`. None of these services counts as
-        retired any longer.
+    def with_services(self, services: Sequence[ServiceEntry], given: LoadedConfig) -> Self:
+        """Return a copy of this state that wants `services`, with `given` as the last merged configuration.
+        None of these services counts as retired any longer.
         """
         names = index_by_name(services)
         retired = tuple(name for name in self.retired if name not in names)
-        return self.model_copy(update={"wanted": tuple(services), "retired": retired})
+        return self.model_copy(update={"given": given, "wanted": tuple(services), "retired": retired})
 
     def merge_config(self, loaded: LoadedConfig) -> Self:
         """Return a copy of this state that includes the differences between the previously merged
@@ -216,7 +213,7 @@ class DesiredServices(StoredState):
                     desired[name] = entry
             if desired and not find_route_conflict(desired.values()):
                 services = tuple(desired.values())
-        return self.with_services(services).model_copy(update={"given": loaded})
+        return self.with_services(services, loaded)
 
     def without_services(self, keep_versions: Mapping[str, bool]) -> Self:
         """Return a copy of this state without the services whose replicas have just been removed. A service

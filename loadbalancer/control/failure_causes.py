@@ -26,7 +26,7 @@ class ConfigFailureCause(StrEnum):
     NO_HEALTHY_REPLICA = "no_healthy_replica"
 
 
-def log_config_failure(reason: str, cause: ConfigFailureCause | None, **fields: str) -> None:
+def log_config_failure(reason: str, cause: ConfigFailureCause, **fields: str) -> None:
     log.error(
         "configuration not applied",
         code=LogCode.CONFIG_APPLY_FAILED,

@@ -2,36 +2,33 @@
 `apply`.
 """
 
-from collections.abc import Generator
 from pathlib import Path
 
 from loadbalancer.config.htpasswd import LOCKED_ENTRY, parse_htpasswd
 from loadbalancer.config.services import FileSource
 from loadbalancer.config.text_file import decode_text, detect_encoding
 from loadbalancer.control.desired_state import DesiredServices, LoadedConfig
+from loadbalancer.util.time_slicing import yield_if_needed
 
 
-def reload_users(
-    desired: DesiredServices, just_read: LoadedConfig | None, errors: list[str]
-) -> Generator[None, None, DesiredServices]:
-    """Reread each service's htpasswd file, and return the desired state with the updated basic auth users.
-
-    This is a generator that yields after each service, so that the caller can let other tasks run.
+async def reload_users(
+    desired: DesiredServices, just_read: LoadedConfig | None
+) -> tuple[DesiredServices, list[str]]:
+    """Reread each service's htpasswd file. Return the desired state with the updated basic auth users, and a
+    message for each file that has errors. A service keeps its users only if its file cannot be read at all.
 
     Args:
         just_read: A configuration that has just been loaded, or None. Its htpasswd files are skipped, because
             `desired` already has their contents. They may also be files on a standby's machine.
-        errors: Receives a message for each file that has errors. A service keeps its current users only if
-            its file cannot be read at all.
     """
     current = (
         {service.name: service.files.get("basic_auth") for service in just_read.services} if just_read else {}
     )
-    services = []
+    services, errors = [], []
     for entry in desired.wanted:
         reloaded, source = entry, entry.files.get("basic_auth")
         if source is not None and source != current.get(entry.name):
-            yield
+            await yield_if_needed()
             try:
                 users, problems = _read_valid_users(source)
             except OSError as error:
@@ -47,7 +44,7 @@ def reload_users(
                     )
                 reloaded = entry.model_copy(update={"options": entry.options | {"basic_auth": users}})
         services.append(reloaded)
-    return desired.model_copy(update={"wanted": tuple(services)})
+    return desired.model_copy(update={"wanted": tuple(services)}), errors
 
 
 def _read_valid_users(source: FileSource) -> tuple[list[str], list[str]]:

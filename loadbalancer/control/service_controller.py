@@ -6,7 +6,6 @@ import random
 from collections.abc import Callable, Collection, Mapping
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
-from typing import Any
 
 import structlog
 
@@ -17,7 +16,7 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
 from loadbalancer.config.settings import Settings
 from loadbalancer.control.desired_state import ServiceEntry
-from loadbalancer.control.failure_causes import ConfigFailureCause
+from loadbalancer.control.failure_causes import ConfigFailureCause, log_config_failure
 from loadbalancer.control.interim_access_controls import replace_access, select_access
 from loadbalancer.control.process_context import BalancerProcessContext
 from loadbalancer.control.route_cutover import ServiceProgress
@@ -77,29 +76,29 @@ class ServiceController:
 
     Args:
         entry: The service, with the options that were last active.
+        startup: None unless the service already existed when this load balancer became the leader.
         node: The process-wide state, which outlives the leadership term.
         make_backend: Creates the backend that runs the replicas.
-        standby_demand: Returns the counts of the requests that standbys send to the named service. This
-            argument is None if there is no leader election.
+        standby_demand: Returns the counts of the requests that standbys send to the named service.
     """
 
     def __init__(
         self,
         entry: ServiceEntry,
+        startup: StartupContext | None,
         node: BalancerProcessContext,
         make_backend: Callable[[ServiceSettings], Backend],
-        standby_demand: Callable[[str], RequestDemand] | None,
+        standby_demand: Callable[[str], RequestDemand],
         list_neighbors: Callable[[], Mapping[str, ServiceSpec]],
     ) -> None:
-        settings, rng = _resolve_settings(entry, node.settings), node.rng
-        self.service = service = entry.build_service(settings)
-        """The active options and routes."""
-        self.options = entry.options
-        """The options that the fleet last accepted. `compute_cutover` copies them into the desired state."""
-        self._access = select_access(entry.options)
-        """The access controls that `service` enforces. They can change earlier or later than the other
-        options; see `route_cutover`.
-        """
+        self.active = entry
+        """The entry whose routes and access controls the proxy enforces."""
+        self.target: ServiceEntry | None = None
+        """The entry that the service should reach, or None if the configuration no longer has the service."""
+        self._accepted = entry
+        """The entry whose options the fleet last accepted. `compute_cutover` makes these options active."""
+        self._startup, self._node = startup, node
+        service = _resolve_service(entry, node.settings)
         self._registered = node.registry.get_or_create(service)
         metrics = self._registered.metrics
         self._backend = backend = make_backend(service)
@@ -110,14 +109,11 @@ class ServiceController:
         self._retry_at = math.inf
         """The event loop time of the next automatic retry, or infinity if none is scheduled."""
         self._backoff = backoff_delays(INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
-        self.startup: StartupContext | None = None
-        """The arguments for opening the fleet if the service already existed when this load balancer became
-        the leader, otherwise None.
-        """
-        self._awaits_deploy = False
-        """Whether the last `apply` failed to roll out the configured version. If a later `deploy` rolls it
-        out, `apply` is retried.
-        """
+        self._logged_error = ""
+        self._is_new = startup is None
+        """Whether a configuration change added this service, and it has not served yet."""
+        self._awaited_spec: ServiceSpec | None = None
+        """The spec that the last `apply` failed to roll out. Once `deploy` supplies it, `apply` reruns."""
         self._rollout_id = 0
         """The ID of the deployment that rolls out the current options, or 0 if there is none."""
         self._token = FleetToken()
@@ -126,32 +122,49 @@ class ServiceController:
         """The URL path and the timeout with which the running `MemberListAnnouncer` sends the member list to
         replicas.
         """
-        self._rng, self._global_settings = rng, node.settings
         self.events = EventStream()
         """The lifecycle events of the replicas."""
-        self._prober = MultiProtocolProber(_build_health_check(settings))
+        self._prober = MultiProtocolProber(_build_health_check(service.settings))
         self.fleet = Fleet(
             backend,
             self._prober,
             EventRecorder(self.events, metrics),
-            build_fleet_options(settings, rng),
-            rng=rng,
+            build_fleet_options(service.settings, node.rng),
+            rng=node.rng,
             demand=lambda: _add_demands(
-                standby_demand(entry.name) if standby_demand else RequestDemand(),
-                RequestDemand(metrics.in_flight, metrics.response_count),
+                standby_demand(entry.name), RequestDemand(metrics.in_flight, metrics.response_count)
             ),
             name="" if service.name == DEFAULT_SERVICE else service.name,
             wait_for_pause_ack=node.registry.wait_for_pause_ack,
             static_cache=node.static_cache,
             list_neighbors=list_neighbors,
         )
-        self._has_served = False
         self.fleet.publisher.on_change.append(self._on_snapshot)
         self.fleet.replica_set.on_change.append(self._on_replica_change)
         metrics.attach_fleet(self.fleet)
         self.sampler = TrafficSampler(self.fleet, metrics)
 
     # Observed state
+
+    @property
+    def service(self) -> ServiceSettings:
+        """The options and routes with which the proxy serves the service."""
+        return self._registered.service
+
+    @property
+    def awaits_route(self) -> bool:
+        """Whether the service still lacks some of its configured routes."""
+        return self.target is not None and not self.active.has_routes_of(self.target)
+
+    @property
+    def is_leaving(self) -> bool:
+        """Whether the service is to be removed: it has left the configuration, and has no routes left."""
+        return self.target is None and not self.active.routes
+
+    @property
+    def has_inactive_options(self) -> bool:
+        """Whether the fleet has accepted options that the desired state does not record as active yet."""
+        return self._accepted.options != self.active.options
 
     @property
     def is_open(self) -> bool:
@@ -178,7 +191,7 @@ class ServiceController:
         if not self.has_version:
             return None
         is_deployed = not self.fleet.deployer.pending_options and not self._is_rolled_back
-        return ServiceProgress(self.options, is_deployed, self._is_serving)
+        return ServiceProgress(self._accepted.options, is_deployed, self._is_serving)
 
     @property
     def is_deploying_options(self) -> bool:
@@ -202,42 +215,48 @@ class ServiceController:
             return ["comes"]
         return [] if self.fleet.deployer.is_running else self.fleet.deployer.pending_options
 
-    def is_settled(self, entry: ServiceEntry) -> bool:
-        """Return whether the service has nothing left to do for `entry`: the entry's options are applied, no
-        step needs a retry, and a newly added service has begun to serve.
+    @property
+    def is_settled(self) -> bool:
+        """Whether the service has nothing left to do for its target: it has the target's options and routes,
+        no step needs a retry, and a newly added service has begun to serve.
         """
         needs_retry = self.failure or self.unapplied_options or self.fleet.deployer.has_undeployed_options
-        return self.options == entry.options and not (needs_retry or self._is_new)
+        has_options = self.target is None or self._accepted.options == self.target.options
+        return has_options and not (needs_retry or self._is_awaited)
 
-    def is_pending(self, *, awaits_route: bool) -> bool:
-        """Return whether a configuration change must keep waiting for this service.
-
-        A change waits for a service that is new or that lacks some of its routes (`awaits_route`). The wait
-        ends when the service serves with its new options or fails.
+    @property
+    def is_pending(self) -> bool:
+        """Whether a configuration change must keep waiting until this service serves with its new options, or
+        fails.
         """
-        if not self.is_open or not (awaits_route or self._is_new):
+        if not self.is_open or not self._is_awaited or self.diagnose():
             return False
-        cause, _ = self.diagnose(awaits_route=awaits_route)
-        return cause is None and (not self._is_serving or self.is_deploying_options)
+        return not self._is_serving or self.is_deploying_options
 
-    def diagnose(self, *, awaits_route: bool) -> tuple[ConfigFailureCause | None, str]:
-        """Return why the service could not apply its configuration, as (cause, message), or `(None, "")` if
-        nothing has failed.
+    @property
+    def is_due(self) -> bool:
+        """Whether the service manager should now retry a failed step, or remove the service."""
+        if self._awaited_spec is not None and self._is_applied(self._awaited_spec):
+            return True
+        if self._retry_at == math.inf:
+            return self.is_leaving
+        return asyncio.get_running_loop().time() >= self._retry_at
 
-        Args:
-            awaits_route: Whether the service still lacks some of its configured routes.
+    def diagnose(self) -> tuple[ConfigFailureCause, str] | None:
+        """Return why the service could not apply its configuration, as (cause, message), or None if nothing
+        has failed.
         """
         if self.failure is not None:
-            has_new_access = self.has_version and self._access != select_access(self.options)
+            has_new_access = self.has_version and self.active.access != select_access(self._accepted.options)
             note = "; the new access controls are active nevertheless" if has_new_access else ""
             return ConfigFailureCause.SERVICE_FAILED, f"{self.failure}{note}"
         if not self.is_open or self.is_deploying_options:
-            return None, ""
+            return None
         unapplied = self.unapplied_options if self.has_version or not self.fleet.deployer.is_running else []
-        if unapplied or (awaits_route and self._is_rolled_back):
+        if unapplied or (self.awaits_route and self._is_rolled_back):
             record = self.fleet.store.desired.find_deployment(lambda record: record.is_config)
             last = self.fleet.deployer.describe(record)
-            if awaits_route:
+            if self.awaits_route:
                 message = f"keeps its old route, because its new version is {last.state}: {last.reason}"
                 return ConfigFailureCause.ADDRESS_KEPT, message
             return (
@@ -246,7 +265,7 @@ class ServiceController:
                 f"applied: {last.reason}",
             )
         replica_set = self.fleet.replica_set
-        if (awaits_route or self._is_new) and not self._is_serving:
+        if self._is_awaited and not self._is_serving:
             have_all_failed = all(
                 replica.failure or replica.serving_instance for replica in replica_set.members()
             )
@@ -257,24 +276,22 @@ class ServiceController:
                     ConfigFailureCause.NO_HEALTHY_REPLICA,
                     replica_set.problem or "no replica is accepting requests",
                 )
-        return None, ""
+        return None
 
-    def is_due(self, *, is_leaving: bool) -> bool:
-        """Return whether the service manager should reconcile this service now, to retry a failed step or to
-        remove the service.
+    def log_new_failure(self) -> None:
+        """Log why the service could not apply its configuration, unless that was the last thing logged."""
+        cause, error = self.diagnose() or (None, "")
+        if cause is not None and error != self._logged_error:
+            log_config_failure(f"{self.active.name}: {error}", cause)
+        self._logged_error = error
 
-        Args:
-            is_leaving: Whether the service is marked for removal.
-        """
-        if self._awaits_deploy and self._is_spec_applied:
-            return True
-        if self._retry_at == math.inf:
-            return is_leaving
-        return asyncio.get_running_loop().time() >= self._retry_at
+    def _is_applied(self, spec: ServiceSpec) -> bool:
+        return self.has_version and self.fleet.store.desired.applied == spec
 
     @property
-    def _is_spec_applied(self) -> bool:
-        return self.has_version and self.fleet.store.desired.applied == self.fleet.configured_spec
+    def _is_awaited(self) -> bool:
+        """Whether a configuration change waits for this service, because it is new or lacks a route."""
+        return self._is_new or self.awaits_route
 
     @property
     def _is_serving(self) -> bool:
@@ -288,17 +305,12 @@ class ServiceController:
         return [worker for worker in workers if worker.is_member and worker.serving_instance is None]
 
     @property
-    def _is_new(self) -> bool:
-        """Whether a configuration change added this service, and it has not served yet."""
-        return self.startup is None and not self._has_served
-
-    @property
     def _is_rolled_back(self) -> bool:
         last = self.fleet.store.desired.latest
         return last is not None and last.id == self._rollout_id and last.reason is not None
 
     def _on_snapshot(self) -> None:
-        self._has_served |= self.has_version and self._is_serving
+        self._is_new = self._is_new and not (self.has_version and self._is_serving)
 
     def _on_replica_change(self) -> None:
         if self._is_new and self.fleet.replica_set.workers:  # Workers publish no snapshot.
@@ -306,36 +318,37 @@ class ServiceController:
 
     # Reconciliation steps
 
-    async def apply(self, entry: ServiceEntry, *, force: bool = False) -> None:
-        """Start the service with the options of `entry`, or switch the running service to those options.
+    async def apply(self, *, force: bool = False) -> None:
+        """Start the service with the options of its target, or switch the running service to those options. A
+        service without a target keeps its active options.
 
         If that fails, the old options stay in effect, and the error is stored in `failure` instead of being
         raised.
         """
-        fleet, deployer = self.fleet, self.fleet.deployer
-        settings = _resolve_settings(entry, self._global_settings)
-        options, previous_id = build_fleet_options(settings, self._rng), deployer.describe().id
+        entry, deployer = self.target or self.active, self.fleet.deployer
+        settings = _resolve_service(entry, self._node.settings).settings
+        options, previous_id = build_fleet_options(settings, self._node.rng), deployer.describe().id
         await self._configure_components(settings)
-        self._awaits_deploy = False
+        self._awaited_spec = None
         try:
             if self.is_open:
-                await fleet.configure(options, force=force)
+                await self.fleet.configure(options, force=force)
             else:
                 await self._open(options)
                 previous_id = deployer.describe().id
         except LoadBalancerError as error:
-            self._awaits_deploy = self.is_open and not self._is_spec_applied
+            if self.is_open and not self._is_applied(options.service):
+                self._awaited_spec = options.service
             if self.has_version or not self.is_open:
-                await self._configure_components(self._build_settings(self.options))
+                await self._configure_components(
+                    _resolve_service(self._accepted, self._node.settings).settings
+                )
             # No user is present to retry a failed startup. A failed migration during `apply` is left to the
             # user.
-            is_unattended = self.startup is not None and not self.has_version
+            is_unattended = self._startup is not None and not self.has_version
             self.record_result(error, should_retry=is_unattended or isinstance(error, EngineUnavailableError))
             return
-        self.options = entry.options
-        if self._access != select_access(self.options):
-            settings = self._build_settings(replace_access(self.options, self._access))
-        self.service = replace(self.service, settings=settings)
+        self._accepted = entry
         latest = deployer.describe()
         is_continued = self.is_deploying_options and latest.cause != RollbackCause.MANUAL
         self._rollout_id = latest.id if latest.id != previous_id or is_continued else 0
@@ -350,19 +363,6 @@ class ServiceController:
             self._backoff = backoff_delays(INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
         elif should_retry:
             self._retry_at = asyncio.get_running_loop().time() + next(self._backoff)
-
-    def update_routing(self, entry: ServiceEntry) -> ServiceSettings:
-        """Switch to the routes and access controls of `entry`, and return the updated service settings. All
-        other options stay unchanged.
-        """
-        settings = self.service.settings
-        if entry.access != self._access:
-            settings = self._build_settings(replace_access(self.options, entry.access))
-        self.service, self._access = entry.build_service(settings), entry.access
-        return self.service
-
-    def _build_settings(self, options: dict[str, Any]) -> Settings:
-        return _resolve_settings(ServiceEntry(name=self.service.name, options=options), self._global_settings)
 
     def attach_publisher(self) -> None:
         """Make the proxy use this fleet's routing snapshots for the service's requests."""
@@ -381,11 +381,11 @@ class ServiceController:
             await self.close()
 
     async def _open(self, options: FleetOptions) -> None:
-        startup = self.startup or StartupContext()
+        startup = self._startup or StartupContext()
         # A load balancer must not start if none of its services can, so the first attempt does not wait.
         # Nor does a failure that may be transient, because nobody is present to try again.
         is_lasting = self.failure is not None and self.failure.code not in _POSSIBLY_TRANSIENT_CODES
-        may_wait = self.startup is None or is_lasting
+        may_wait = self._startup is None or is_lasting
         if failure := await self.fleet.open(
             startup.serving, options, fresh=startup.is_fresh, may_wait=may_wait
         ):
@@ -428,12 +428,20 @@ class ServiceController:
             # Starting at the time in ms keeps versions increasing across restarts, because a change takes
             # longer than 1 ms.
             announcer = MemberListAnnouncer(
-                client.send, replica_set.list_peers, int(wall_time() * 1000), self._rng
+                client.send, replica_set.list_peers, int(wall_time() * 1000), self._node.rng
             )
             replica_set.on_change.append(announcer.notify_changed)
             announcer.start()
             self._announcer_stack.callback(replica_set.on_change.remove, announcer.notify_changed)
             self._announcer_stack.push_async_callback(announcer.close)
+
+
+def build_active_service(entry: ServiceEntry, global_settings: GlobalOptions) -> ServiceSettings:
+    """Return what the proxy needs to serve `entry`: its routes, and its options with the access controls that
+    are in effect.
+    """
+    enforced = entry.with_options(replace_access(entry.options, entry.access), entry.access)
+    return _resolve_service(enforced, global_settings)
 
 
 def build_fleet_options(settings: Settings, rng: random.Random) -> FleetOptions:
@@ -453,14 +461,14 @@ def build_fleet_options(settings: Settings, rng: random.Random) -> FleetOptions:
     )
 
 
-def _resolve_settings(entry: ServiceEntry, global_settings: GlobalOptions) -> Settings:
+def _resolve_service(entry: ServiceEntry, global_settings: GlobalOptions) -> ServiceSettings:
     """Build a service's settings, falling back to the default ring if the stored one fails to load.
 
     The desired state stores a custom ring's source code, but not the modules that it imports.
     """
-    settings = entry.build_settings(global_settings)
+    service = entry.build_service(global_settings)
     try:
-        preset_of(settings.ring)
+        preset_of(service.settings.ring)
     except ValueError as error:
         hint = "the default ring is used instead; fix the file and apply it again"
         log.error(
@@ -470,8 +478,8 @@ def _resolve_settings(entry: ServiceEntry, global_settings: GlobalOptions) -> Se
             reason=str(error),
             remedy=hint,
         )
-        return settings.model_copy(update={"ring": "default"})
-    return settings
+        return replace(service, settings=service.settings.model_copy(update={"ring": "default"}))
+    return service
 
 
 def _add_demands(first: RequestDemand, second: RequestDemand) -> RequestDemand:

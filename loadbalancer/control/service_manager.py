@@ -7,7 +7,7 @@ completes it.
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import AbstractContextManager, suppress
 from typing import Any
 
@@ -15,11 +15,10 @@ import structlog
 
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
-from loadbalancer.control.desired_state import DesiredServices, ServiceEntry, index_by_name
-from loadbalancer.control.failure_causes import log_config_failure
+from loadbalancer.control.desired_state import DesiredServices, LoadedConfig, ServiceEntry, index_by_name
 from loadbalancer.control.process_context import BalancerProcessContext
 from loadbalancer.control.route_cutover import compute_cutover
-from loadbalancer.control.service_controller import ServiceController, StartupContext
+from loadbalancer.control.service_controller import ServiceController, StartupContext, build_active_service
 from loadbalancer.errors import BackendError, EngineUnavailableError, NotLeaderError
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.lock import FifoReadWriteLock
@@ -59,23 +58,13 @@ class ServiceManager:
         self,
         node: BalancerProcessContext,
         backend: Backend,
-        create_controller: Callable[[ServiceEntry], ServiceController],
+        create_controller: Callable[[ServiceEntry, StartupContext | None], ServiceController],
     ) -> None:
         self._node = node
         self._create_controller = create_controller
         self.controllers: dict[str, ServiceController] = {}
         """The controller of each existing service, in the order of the desired state."""
         self.store = StateStore(DesiredServices(), backend, FifoReadWriteLock(), self._apply_state)
-        self._active: dict[str, ServiceEntry] = {}
-        self._desired: dict[str, ServiceEntry] = {}
-        """The store's `wanted` services by name, just as `_active` has its `services` by name. Both are
-        updated only after the new routes are published, so that a service is never removed while the proxy
-        still routes to it.
-        """
-        self._published: list[ServiceSettings] = []
-        """The services that were last published to the registry."""
-        self._awaiting_route: set[str] = set()
-        """The names of the services that do not own all their desired routes yet."""
         self._removed: dict[str, bool] = {}
         """Maps each service that the next state update will drop to whether its versions remain stored."""
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
@@ -83,16 +72,16 @@ class ServiceManager:
         self._jobs = JobGroup(BackendError)
         self._loop_task = SupervisedTask(self._run, "services")
         self._changed = asyncio.Event()
-        self._has_started = False
-        self._logged_errors: dict[str, str] = {}
+        self._startup: StartupContext | None = None
+        """The argument of `start` until the start is complete, and None afterwards."""
 
     @property
     def errors(self) -> list[str]:
         """An error message for each service that cannot reach its desired state."""
         return [
-            ServiceConfigProblem.of(name, error)
+            ServiceConfigProblem.of(name, failure[1])
             for name, controller in self.controllers.items()
-            if (error := controller.diagnose(awaits_route=name in self._awaiting_route)[1])
+            if (failure := controller.diagnose())
         ]
 
     @property
@@ -103,8 +92,12 @@ class ServiceManager:
         `deploy` in the meantime is meant for that service, which may be waiting for exactly that.
         """
         name = self._node.registry.primary.service.name
-        if name == DEFAULT_SERVICE and name not in self._desired and self.controllers[name].runs_sample:
-            return next(iter(self._desired), name)
+        if (
+            name == DEFAULT_SERVICE
+            and not self.controllers[name].target
+            and self.controllers[name].runs_sample
+        ):
+            return next((other for other, controller in self.controllers.items() if controller.target), name)
         return name
 
     def list_neighbors(self, service: str) -> dict[str, ServiceSpec]:
@@ -112,7 +105,7 @@ class ServiceManager:
         return {
             controller.fleet.name: controller.fleet.deployer.version.spec
             for name, controller in self.controllers.items()
-            if name != service and not self._is_leaving(name)
+            if name != service and not controller.is_leaving
         }
 
     async def start(self, state: DesiredServices, startup: StartupContext) -> None:
@@ -121,67 +114,57 @@ class ServiceManager:
         Raises:
             BackendError: No service can start, or the Docker Engine is unreachable.
         """
+        self._startup, is_stopping = startup, self._node.shutdown.requested.is_set
         await self.store.update(lambda _: self._compute_cutover(state))
-        names = [name for name in self.controllers if not self._is_leaving(name)]
-        for name in names:
-            self.controllers[name].startup = startup
-        pending = {*await self._start_for_each(names, self._reconcile_service)}
+        starting = {name: other for name, other in self.controllers.items() if not other.is_leaving}
+        pending = {*await self._start_for_each(starting, self._reconcile_service)}
         while pending:
             done, pending = await asyncio.wait(pending, timeout=STARTUP_WAIT_SECONDS)
             for task in done:
                 get_task_result(task)
-            if (
-                any(self.controllers[name].is_open for name in names)
-                and not self._node.shutdown.requested.is_set()
-            ):
+            if any(controller.is_open for controller in starting.values()) and not is_stopping():
                 break
-        if self._node.shutdown.requested.is_set():
+        if is_stopping():
             return
-        failed = {
-            name: self.controllers[name].failure for name in names if not self.controllers[name].is_open
-        }
+        failed = {name: controller.failure for name, controller in starting.items() if not controller.is_open}
         for name, error in failed.items():
-            if len(failed) == len(names) or isinstance(error, EngineUnavailableError | NotLeaderError):
+            if len(failed) == len(starting) or isinstance(error, EngineUnavailableError | NotLeaderError):
                 raise BackendError(
                     str(error) if name == DEFAULT_SERVICE else f"service {name}: {error}",
                     code=error.code if error else None,
                 )
         await self._cut_over()
         await self.store.open()
-        self._has_started = True
+        self._startup = None
         for name, controller in self.controllers.items():
             if not self._locks[name].locked():  # A service that is still starting attaches its own.
                 controller.attach_publisher()
             await yield_if_needed()
         self._loop_task.start()
 
-    async def update(self, change: Callable[[DesiredServices], DesiredServices]) -> None:
-        """Update the desired state. Call `wait_until_applied` afterwards to reconcile the services."""
-        await self.store.update(lambda state: self._compute_cutover(change(state)))
+    async def update(self, services: Sequence[ServiceEntry], given: LoadedConfig) -> None:
+        """Store the wanted services (see `DesiredServices.with_services`). Call `wait_until_applied`
+        afterwards to reconcile them.
+        """
+        await self.store.update(lambda state: self._compute_cutover(state.with_services(services, given)))
 
     async def wait_until_applied(self, *, force: bool = False) -> None:
         """Reconcile the services, and return when each has reached its desired state or has failed."""
-        names = [
+        changing = [
             name
-            for name, entry in self._desired.items()
-            if force
-            or name in self._awaiting_route
-            or self._locks[name].locked()
-            or not self.controllers[name].is_settled(entry)
+            for name, controller in self.controllers.items()
+            if controller.target and (force or self._locks[name].locked() or not controller.is_settled)
         ]
-        await self._run_for_each(names, lambda name: self._reconcile_service(name, force=force))
+        await self._run_for_each(changing, lambda name: self._reconcile_service(name, force=force))
         while True:
-            pending = [
-                name
-                for name in self._desired
-                if self.controllers[name].is_pending(awaits_route=name in self._awaiting_route)
-                and name in names
-            ]
+            controllers = filter(None, map(self.controllers.get, changing))
+            is_pending = any(controller.target and controller.is_pending for controller in controllers)
             await self._cut_over()
-            if not pending:
+            if not is_pending:
                 break
             await asyncio.sleep(FAST_POLL_SECONDS)
-        await self._run_for_each([*filter(self._is_leaving, self.controllers)], self._reconcile_service)
+        leaving = [name for name, controller in self.controllers.items() if controller.is_leaving]
+        await self._run_for_each(leaving, self._reconcile_service)
         await self._log_errors()
 
     async def forget(self, name: str) -> None:
@@ -191,7 +174,7 @@ class ServiceManager:
         self.store.desired.check_retired(name)
         async with self._locks[name]:
             self.store.desired.check_retired(name)
-            await self._create_controller(ServiceEntry(name=name)).retire(forget=True)
+            await self._create_controller(ServiceEntry(name=name), None).retire(forget=True)
             await self.store.update(lambda state: state.without_services({name: False}))
         log.info("service forgotten", code=LogCode.SERVICE_PURGED, service=name)
 
@@ -210,19 +193,10 @@ class ServiceManager:
 
     # Reconciliation
 
-    def _is_leaving(self, name: str) -> bool:
-        """Return whether a service is marked for removal: it is no longer in the configuration, and it has no
-        routes left.
-        """
-        return name not in self._desired and not self._active[name].routes
-
     async def _log_errors(self) -> None:
-        for name, controller in [*self.controllers.items()]:
+        for controller in [*self.controllers.values()]:
             await yield_if_needed()
-            cause, error = controller.diagnose(awaits_route=name in self._awaiting_route)
-            if error and error != self._logged_errors.get(name):
-                log_config_failure(f"{name}: {error}", cause)
-            self._logged_errors[name] = error
+            controller.log_new_failure()
 
     async def _compute_cutover(self, state: DesiredServices) -> DesiredServices:
         return await run_in_steps(
@@ -233,34 +207,34 @@ class ServiceManager:
 
     async def _cut_over(self) -> None:
         state = self.store.desired
-        is_recorded = all(
-            controller.options == self._active[name].options for name, controller in self.controllers.items()
-        )
-        if not is_recorded or state.services != state.wanted or self.store.is_updating:
+        has_progress = any(controller.has_inactive_options for controller in self.controllers.values())
+        if has_progress or state.services != state.wanted or self.store.is_updating:
             await self.store.update(self._compute_cutover)
 
     async def _apply_state(self) -> None:
-        """React to a change of the desired state: create controllers for new services, and give the proxy the
-        active routes.
+        """React to a change of the desired state: create controllers for new services, give the proxy the
+        active routes, and then give the controllers their entries. Because of this order, a service is never
+        removed while the proxy still routes to it.
         """
         state, node = self.store.desired, self._node
-        active, desired = index_by_name(state.services), index_by_name(state.wanted)
         services = {DEFAULT_SERVICE: ServiceSettings(DEFAULT_SERVICE, node.settings, has_replicas=False)}
-        created, waiting = {}, set()
-        for name, entry in active.items():
+        created = {}
+        for entry in state.services:
             await yield_if_needed()
-            if name not in self.controllers:
-                created[name] = self._create_controller(entry)
-            services[name] = (created.get(name) or self.controllers[name]).update_routing(entry)
-            if name in desired and not entry.has_routes_of(desired[name]):
-                waiting.add(name)
-        if [*services.values()] != self._published:  # Avoid notifying workers and standbys needlessly.
+            if (controller := self.controllers.get(entry.name)) is None:
+                created[entry.name] = self._create_controller(entry, self._startup)
+            if controller is not None and controller.active == entry:
+                services[entry.name] = controller.service
+            else:
+                services[entry.name] = build_active_service(entry, node.settings)
+        published = [registered.service for registered in node.registry.services.values()]
+        if created or [*services.values()] != published:  # Avoid notifying workers and standbys needlessly.
             await node.registry.set_services_gradually(services.values())
-            self._published = [*services.values()]
-        controllers = {**self.controllers, **created}
+        controllers, targets = {**self.controllers, **created}, index_by_name(state.wanted)
         self.controllers.clear()
-        self.controllers.update((name, controllers[name]) for name in active)
-        self._active, self._desired, self._awaiting_route = active, desired, waiting
+        for entry in state.services:
+            controller = self.controllers[entry.name] = controllers[entry.name]
+            controller.active, controller.target = entry, targets.get(entry.name)
         self._changed.set()
 
     async def _run(self) -> None:
@@ -270,19 +244,13 @@ class ServiceManager:
         while True:
             self._changed.clear()
             await self._cut_over()
-            due = [
-                name
-                for name, controller in self.controllers.items()
-                if controller.is_due(is_leaving=self._is_leaving(name))
-            ]
+            due = [name for name, controller in self.controllers.items() if controller.is_due]
             await self._start_for_each(
                 [name for name in due if not self._locks[name].locked()], self._reconcile_service
             )
             await self._log_errors()
             await self.store.maintain()
-            has_pending = any(
-                self.controllers[name].is_pending(awaits_route=True) for name in self._awaiting_route
-            )
+            has_pending = any(other.awaits_route and other.is_pending for other in self.controllers.values())
             with suppress(TimeoutError):
                 async with asyncio.timeout(FAST_POLL_SECONDS if has_pending else SLOW_POLL_SECONDS):
                     await self._changed.wait()
@@ -291,17 +259,16 @@ class ServiceManager:
         """Apply a service's desired options, or remove the service if it is marked for removal."""
         shutdown = self._node.shutdown
         # A term that starts during shutdown must still adopt the containers in order to stop them.
-        must_adopt = not self._has_started and self._node.settings.effective_backend() != "process"
+        must_adopt = self._startup is not None and self._node.settings.effective_backend() != "process"
         async with self._locks[name]:
             if (controller := self.controllers.get(name)) is None or (
                 shutdown.requested.is_set() and not must_adopt
             ):
                 return
-            if not self._is_leaving(name):
-                applying = controller.apply(self._desired.get(name) or self._active[name], force=force)
+            if not controller.is_leaving:
                 # Cancelling a start may leak resources, so it gets a grace period to finish first.
-                await shutdown.run_with_grace(applying, self._node.settings.stop_timeout)
-                if self._has_started:
+                await shutdown.run_with_grace(controller.apply(force=force), self._node.settings.stop_timeout)
+                if self._startup is None:
                     controller.attach_publisher()
                 return
             error = None
@@ -312,9 +279,9 @@ class ServiceManager:
             except BackendError as failure:
                 error = failure
             if self.controllers.get(name) is controller:  # It is desired again, or its removal failed.
-                self.controllers[name] = self._create_controller(self._active[name])
-                self.controllers[name].update_routing(self._active[name])
-                self.controllers[name].record_result(error, should_retry=True)
+                successor = self.controllers[name] = self._create_controller(controller.active, None)
+                successor.target = controller.target
+                successor.record_result(error, should_retry=True)
 
     def _drop_removed(self, state: DesiredServices) -> DesiredServices:
         removed, self._removed = self._removed, {}

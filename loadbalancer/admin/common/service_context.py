@@ -19,10 +19,13 @@ class ManagedService(Protocol):
     protocol.
     """
 
-    service: ServiceSettings
     fleet: Fleet
     events: EventStream
     sampler: TrafficSampler
+
+    @property
+    def service(self) -> ServiceSettings:
+        """The active options and routes."""
 
 
 _current_service: ContextVar[ManagedService] = ContextVar("service")
