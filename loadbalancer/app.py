@@ -130,20 +130,21 @@ async def _run(configuration: Configuration, port: ListeningPort, shutdown: Shut
         BackendError: No replica can be started, or some replicas could not be stopped.
     """
     settings, rng = configuration.settings, new_rng()
-    node = BalancerProcessContext(configuration, settings, ServiceRegistry((), rng), shutdown, rng)
+    registry = ServiceRegistry((), rng)
     # Signals that arrived during startup are handled at the first await.
     async with AsyncExitStack() as stack:
         udp = stack.enter_context(_open_udp_port(settings, port))
         static_directory = get_state_folder() / "static" / f"{settings.fleet}-{settings.port}"
-        node.static_cache = stack.enter_context(closing(StaticCache(static_directory)))
+        cache = stack.enter_context(closing(StaticCache(static_directory)))
+        node = BalancerProcessContext(configuration, settings, registry, shutdown, rng, static_cache=cache)
         await node.open()
         stack.push_async_callback(node.close)
         certificates = node.certificates = await stack.enter_async_context(
-            open_certificate_manager(settings, lambda: node.registry.hosts)
+            open_certificate_manager(settings, lambda: registry.hosts)
         )
-        node.registry.metrics.registry.register(certificates)
+        registry.metrics.registry.register(certificates)
         if settings.uses_https:
-            shutdown.on_hangup = certificates.retry
+            stack.enter_context(shutdown.on_reload.subscribe(certificates.retry))
         await stack.enter_async_context(_serve_plain_port(settings))
         admin_listener = None
         if settings.admin_listen:
@@ -296,10 +297,10 @@ async def _build_frontend(
     On exit, stop the replicas and close these components.
     """
     settings = node.settings
-    async with open_request_recorder(settings) as recorder:
+    async with open_request_recorder(settings) as recorder, AsyncExitStack() as stack:
         node.registry.recorder = recorder
-        if recorder is not None:
-            node.shutdown.on_reopen = recorder.reopen
+        if recorder is not None:  # Even if only workers write, this handle would pin the rotated file.
+            stack.enter_context(node.shutdown.on_reopen.subscribe(recorder.reopen))
         run = _run_with_failover if settings.effective_backend() in _SHARED_BACKENDS else _run_standalone
         async with run(node) as (admin, on_stopping):
             yield Frontend(settings, node.registry, recorder, admin, on_stopping, certificate)
@@ -381,15 +382,13 @@ async def _run_with_failover(node: BalancerProcessContext) -> AsyncIterator[_Adm
         def new_term(fence: Fence) -> ControlPlane:
             return _create_control_plane(node, fence, leader_server.get_demand, in_container=in_container)
 
+        def offer_config(config_json: str) -> None:
+            node.on_reload.notify(LoadedConfig.model_validate_json(config_json))
+
         failover = FailoverManager(
             settings.fleet, leader_lock, election, new_term, leader_client, registry, local_admin
         )
-        leader_server: LeaderServer = LeaderServer(
-            key,
-            failover,
-            registry,
-            lambda config_json: node.on_config_loaded(LoadedConfig.model_validate_json(config_json)),
-        )
+        leader_server: LeaderServer = LeaderServer(key, failover, registry, offer_config)
         closed = asyncio.Event()
         server = create_internal_server(settings, leader_server, listener, closed.wait, "server for standbys")
         server.start()

@@ -9,7 +9,7 @@ import asyncio
 import socket
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager, closing, contextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -152,9 +152,9 @@ class Frontend:
         # Process replicas exit with the control plane, so its workers must exit too, without a handoff.
         handoff_socket = get_socket_name(port_lock) if self.settings.effective_backend() != "process" else ""
         context = WorkerContext(self.registry, self.settings, admin, handoff_socket, self.certificate)
-        async with supervise_workers(context, listeners) as supervisor:
+        async with supervise_workers(context, listeners) as supervisor, AsyncExitStack() as stack:
             if self.recorder is not None:
-                shutdown.on_reopen = _make_reopen_handler(self.recorder, supervisor)
+                stack.enter_context(shutdown.on_reopen.subscribe(supervisor.reopen))
             announcing = SupervisedTask(
                 lambda: _announce_ready(supervisor, port_lock, len(listeners)), "announcement"
             )
@@ -210,14 +210,6 @@ class Frontend:
         finally:
             # A client that does not read its response would block this; it is cut off when the loop closes.
             await server.stop(FORCE_CLOSE_SECONDS)
-
-
-def _make_reopen_handler(recorder: RequestRecorder, supervisor: WorkerSupervisor) -> Callable[[], None]:
-    def reopen() -> None:
-        recorder.reopen()  # This process never writes, but its handle would pin the rotated file.
-        supervisor.reopen()
-
-    return reopen
 
 
 async def _announce_ready(supervisor: WorkerSupervisor, port_lock: socket.socket, workers: int) -> None:

@@ -6,7 +6,7 @@ leadership.
 
 import asyncio
 from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, ExitStack, suppress
 from dataclasses import asdict
 from typing import Any, TypeVar
 
@@ -80,7 +80,7 @@ class ControlPlane:
         self._node = node
         self._make_backend = make_backend
         self._standby_demand = standby_demand
-        self._stack = AsyncExitStack()
+        self._stack, self._reload_subscription = AsyncExitStack(), ExitStack()
         self._apply_lock = asyncio.Lock()
         """Serializes configuration changes in order of arrival."""
         self._commands = JobGroup(LoadBalancerError)
@@ -212,15 +212,15 @@ class ControlPlane:
             log_config_failure(error, ConfigFailureCause.INVALID_USERS_FILE)
         return merged
 
-    def start_users_reload(self) -> bool:
-        """Start reloading the htpasswd files in the background. Return False if there are none."""
-        if has_files := any("basic_auth" in entry.files for entry in self._desired.wanted):
-            self._commands.start(self._reload(None), "users file reload")
-        return has_files
-
-    def on_config_loaded(self, loaded: LoadedConfig) -> None:
-        """Start applying a reloaded configuration in the background."""
-        self._commands.start(self._reload(loaded), "configuration change")
+    def _start_reload(self, loaded: LoadedConfig | None) -> bool:
+        """Run `_reload` in the background. Return False if there is nothing to reload."""
+        if has_work := loaded is not None or any(
+            "basic_auth" in entry.files for entry in self._desired.wanted
+        ):
+            self._commands.start(
+                self._reload(loaded), "configuration change" if loaded else "users file reload"
+            )
+        return has_work
 
     def _describe_changes(
         self, services: Sequence[ServiceEntry], forced: Mapping[str, list[str]]
@@ -282,11 +282,9 @@ class ControlPlane:
         for name in desired.retired if fresh else ():  # Last, so that a failed start removes nothing.
             if name in self._desired.retired:
                 await self._manager.forget(name)
-        node.reload_handler = self
-        if (
-            node.loaded_config is not None and node.loaded_config is not loaded
-        ):  # A SIGHUP arrived in the meantime.
-            self.on_config_loaded(node.loaded_config)
+        self._reload_subscription.enter_context(node.on_reload.subscribe(self._start_reload))
+        if node.loaded_config is not loaded:  # A SIGHUP arrived in the meantime.
+            self._start_reload(node.loaded_config)
 
     async def _retire_all(self) -> DesiredServices:
         """Return a desired state that lists every previously saved service as removed, so that `--fresh` can
@@ -324,7 +322,7 @@ class ControlPlane:
             BackendError: No service can start.
         """
         node = self._node
-        node.shutdown.on_force = self._force_shutdown
+        self._stack.enter_context(node.shutdown.on_force.subscribe(self._force_shutdown))
         if (webhook := self._webhook) is not None:
             await self._stack.enter_async_context(run_supervised(webhook.run, "webhook"))
             self._stack.push_async_callback(webhook.flush, WEBHOOK_FLUSH_SECONDS)
@@ -351,7 +349,7 @@ class ControlPlane:
         Raises:
             BackendError: Some replicas could not be stopped.
         """
-        self._node.reload_handler = None
+        self._reload_subscription.close()
         await self._commands.cancel()
         if lost_leadership:
             self.prepare_stop()

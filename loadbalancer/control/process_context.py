@@ -5,8 +5,9 @@ on SIGHUP.
 import asyncio
 import random
 from collections.abc import Mapping
+from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Any
 
 import structlog
 
@@ -21,24 +22,13 @@ from loadbalancer.proxy.services.registry import ServiceRegistry
 from loadbalancer.tls.manager import CertificateManager
 from loadbalancer.util.clock_and_random import wall_time
 from loadbalancer.util.shutdown import ShutdownController
+from loadbalancer.util.subscribers import Subscribers
 from loadbalancer.util.tasks import JobGroup, start_task
 from loadbalancer.util.time_slicing import run_in_steps, yield_if_needed
 
 INVALID_CONFIG_HINT = "the last good configuration stays active; fix the file and send SIGHUP"
 
 log = structlog.get_logger("loadbalancer")
-
-
-class ReloadHandler(Protocol):
-    """Interface for applying a reloaded configuration and for reloading htpasswd files. Implemented by
-    `ControlPlane`.
-    """
-
-    def on_config_loaded(self, loaded: LoadedConfig) -> None:
-        """Start applying a configuration that this load balancer or a standby has reloaded."""
-
-    def start_users_reload(self) -> bool:
-        """Start reloading the htpasswd files in the background. Return False if there are none."""
 
 
 @dataclass
@@ -77,32 +67,28 @@ class BalancerProcessContext:
         """Whether startup is complete. From then on, this load balancer can become the leader only by
         failover.
         """
-        self.reload_handler: ReloadHandler | None = None
-        """The control plane while this load balancer is the leader, otherwise None."""
+        self.on_reload: Subscribers[[LoadedConfig | None]] = Subscribers()
+        """Gives the leader's control plane each configuration that this load balancer or a standby has
+        reloaded, or None if only the htpasswd files can be reloaded.
+        """
         self.warnings = self.configuration.warnings
         """The warnings about the last loaded configuration."""
         self._reload_lock = asyncio.Lock()
         self._reload_jobs = JobGroup()
+        self._stack = AsyncExitStack()
 
     async def open(self) -> None:
         """Record the startup configuration, and install the SIGHUP handler that reloads it."""
-        self.shutdown.on_reload = self._start_reload
+        self._stack.push_async_callback(self._reload_jobs.cancel)
+        self._stack.enter_context(self.shutdown.on_reload.subscribe(self._start_reload))
         self._log_warnings()
         async with self._reload_lock:
             await self.registry.set_services_gradually(self.configuration.services)
-            if self.config_error:
-                log_config_failure(
-                    self.config_error, ConfigFailureCause.INVALID_CONFIG, remedy=INVALID_CONFIG_HINT
-                )
-            else:
-                self._set_loaded_config(
-                    await start_task(to_loaded_config(self.configuration)), self.configuration
-                )
-                self.startup_config = self.loaded_config
+            self.startup_config = await start_task(self._load(self.configuration))
 
     async def close(self) -> None:
-        """Cancel any reload in progress."""
-        await self._reload_jobs.cancel()
+        """Remove the SIGHUP handler, and cancel any reload in progress."""
+        await self._stack.aclose()
 
     async def read_config_file(self) -> Configuration | None:
         """Read the `--config` file again and return the resulting configuration. If the file is invalid, set
@@ -116,17 +102,9 @@ class BalancerProcessContext:
         self.config_error, self.warnings = "", configuration.warnings
         return configuration
 
-    def on_config_loaded(self, loaded: LoadedConfig) -> None:
-        """Apply a reloaded configuration, if this load balancer is the leader."""
-        if self.reload_handler is not None:
-            self.reload_handler.on_config_loaded(loaded)
-
-    def _reload_users(self) -> bool:
-        return self.reload_handler is not None and self.reload_handler.start_users_reload()
-
     def _start_reload(self) -> bool:
         if self.configuration.file is None:
-            return self._reload_users()
+            return self.on_reload.notify(None)
         self._reload_jobs.start(self._reload_config(), "configuration reload")
         return True
 
@@ -143,26 +121,28 @@ class BalancerProcessContext:
 
     async def _reload_config(self) -> None:
         async with self._reload_lock:
-            if (configuration := await self.read_config_file()) is None:
-                log_config_failure(
-                    self.config_error, ConfigFailureCause.INVALID_CONFIG, remedy=INVALID_CONFIG_HINT
-                )
-                self._reload_users()
-                return
-            self._log_warnings()
-            if restart_options := list_restart_options(self.configuration.settings, configuration.settings):
-                log.warning(
-                    "restart required for changed options",
-                    code=LogCode.CONFIG_REQUIRES_RESTART,
-                    after_restart=restart_options,
-                )
-            loaded = await to_loaded_config(configuration)
-            self._set_loaded_config(loaded, configuration)
-            self.on_config_loaded(loaded)
+            if (configuration := await self.read_config_file()) is not None:
+                self._log_warnings()
+                if options := list_restart_options(self.configuration.settings, configuration.settings):
+                    log.warning(
+                        "restart required for changed options",
+                        code=LogCode.CONFIG_REQUIRES_RESTART,
+                        after_restart=options,
+                    )
+            self.on_reload.notify(await self._load(configuration))
 
-    def _set_loaded_config(self, loaded: LoadedConfig, configuration: Configuration) -> None:
-        self.loaded_config = loaded
+    async def _load(self, configuration: Configuration | None) -> LoadedConfig | None:
+        """Make `configuration` the `loaded_config`, and return that. If the file was invalid, log the error
+        and return None.
+        """
+        if configuration is None or configuration.load_error:
+            log_config_failure(
+                self.config_error, ConfigFailureCause.INVALID_CONFIG, remedy=INVALID_CONFIG_HINT
+            )
+            return None
+        loaded = self.loaded_config = await to_loaded_config(configuration)
         self.config_json = loaded.model_dump_json(exclude_defaults=True) if configuration.has_services else ""
+        return loaded
 
 
 async def reload_configuration(

@@ -3,6 +3,7 @@
 The modules, in reading order:
 
 - `shutdown`: signal handling and graceful shutdown deadlines.
+- `subscribers`: delivers an event to handlers that come and go.
 - `tasks`: supervised background tasks, whose failures cannot go unnoticed.
 - `time_slicing`: limits the time that background tasks take per event loop iteration.
 - `libc`: tunes malloc, and calls functions that some builds of Python lack.

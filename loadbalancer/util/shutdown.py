@@ -2,7 +2,7 @@
 
 import asyncio
 import signal
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import TypeVar
@@ -10,6 +10,7 @@ from typing import TypeVar
 import structlog
 
 from loadbalancer.log_codes import LogCode
+from loadbalancer.util.subscribers import Subscribers
 
 SHUTDOWN_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 """The signals that shut the load balancer down."""
@@ -47,21 +48,19 @@ class ShutdownController:
         self.forced = asyncio.Event()
         self.reason = ""
         """The reason passed to `fail`, or empty if it was not called."""
-        self.on_hangup: Callable[[], object] = _ignore_hangup
-        """Called on SIGHUP to reload the TLS certificates."""
-        self.on_reload: Callable[[], bool] = lambda: False
-        """Called on SIGHUP to reload the configuration file. Returns whether there is such a file."""
-        self.on_reopen: Callable[[], object] = _ignore_reopen
-        """Called on SIGUSR1 to reopen the access log file."""
-        self.on_force: Callable[[], None] | None = None
-        """Called on the second shutdown signal."""
+        self.on_reload: Subscribers[[]] = Subscribers()
+        """Notified on SIGHUP, to reload the configuration and the TLS certificates."""
+        self.on_reopen: Subscribers[[]] = Subscribers()
+        """Notified on SIGUSR1, to reopen the access log file."""
+        self.on_force: Subscribers[[]] = Subscribers()
+        """Notified on the second shutdown signal."""
         self._deadlines: set[_Deadline] = set()
         self._requested_at = 0.0
         self._loop = asyncio.get_running_loop()
         for signum in SHUTDOWN_SIGNALS:
             self._loop.add_signal_handler(signum, self._handle_stop_signal)
         self._loop.add_signal_handler(signal.SIGHUP, self._handle_sighup)
-        self._loop.add_signal_handler(signal.SIGUSR1, lambda: self.on_reopen())
+        self._loop.add_signal_handler(signal.SIGUSR1, self._handle_sigusr1)
         # The CLI blocks these signals at startup, until their handlers are installed.
         signal.pthread_sigmask(signal.SIG_UNBLOCK, (signal.SIGHUP, signal.SIGUSR1))
 
@@ -138,8 +137,14 @@ class ShutdownController:
             deadline.timeout.reschedule(max(self._requested_at, deadline.started_at) + deadline.grace_period)
 
     def _handle_sighup(self) -> None:
-        if not self.on_reload() or self.on_hangup is not _ignore_hangup:
-            self.on_hangup()
+        if not self.on_reload.notify():
+            reason = "there is no certificate to reload"
+            log.warning("SIGHUP ignored", code=LogCode.SIGHUP_IGNORED, reason=reason)
+
+    def _handle_sigusr1(self) -> None:
+        if not self.on_reopen.notify():
+            reason = "there is no access log file to reopen"
+            log.warning("SIGUSR1 ignored", code=LogCode.SIGUSR1_IGNORED, reason=reason)
 
     def _handle_stop_signal(self) -> None:
         if not self.requested.is_set():
@@ -147,19 +152,6 @@ class ShutdownController:
             self.requested.set()
         elif not self.forced.is_set():
             self.forced.set()
-            if self.on_force is not None:
-                self.on_force()
+            self.on_force.notify()
         for deadline in self._deadlines:
             self._reschedule(deadline)
-
-
-def _ignore_hangup() -> None:
-    log.warning("SIGHUP ignored", code=LogCode.SIGHUP_IGNORED, reason="there is no certificate to reload")
-
-
-def _ignore_reopen() -> None:
-    log.warning(
-        "SIGUSR1 ignored",
-        code=LogCode.SIGUSR1_IGNORED,
-        reason="there is no access log file to reopen",
-    )

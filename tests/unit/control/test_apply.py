@@ -89,7 +89,7 @@ async def test_newest_config_wins_across_takeovers(world: ControlPlaneRig) -> No
     bare = await world.start_standby("", fresh=True)
 
     async def offer(given: Any) -> None:
-        world.lb.basis.on_config_loaded(given)
+        world.lb.basis.on_reload.notify(given)
 
     for process in (new, old):
         await world.lb.spawn(offer(process.basis.loaded_config))

@@ -1,9 +1,13 @@
-"""The grace period after a shutdown signal, on a virtual clock."""
+"""The grace period after a shutdown signal, on a virtual clock, and the handlers of the other signals."""
 
 import asyncio
+import signal
+from collections.abc import Callable
 
 import pytest
+from structlog.testing import capture_logs
 
+from loadbalancer.log_codes import LogCode
 from loadbalancer.util.shutdown import ShutdownController
 from tests.unit.fleet.fakes import advance_time, now, run
 
@@ -14,7 +18,8 @@ class ShutdownWithoutSignals(ShutdownController):
     """A shutdown controller that installs no signal handlers in the test process."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(type(asyncio.get_running_loop()), "add_signal_handler", lambda *_: None)
+        self.handlers: dict[int, Callable[[], None]] = {}
+        monkeypatch.setattr(asyncio.get_running_loop(), "add_signal_handler", self.handlers.__setitem__)
         super().__init__()
 
 
@@ -41,5 +46,33 @@ def test_late_work_gets_full_grace_period(monkeypatch: pytest.MonkeyPatch) -> No
         begun = now()
         assert await shutdown.run_with_grace(asyncio.Event().wait(), GRACE_SECONDS) is None
         assert now() - begun == GRACE_SECONDS
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("number", "code"), [(signal.SIGHUP, LogCode.SIGHUP_IGNORED), (signal.SIGUSR1, LogCode.SIGUSR1_IGNORED)]
+)
+def test_signal_is_reported_unless_handled(
+    monkeypatch: pytest.MonkeyPatch, number: int, code: LogCode
+) -> None:
+    async def scenario() -> None:
+        shutdown = ShutdownWithoutSignals(monkeypatch)
+        event = shutdown.on_reload if number == signal.SIGHUP else shutdown.on_reopen
+        calls: list[str] = []
+
+        def send_signal() -> list[LogCode]:
+            with capture_logs() as records:
+                shutdown.handlers[number]()
+            return [record["code"] for record in records]
+
+        with event.subscribe(lambda: False):
+            assert send_signal() == [code]
+            with (
+                event.subscribe(lambda: calls.append("first")),
+                event.subscribe(lambda: calls.append("second")),
+            ):
+                assert send_signal() == []
+        assert (send_signal(), calls) == ([code], ["first", "second"])
 
     run(scenario())
