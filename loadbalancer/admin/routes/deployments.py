@@ -24,12 +24,12 @@ from loadbalancer.admin.common.service_context import current_service
 from loadbalancer.admin.idempotency import KEY_HEADER, fingerprint_request
 from loadbalancer.artifacts.folder_manager import FOLDER_NAME_PATTERN
 from loadbalancer.artifacts.uploads import Digest
+from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS, DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
 from loadbalancer.config.option_types import Seconds
 from loadbalancer.config.validators import RESERVED_VARIABLES, check_image, is_valid_text, is_variable_name
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError, UnknownDeploymentError
 from loadbalancer.fleet.deploy.request import DeploymentRequest
-from loadbalancer.fleet.state.desired import DEFAULT_BAKE_SECONDS, DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
 
 MAX_BAKE_SECONDS = 86_400.0
 """Upper limit of a deployment's `bake` time, during which the canary replicas are monitored: one day."""

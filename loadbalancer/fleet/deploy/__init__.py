@@ -3,9 +3,10 @@
 The modules, in reading order:
 
 - `request`: the parameters of a deployment.
+- `deployer`: accepts and records deployments and rollbacks.
+- `preparation`: resolves a new version, runs its commands and stores its static files.
 - `rollout`: the state machine that decides each step. No I/O.
-- `deployer`: prepares deployments and applies the state machine's decisions.
-- `history`: lists the versions, and finds their drift from the configuration.
+- `runner`: applies the state machine's decisions, and saves its progress.
 - `version_stats`: request outcomes for the old and the new version.
-- `pre_deploy`: runs the commands that precede a rollout.
+- `history`: lists the versions, and finds their drift from the configuration.
 """

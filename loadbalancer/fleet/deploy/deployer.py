@@ -1,23 +1,19 @@
-"""Saves, prepares and executes deployments, whether they are started by the `deploy` command or by a
-configuration change.
+"""Accepts deployments and rollbacks, records them, and reports their state.
 
-`RolloutStateMachine` decides which replicas to replace. The deployer only sets the target version of those
-replicas, and the reconciler replaces their instances. Each stage is persisted before its actions take effect,
-so a restarted or standby load balancer can resume the deployment. Only a rollback proceeds without being
-persisted, because it must work on a full disk.
+A deployment comes from the `deploy` command or from a configuration change. It is persisted before anything
+runs. `VersionPreparation` then prepares its version, and `RolloutRunner` rolls that version out.
 """
 
 import asyncio
-import math
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Protocol
 
 import structlog
 
-from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion
+from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import (
     BackendError,
@@ -26,43 +22,27 @@ from loadbalancer.errors import (
     EngineUnavailableError,
     LoadBalancerError,
 )
-from loadbalancer.fleet.deploy.pre_deploy import BEFORE_SKIPPED_NOTE, PreDeployCommands, plan_commands
+from loadbalancer.fleet.deploy.preparation import VersionPreparation
 from loadbalancer.fleet.deploy.request import DeploymentRequest
-from loadbalancer.fleet.deploy.rollout import (
-    ObservedReplica,
-    ReplaceReplica,
-    RolloutAction,
-    RolloutStateMachine,
-)
-from loadbalancer.fleet.deploy.version_stats import VersionStats
-from loadbalancer.fleet.jobs import JobRequest, JobRunner
+from loadbalancer.fleet.deploy.runner import RolloutRunner
 from loadbalancer.fleet.model.api_views import DeploymentState, VersionState, format_timestamp
-from loadbalancer.fleet.model.backend import Backend, resolve_version
 from loadbalancer.fleet.model.external import check_own_replicas
-from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.names import cli_hint
 from loadbalancer.fleet.model.process_plan import choose_versions
-from loadbalancer.fleet.model.procfile_reader import resolve_procfile
-from loadbalancer.fleet.model.reason_codes import Reason
-from loadbalancer.fleet.model.replica import Replica, ReplicaStatus
 from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet
 from loadbalancer.fleet.state import config_merge
 from loadbalancer.fleet.state.desired import (
-    DEFAULT_BAKE_SECONDS,
     Deployment,
     DeploymentStage,
     DesiredFleet,
     RollbackCause,
 )
-from loadbalancer.fleet.state.store import WRITE_RETRY_SECONDS, StateStore
-from loadbalancer.fleet.static_files import MISSING_STATIC_FILES_ERRORS, StaticFilePublisher
+from loadbalancer.fleet.state.store import StateStore
+from loadbalancer.fleet.static_files import MISSING_STATIC_FILES_ERRORS
 from loadbalancer.log_codes import LogCode
 from loadbalancer.util.clock_and_random import WallClock, to_datetime
 from loadbalancer.util.tasks import JobGroup, get_task_result
 from loadbalancer.util.waiting import wait_for_first
-
-STEP_INTERVAL_SECONDS = 0.1
-"""Maximum time between two steps of a running deployment. An event triggers a step immediately."""
 
 RESPONSE_TIMEOUT_SECONDS = 3.0
 """Maximum time that `deploy` waits for the image before it returns. A longer image pull continues in the
@@ -79,90 +59,40 @@ class DeploymentObserver(Protocol):
         """Record that a deployment has entered a new stage."""
 
 
-class DeploymentRun:
-    """The in-memory state of a running rollout, created from the saved deployment `record`.
-
-    The time for which the canaries have served (the bake time) is not saved, so it starts over after a
-    restart.
-    """
-
-    def __init__(self, record: Deployment, desired: DesiredFleet) -> None:
-        self.id, self.rollback_keys = record.id, record.rollback_keys
-        self.old, self.new = desired.get_version(record.old), desired.get_version(record.new)
-        self.state_machine = RolloutStateMachine(record)
-        self.stats = VersionStats(record.old, record.new)
-
-    @property
-    def direction(self) -> tuple[ServiceVersion, ServiceVersion]:
-        """The version that the replicas are leaving, and the version that they are moving to."""
-        machine = self.state_machine
-        is_forward = machine.is_rolling_forward or machine.stage is DeploymentStage.DONE
-        return (self.old, self.new) if is_forward else (self.new, self.old)
-
-
-@dataclass
-class DeploymentPreparation:
-    """In-memory state of a deployment before its rollout, while the image is pulled and the pre-deploy
-    command runs.
-    """
-
-    id: int = 0
-    before: str = ""
-    """The `--before` command, if one applies."""
-    timeout: float | None = None
-    note: str | None = None
-    command: PreDeployCommands | None = None
-    responded: asyncio.Future[None] = field(default_factory=asyncio.Future)
-    """Resolved when the request that started the deployment may be answered, even though the preparation is
-    still running.
-    """
-    cancelled: asyncio.Future[None] = field(default_factory=asyncio.Future)
-
-
 class Deployer:
-    """Runs deployments, one at a time.
+    """Starts deployments, one at a time.
 
     Args:
-        backend: Resolves images.
-        job_runner: Runs pre-deploy commands.
-        static_files: Stores the static files of new versions.
         wall_clock: Returns the Unix time in seconds.
-        check_hostnames: Raises `BackendError` if a new version's hostnames belong to another service.
     """
 
     def __init__(
         self,
-        backend: Backend,
         replica_set: ReplicaSet,
         store: StateStore[DesiredFleet],
-        job_runner: JobRunner,
-        static_files: StaticFilePublisher,
+        make_preparation: Callable[[], VersionPreparation],
+        runner: RolloutRunner,
         observer: DeploymentObserver,
         wall_clock: WallClock,
-        check_hostnames: Callable[[ServiceSpec], None],
     ) -> None:
-        self._backend = backend
-        self._check_hostnames = check_hostnames
         self._replica_set = replica_set
         self._store = store
-        self._job_runner = job_runner
-        self._static_files = static_files
+        self._make_preparation = make_preparation
+        self._runner = runner
         self._observer = observer
         self._now: Callable[[], datetime] = lambda: to_datetime(wall_clock())
-        self._run: DeploymentRun | None = None
-        self._preparation: DeploymentPreparation | None = None
+        self._preparation = make_preparation()
         """The preparation of the most recent deployment. It is kept so that `describe` can show the output of
         the pre-deploy command.
         """
         self._announced: dict[int, DeploymentStage] = {}
         """The last stage that was reported to the observer, by deployment id."""
         self._jobs = JobGroup(LoadBalancerError)
-        replica_set.observers.append(self)
 
     @property
     def version(self) -> ServiceVersion:
         """The version that newly added replicas get."""
-        if (run := self._run) is None:
+        if (run := self._runner.run) is None:
             return self._store.desired.current_version
         return run.new if run.state_machine.is_new_version_trusted or not run.old.number else run.old
 
@@ -172,7 +102,7 @@ class Deployer:
 
         A type that a deployment adds starts with the canaries, and one that it removes runs until they pass.
         """
-        if (run := self._run) is None or not run.state_machine.is_rolling_forward:
+        if (run := self._runner.run) is None or not run.state_machine.is_rolling_forward:
             return choose_versions(self.version)
         return choose_versions(self.version, run.new)
 
@@ -184,7 +114,7 @@ class Deployer:
     @property
     def is_running(self) -> bool:
         """Whether a deployment is in progress, including its preparation."""
-        return self._run is not None or self.is_preparing
+        return self._runner.run is not None or self.is_preparing
 
     @property
     def pending_options(self) -> list[str]:
@@ -238,17 +168,14 @@ class Deployer:
                     code=ErrorCode.DEPLOYMENT_IN_PROGRESS,
                 )
             base = desired.current_version if desired.current else ServiceVersion(spec=options.service)
-            image_id = request.image_id if request.resolves_image else base.image_id
-            new = ServiceVersion(
-                spec=request.apply_to(base.spec), image_id=image_id, cause="deploy", commit=request.commit
-            )
+            new = request.plan_version(base)
             pace = {"batch": request.batch, "canary": request.canary, "bake": request.bake}
             applied = None if desired.current else options.service
             if configured and config_merge.completes_change(desired.applied, configured, new.spec):
                 applied = configured
             return self._begin(desired, new, keys=(key,), options=applied, **pace)
 
-        id = await self._start(begin, request.before, request.before_timeout)
+        id = await self._start(begin, request)
         return self.describe(self._store.desired.follow(key, id))
 
     async def deploy_changed_options(self, *, force: bool = False) -> None:
@@ -281,7 +208,7 @@ class Deployer:
         while True:
             await self._replica_set.wait_until(lambda: not self.is_preparing)  # Let a migration finish.
             with suppress(ConflictError):  # A `deploy` came first.
-                if not await self._start(begin):
+                if not await self._start(begin, DeploymentRequest()):
                     await self._store.update(lambda desired: desired.mark_applied(options.service))
                 return
 
@@ -294,7 +221,8 @@ class Deployer:
             self._replica_set.check_not_closing()
             if desired.is_retry(key):
                 return desired
-            return self._merge_observed_state(desired).roll_back(to, key, self._now(), self._replica_set.name)
+            desired = self._runner.merge_observed_state(desired)
+            return desired.roll_back(to, key, self._now(), self._replica_set.name)
 
         await self._store.update(begin)
         return self.describe(self._store.desired.follow(key))
@@ -303,8 +231,8 @@ class Deployer:
         """Cancel the image pull or pre-deploy command in progress, if any. The version that was being
         prepared is never rolled out.
         """
-        if self._preparation is not None:
-            _resolve_future(self._preparation.cancelled)
+        if not self._preparation.cancelled.done():
+            self._preparation.cancelled.set_result(None)
 
     async def close(self) -> None:
         """Wait for any image pull or pre-deploy command in progress to finish."""
@@ -318,7 +246,7 @@ class Deployer:
         if (record := record or desired.latest) is None:
             current = VersionState.from_version(self.version)
             return DeploymentState(0, DeploymentStage.IDLE.value, None, current, 0, len(members), None, None)
-        stage, preparation = record.stage, self._preparation
+        stage = record.stage
         if stage is DeploymentStage.PREPARING:
             stage = DeploymentStage.ROLLING_BACK if record.cause else DeploymentStage.REPLACING
         known = {version.number: version for version in desired.versions}
@@ -326,7 +254,7 @@ class Deployer:
             VersionState.from_version(known.get(number) or ServiceVersion(number=number))
             for number in (record.old, record.new)
         )
-        command = preparation.command if preparation and preparation.id == record.id else None
+        preparation = self._preparation if self._preparation.id == record.id else None
         return DeploymentState(
             id=record.id,
             state=stage.value,
@@ -337,9 +265,9 @@ class Deployer:
             reason=record.reason,
             cause=record.cause,
             since=format_timestamp(record.since),
-            command=command.describe() if command else None,
-            jobs=command.job_ids if command else None,
-            note=preparation.note if preparation and preparation.id == record.id else None,
+            command=preparation.describe_commands() if preparation else None,
+            jobs=tuple(job.id for job in preparation.jobs) if preparation and preparation.jobs else None,
+            note=preparation.note if preparation else None,
             waiting=self._store.problem or None if record.is_running and not record.cause else None,
             baked=True if record.is_rolling_forward and self._has_baked else None,
         )
@@ -347,7 +275,7 @@ class Deployer:
     @property
     def _has_baked(self) -> bool:
         """Whether the canaries of the running deployment have served for their whole bake time."""
-        return self._run is not None and self._run.state_machine.is_new_version_trusted
+        return (run := self._runner.run) is not None and run.state_machine.is_new_version_trusted
 
     # Preparation
 
@@ -362,46 +290,30 @@ class Deployer:
         base = desired.baseline[1].number
         based_on = base if 0 < base < number - 1 else None
         new = new.model_copy(update={"number": number, "created_at": now, "based_on": based_on})
-        return self._merge_observed_state(desired).begin(new, DeploymentStage.PREPARING, now, **fields)
+        return desired.begin(new, DeploymentStage.PREPARING, now, **fields)
 
     async def _start(
-        self,
-        begin: Callable[[DesiredFleet], DesiredFleet],
-        before: str | None = None,
-        timeout: float | None = None,
+        self, begin: Callable[[DesiredFleet], DesiredFleet], request: DeploymentRequest
     ) -> int | None:
         """Save the deployment that `begin` adds to the desired state, and prepare it. Return the deployment
         ID, or None if `begin` added no deployment.
 
         The preparation continues in the background after `RESPONSE_TIMEOUT_SECONDS`, or if the caller is
         cancelled.
-
-        Args:
-            before: The pre-deploy command that the user requested, if any.
-            timeout: The timeout of the pre-deploy command in seconds, or None to use `--before-timeout`.
         """
-        options, preparation = self._replica_set.options, DeploymentPreparation()
+        preparation = self._make_preparation()
 
         def record(desired: DesiredFleet) -> DesiredFleet:
-            if (changed := begin(desired)) is desired:
+            observed = self._runner.merge_observed_state(desired)
+            if (changed := begin(observed)) is observed:
                 return desired
-            deployment = changed.deployments[-1]
-            # A first version or a fresh copy of `--folder` has no dependencies installed yet.
-            copies_folder = (
-                deployment.is_config and changed.get_version(deployment.new).spec.needs_folder_copy
-            )
-            needs_setup = copies_folder or not desired.baseline[1].number
-            preparation.before = before or (options.before if needs_setup else "")
-            preparation.timeout = timeout
-            if options.before and not preparation.before:
-                preparation.note = BEFORE_SKIPPED_NOTE
-            preparation.id, self._preparation = deployment.id, preparation
+            preparation.id, self._preparation = changed.deployments[-1].id, preparation
             return changed
 
         async def record_and_prepare() -> None:
             await self._store.update(record, strict=True)
             if preparation.id:
-                await self._prepare(preparation)
+                await self._prepare(preparation, request)
 
         job = self._jobs.start(record_and_prepare(), "prepare deployment")
         await wait_for_first(job, preparation.responded)
@@ -409,44 +321,25 @@ class Deployer:
             get_task_result(job)
         return preparation.id or None
 
-    async def _prepare(self, preparation: DeploymentPreparation) -> None:
-        """Resolve the image, run the pre-deploy command, and start the rollout."""
+    async def _prepare(self, preparation: VersionPreparation, request: DeploymentRequest) -> None:
+        """Prepare the version of the newest deployment, and then start its rollout or record its failure."""
         desired, replica_set = self._store.desired, self._replica_set
         new, failure = desired.get_version(desired.deployments[-1].new), None
-        is_image_kept = new.image_id is not None and new.image_id == desired.baseline[1].image_id
-
-        async def resolve_new_version() -> ServiceVersion:
-            try:
-                resolved = await resolve_version(self._backend, new)
-            except BackendError as error:
-                # In a Swarm, a kept image is a registry digest, which is not the id of a local image.
-                if not (is_image_kept and error.code is ErrorCode.IMAGE_NOT_FOUND):
-                    raise
-                return await resolve_procfile(self._backend, new)
-            return resolved.model_copy(update={"image_id": new.image_id}) if is_image_kept else resolved
-
-        async def resolve_or_reject() -> None:
-            nonlocal new
-            try:
-                new = await resolve_new_version()
-                self._check_hostnames(new.spec)
-            except EngineUnavailableError:
-                raise
-            except BackendError as error:
-                raise BadRequestError(str(error), code=error.code) from None
-
-        async def store_static_files() -> None:
-            if not new.spec.static or preparation.cancelled.done():
-                return
-            try:
-                await wait_for_first(preparation.cancelled, work=self._static_files.prepare(new))
-            except BackendError as error:
-                if error.code in MISSING_STATIC_FILES_ERRORS:
-                    raise BadRequestError(str(error), code=error.code) from None
-                raise
+        timer = asyncio.get_running_loop().call_later(RESPONSE_TIMEOUT_SECONDS, preparation.respond)
+        try:
+            new = await preparation.run(
+                new, desired, replica_set.options, request.before, request.before_timeout
+            )
+        except LoadBalancerError as error:
+            failure = _blame_request(error, is_resolved=preparation.resolved is not None)
+        except Exception as error:  # The record must end, or it would block all later deployments.
+            failure = BackendError(f"unexpected error: {type(error).__name__}")
+            log.exception("cannot prepare deployment", code=LogCode.CHANGE_FAILED)
+        timer.cancel()
+        is_direct = self._can_skip_canary(self._store.desired)
 
         def finish(desired: DesiredFleet) -> DesiredFleet:
-            desired, now = self._merge_observed_state(desired), self._now()
+            desired, now = self._runner.merge_observed_state(desired), self._now()
             record = desired.deployments[-1]
             if preparation.cancelled.done():
                 return desired.record(record.interrupt(now))
@@ -459,45 +352,14 @@ class Deployer:
                 record = record.update(now, canary=100, bake=0.0)
             return desired.start_rollout(record, new, now, is_baked=self._has_baked)
 
-        loop = asyncio.get_running_loop()
-        timer = loop.call_later(RESPONSE_TIMEOUT_SECONDS, _resolve_future, preparation.responded)
-        try:
-            await wait_for_first(preparation.cancelled, work=resolve_or_reject())
-            if new.spec.image:  # No command changes an image, so a mistake need not cost a migration.
-                await store_static_files()
-            if requests := self._plan_commands(preparation, new):
-                grace = replica_set.options.timing.stop
-                preparation.command = PreDeployCommands(self._job_runner, requests, grace)
-                _resolve_future(preparation.responded)  # The caller polls for the command's output.
-                await preparation.command.run(new, preparation.cancelled)
-            await store_static_files()
-        except LoadBalancerError as error:
-            failure = error
-        except Exception as error:  # The record must end, or it would block all later deployments.
-            failure = BackendError(f"unexpected error: {type(error).__name__}")
-            log.exception("cannot prepare deployment", code=LogCode.CHANGE_FAILED)
-        timer.cancel()
-        new = config_merge.inherit_commit(new, desired.baseline[1])
-        is_direct = self._can_skip_canary(self._store.desired)
         await self._store.update(finish)
         if failure is not None and not self._store.desired.follow("", preparation.id):
             raise failure
         async with replica_set.lock.write():
-            if is_direct and self._run is not None and self._run.id == preparation.id:
+            if is_direct and (run := self._runner.run) is not None and run.record.id == preparation.id:
                 for replica in replica_set.all_members():
                     if replica.spec.process in new.spec.process_types:
                         replica_set.set_target(replica, new)
-
-    def _plan_commands(self, preparation: DeploymentPreparation, new: ServiceVersion) -> list[JobRequest]:
-        """Return the commands to run in the resolved version `new`."""
-        if preparation.cancelled.done():
-            return []
-        if preparation.note:
-            log.warning("command skipped", code=LogCode.BEFORE_COMMAND_SKIPPED, reason=preparation.note)
-        desired = self._store.desired
-        prepared = {desired.current, desired.baseline[1].number, *desired.served}
-        built = {version.spec.files for version in desired.versions if version.number in prepared}
-        return plan_commands(self._replica_set.options, new, preparation.before, built, preparation.timeout)
 
     def _has_only_static_files(self, spec: ServiceSpec) -> bool:
         """Return whether a new version has static files and will get no replica, so nothing can be baked."""
@@ -526,190 +388,31 @@ class Deployer:
         )
         return not (previous and previous.has_failed) and not any(member.live_instances for member in members)
 
-    # Execution
+    # Following the desired state
 
     def apply_state(self, desired: DesiredFleet) -> None:
-        """Create, replace or discard the in-memory rollout so that it matches the running deployment in
-        `desired`. The caller must hold the replica set's lock.
+        """Stop a preparation that a user has rolled back, and notify the observer about each deployment whose
+        stage has changed. Notifications wait until the fleet is open.
         """
-        record, run = desired.running, self._run
-        if record is None:
-            self._run = None
-        elif run is None or (run.id, run.rollback_keys) != (record.id, record.rollback_keys):
-            self._run = DeploymentRun(record, desired)
         if desired.preparing is not None and desired.preparing.cause:
             self.cancel_preparation()
-        self._announce_stages()
-
-    def resume(self) -> None:
-        """Resume the deployment that the previous load balancer process left unfinished, if any."""
-        self._announced = {record.id: record.stage for record in self._store.desired.deployments}
-        if (run := self._run) is None:
-            return
-        members = self._replica_set.all_members()
-        # If all replicas exited, as after a reboot, the version is not to blame.
-        for replica in members if any(member.live_instances for member in members) else ():
-            if replica.instances and not replica.live_instances:
-                reason = "it exited while no load balancer was running"
-                run.state_machine.record_exit(replica.hostname, replica.version.number, reason)
-        stage = run.state_machine.stage.value
-        log.info("resuming deployment", code=LogCode.DEPLOYMENT_RESUMED, id=run.id, stage=stage)
-
-    async def step(self) -> float:
-        """Advance the running deployment: save its progress, and then start or cancel replica replacements.
-        Return the seconds until the next step, or infinity if no rollout is running.
-        """
-        self._announce_stages()
-        run, replica_set = self._run, self._replica_set
-        is_suspended = self.is_preparing or (run is not None and self._awaits_web_replicas(run))
-        actions = await self._plan_replacements(run) if run and not is_suspended else []
-        stage = run and run.state_machine.stage
-        await self.persist_observed_state()
-        if run is None:
-            return math.inf
-        if not self._store.is_persisted and run.state_machine.cause is None:
-            return WRITE_RETRY_SECONDS
-        async with replica_set.lock.write():
-            if run is not self._run or run.state_machine.stage is not stage:
-                return 0.0  # The planned changes are stale.
-            for replica, action in actions:
-                if not isinstance(action, ReplaceReplica):
-                    if replica.serving_instance is not None:
-                        replica_set.set_target(replica, replica.serving_instance.version)
-                elif replica.successor_version is None and replica.should_run:
-                    replica_set.set_target(replica, run.new if action.version == run.new.number else run.old)
-        return STEP_INTERVAL_SECONDS
-
-    def _awaits_web_replicas(self, run: DeploymentRun) -> bool:
-        """Return whether the rollout brings the first web process, whose replicas are about to be added."""
-        source, target = run.direction
-        is_added = WEB in choose_versions(target) and WEB not in choose_versions(source)
-        is_counted = bool(self._store.desired.applied_replicas and self._store.desired.current)
-        return is_added and not (self._replica_set.size or is_counted) and self._replica_set.options.size > 0
-
-    async def persist_observed_state(self) -> None:
-        """Save the replicas' versions and the rollout's progress in the desired state, if they changed."""
-        if self._merge_observed_state(self._store.desired) is not self._store.desired:
-            await self._store.update(self._merge_observed_state)
-
-    def _merge_observed_state(self, desired: DesiredFleet) -> DesiredFleet:
-        """Return the desired state updated with the version that each replica runs, the rollout's current
-        stage, and whether the current version has started serving.
-        """
-        members = [replica for replica in self._replica_set.replicas if replica.is_member]
-        stored_versions = {member.hostname: member.version for member in desired.members or ()}
-        replaced = {
-            replica.spec: replica.version
-            for replica in members
-            if stored_versions.get(replica.hostname) not in (None, replica.version.number)
-        }
-        if replaced:
-            desired = desired.add_members(replaced)
-        if (run := self._run) is not None and (record := desired.running) is not None:
-            machine = run.state_machine
-            if (machine.stage, machine.reason) != (record.stage, record.reason):
-                progress = {"stage": machine.stage, "reason": machine.reason, "cause": machine.cause}
-                desired = desired.record(record.update(self._now(), **progress))
-        if desired.current != next(reversed(desired.served), None) and self._is_serving(desired):
-            desired = desired.mark_served(desired.current, self._now())
-        return desired.keep_latest(self._replica_set.options.keep_versions)
-
-    def _is_serving(self, desired: DesiredFleet) -> bool:
-        """Return whether the current version is up. Workers count only if there are no web replicas, and a
-        version without any process, or with only its static files, is always up.
-        """
-        members = self._replica_set.members() or self._replica_set.all_members()
-        if desired.current_version.spec.static and not members:
-            return True
-        return not desired.current_version.spec.process_types or any(
-            replica.serving_instance is not None and replica.version.number == desired.current
-            for replica in members
-        )
-
-    def _announce_stages(self) -> None:
-        """Notify the observer about each deployment whose stage has changed since the last call."""
         if self._replica_set.phase is not FleetPhase.OPEN:
             return
-        records = self._store.desired.deployments
-        known, self._announced = self._announced, {record.id: record.stage for record in records}
-        for record in records:
+        known, self._announced = self._announced, {record.id: record.stage for record in desired.deployments}
+        for record in desired.deployments:
             is_silent = record.stage is DeploymentStage.PREPARING or record.cause == RollbackCause.SUPERSEDED
             if record.stage is not known.get(record.id) and not is_silent:
                 self._observer.on_deployment_event(self.describe(record))
 
-    async def _plan_replacements(self, run: DeploymentRun) -> list[tuple[Replica, RolloutAction]]:
-        """Run one step of the rollout state machine, and return the resulting (replica, action) pairs."""
-        async with self._replica_set.lock.read():
-            types = run.direction[1].spec.process_types
-            replicas = {
-                replica.hostname: replica
-                for replica in self._replica_set.select()
-                if replica.should_run or not (replica.spec.process in types or replica.stop_problem)
-            }
-            run.stats.observe(replicas.values())
-            old, new = run.stats.get_outcomes()
-            observed = [_observe_replica(replica, types) for replica in replicas.values()]
-            actions = run.state_machine.step(observed, old, new, asyncio.get_running_loop().time())
-        types = run.direction[1].spec.process_types  # The step may have started a rollback.
-        pairs = ((replicas[action.hostname], action) for action in actions)
-        return [(replica, action) for replica, action in pairs if replica.spec.process in types]
-
-    def on_replica_event(self, event: str, replica: Replica, reason: str | None = None) -> None:
-        """Tell the rollout state machine when a replica exits, hangs or is ejected. Implements
-        `ReplicaObserver`.
-        """
-        run = self._run
-        if run is None:
-            return
-        state_machine, number, message = run.state_machine, replica.version.number, reason or ""
-        # A failure while the engine is unreachable is not the version's fault.
-        if event in ("down", "hung") and not self._backend.problem:
-            state_machine.record_exit(replica.hostname, replica.failed_version.number, message)
-        elif event == "explained":
-            state_machine.update_exit_reason(replica.hostname, message)
-        elif event == "ejected":
-            state_machine.record_ejection(replica.hostname, number, *run.stats.get_outcomes(), message)
-
-    def on_replacement_failed(self, replica: Replica, successor: Instance) -> None:
-        """Log that a new instance (`successor`) failed to replace the running instance of `replica`, and tell
-        the rollout state machine.
-        """
-        number, message = successor.version.number, str(successor.failure)
-        log.warning(
-            "replacement failed",
-            code=LogCode.REPLACEMENT_FAILED,
-            replica=replica.hostname,
-            version=number,
-            reason=message,
-            reason_code=Reason.from_source(successor.failure or message).code,
-        )
-        if (run := self._run) is None:
-            return
-        now = asyncio.get_running_loop().time()
-        if isinstance(successor.failure, EngineUnavailableError):
-            run.state_machine.postpone_replacement(replica.hostname, now)
-        else:
-            run.state_machine.record_start_failure(replica.hostname, number, message, now)
+    def resume(self) -> None:
+        """Continue where the previous load balancer process stopped, without announcing its stages again."""
+        self._announced = {record.id: record.stage for record in self._store.desired.deployments}
+        self._runner.resume()
 
 
-def _resolve_future(future: "asyncio.Future[None]") -> None:
-    if not future.done():
-        future.set_result(None)
-
-
-def _observe_replica(replica: Replica, process_types: tuple[str, ...]) -> ObservedReplica:
-    return ObservedReplica(
-        replica.hostname,
-        replica.version.number,
-        is_up=replica.state is ReplicaStatus.UP,
-        # Nobody restarts an external server, so a rollout does not wait for one that is down.
-        down_count=replica.down_count
-        + 2 * bool(replica.version.spec.upstream and not replica.serving_instance),
-        successor_version=replica.successor_version,
-        is_draining=replica.is_draining,
-        is_member=replica.is_member,
-        is_silent=any(instance.probe_history.suggests_busy for instance in replica.live_instances),
-        process=replica.spec.process,
-        is_in_gap=replica.is_in_gap,
-        is_obsolete=replica.spec.process not in process_types,
-    )
+def _blame_request(error: LoadBalancerError, *, is_resolved: bool) -> LoadBalancerError:
+    """Return a preparation's error as a `BadRequestError` if the version's code or static files are wrong."""
+    if not isinstance(error, BackendError) or isinstance(error, EngineUnavailableError):
+        return error
+    is_mistake = not is_resolved or error.code in MISSING_STATIC_FILES_ERRORS
+    return BadRequestError(str(error), code=error.code) if is_mistake else error

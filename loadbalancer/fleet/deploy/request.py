@@ -4,10 +4,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS, DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
+from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
-from loadbalancer.fleet.state.desired import DEFAULT_BAKE_SECONDS, DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,19 +42,14 @@ class DeploymentRequest:
     folder: str | None = None
     commit: str | None = None
 
-    @property
-    def resolves_image(self) -> bool:
-        """Whether the image tag must be looked up again. This is the case unless the request changes the
-        command or the environment without naming an image.
-        """
-        return self.image is not None or not (self.command or self.env)
-
-    def apply_to(self, spec: ServiceSpec) -> ServiceSpec:
-        """Return a copy of `spec` with the requested changes.
+    def plan_version(self, base: ServiceVersion) -> ServiceVersion:
+        """Return a new version that is `base` with the requested changes. Its image tag is looked up again,
+        unless the request changes the command or the environment without naming an image.
 
         Raises:
             BadRequestError: An image is given for process replicas, or a folder for container replicas.
         """
+        spec = base.spec
         if self.image is not None and not spec.image:
             raise BadRequestError(
                 "image: process replicas have no image; deploy a command instead",
@@ -72,4 +67,7 @@ class DeploymentRequest:
             changes["has_web"] = True
         changes["env"] = tuple((name, value) for name, value in env.items() if value is not None)
         changes["start_timeout"] = self.start_timeout or spec.start_timeout
-        return spec.model_copy(update=changes)
+        image_id = base.image_id if self.image is None and (self.command or self.env) else self.image_id
+        return ServiceVersion(
+            spec=spec.model_copy(update=changes), image_id=image_id, cause="deploy", commit=self.commit
+        )

@@ -14,9 +14,7 @@ from typing import Any, Self
 
 from pydantic import BaseModel, ConfigDict, ValidationInfo, model_serializer, model_validator
 
-from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS as DEFAULT_BAKE_SECONDS
-from loadbalancer.config.defaults import DEFAULT_BATCH_SIZE as DEFAULT_BATCH_SIZE
-from loadbalancer.config.defaults import DEFAULT_CANARY_PERCENT as DEFAULT_CANARY_PERCENT
+from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS, DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError, ConflictError, IdempotencyKeyReusedError

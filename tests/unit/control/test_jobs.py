@@ -7,7 +7,7 @@ import pytest
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.fleet import jobs
-from loadbalancer.fleet.deploy.pre_deploy import plan_commands
+from loadbalancer.fleet.deploy.preparation import plan_commands
 from loadbalancer.fleet.model.job_streams import LEASE_SECONDS
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.state.desired import RollbackCause

@@ -322,7 +322,7 @@ async def test_manual_rollback_at_any_moment() -> None:
             asking = asyncio.create_task(fleet.deployer.deploy(DeploymentRequest(bake=0)))
             for _ in range(moment):
                 await asyncio.sleep(0)
-            if fleet.deployer._run is not None:
+            if fleet.store.desired.running is not None:
                 await fleet.deployer.roll_back()
                 await asking
                 await wait_for_stage(fleet, "rolled-back")
@@ -364,7 +364,7 @@ async def test_merges_environment_changes() -> None:
     async with deploying_fleet(backend, DeploymentRequest(env={"A": "1", "B": "2"}, bake=0)) as (fleet, _):
         await wait_for_stage(fleet, "done")
         await fleet.deployer.deploy(DeploymentRequest(command="serve --fast", env={"A": None, "C": "3"}))
-        spec = fleet.deployer._run.new.spec  # type: ignore[union-attr]
+        spec = fleet.store.desired.get_version(3).spec
         assert spec.env == (("B", "2"), ("C", "3"))
         assert spec.command == "serve --fast"
 

@@ -1,0 +1,198 @@
+"""Prepares a new version for its rollout: resolves its code, runs its commands and stores its static files.
+
+Every version takes this path: a service's first one, and those from `deploy` or a configuration change.
+
+The typical command is a database migration. Replicas that migrate concurrently interfere with each other, and
+a version whose migration fails must not replace a working one. No replica changes until all commands succeed.
+If the load balancer is killed in the meantime, the command gets SIGTERM and its grace period, and the next
+load balancer keeps the existing replicas.
+"""
+
+import asyncio
+from collections.abc import Callable, Collection, Sequence
+
+import structlog
+
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import (
+    BackendError,
+)
+from loadbalancer.fleet.jobs import Job, JobKind, JobRequest, JobRunner, JobStatus
+from loadbalancer.fleet.model.api_views import PreDeployState
+from loadbalancer.fleet.model.backend import Backend, resolve_version
+from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.procfile_reader import resolve_procfile
+from loadbalancer.fleet.state import config_merge
+from loadbalancer.fleet.state.desired import (
+    DesiredFleet,
+)
+from loadbalancer.fleet.static_files import StaticFilePublisher
+from loadbalancer.log_codes import LogCode
+from loadbalancer.util.waiting import wait_for_first
+
+MAX_OUTPUT_LINES = 200
+"""The number of trailing output lines in the state of a deployment."""
+
+BEFORE_SKIPPED_NOTE = (
+    "`before` is set but does not run, because it is for a service's first version; to run a command for "
+    "each version, set release-command, or build-command for each folder"
+)
+
+log = structlog.get_logger("loadbalancer.fleet")
+
+
+def plan_commands(
+    options: FleetOptions,
+    version: ServiceVersion,
+    before: str,
+    built_folders: Collection[str] = (),
+    timeout: float | None = None,
+) -> list[JobRequest]:
+    """Return the commands to run in a new, resolved version, in order.
+
+    Args:
+        before: The `--before` command, or an empty string if none applies to this version.
+        built_folders: The folders whose build has succeeded.
+        timeout: The timeout of each command in seconds, or None to use `--before-timeout`.
+    """
+    if version.spec.upstream:  # After a rollback, the options may describe other servers than the version.
+        return []
+    is_new_folder = bool(version.spec.files) and version.spec.files not in built_folders
+    commands = {
+        JobKind.BUILD: options.build_command if is_new_folder else "",
+        JobKind.BEFORE: before,
+        JobKind.RELEASE: options.release_command or version.spec.release_command,
+    }
+    return [
+        JobRequest(kind, command, timeout or options.timing.before)
+        for kind, command in commands.items()
+        if command
+    ]
+
+
+class VersionPreparation:
+    """The preparation of one version.
+
+    Args:
+        check_hostnames: Raises `BackendError` if a new version's hostnames belong to another service.
+    """
+
+    def __init__(
+        self,
+        backend: Backend,
+        job_runner: JobRunner,
+        static_files: StaticFilePublisher,
+        check_hostnames: Callable[[ServiceSpec], None],
+    ) -> None:
+        self._backend = backend
+        self._job_runner = job_runner
+        self._static_files = static_files
+        self._check_hostnames = check_hostnames
+        self._command_state = ""
+        self.id = 0
+        """The ID of the deployment, once it is recorded."""
+        self.resolved: ServiceVersion | None = None
+        """The version, once its code can no longer change."""
+        self.note: str | None = None
+        self.jobs: list[Job] = []
+        """The commands that have started."""
+        self.responded: asyncio.Future[None] = asyncio.Future()
+        """Resolved when the request that started the deployment may be answered, even though the preparation
+        is still running.
+        """
+        self.cancelled: asyncio.Future[None] = asyncio.Future()
+
+    def respond(self) -> None:
+        if not self.responded.done():
+            self.responded.set_result(None)
+
+    def describe_commands(self) -> PreDeployState | None:
+        """Return the status of the commands and the tail of their output, or None if there are none."""
+        output = [line for job in self.jobs for line in job.output.read(job.output.count - MAX_OUTPUT_LINES)]
+        return (
+            PreDeployState(self._command_state, output[-MAX_OUTPUT_LINES:]) if self._command_state else None
+        )
+
+    async def run(
+        self,
+        new: ServiceVersion,
+        desired: DesiredFleet,
+        options: FleetOptions,
+        before: str | None = None,
+        timeout: float | None = None,
+    ) -> ServiceVersion:
+        """Prepare the version `new`, and return it resolved. Return early if the preparation is cancelled.
+
+        Args:
+            before: The pre-deploy command that the user requested, if any.
+            timeout: As in `plan_commands`.
+
+        Raises:
+            BackendError: The code or the static files are missing, or a command has not succeeded.
+        """
+        base = desired.baseline[1]
+        # A first version or a fresh copy of `--folder` has no dependencies installed yet.
+        needs_setup = not base.number or (new.cause == "config" and new.spec.needs_folder_copy)
+        before = before or (options.before if needs_setup else "")
+        self.note = BEFORE_SKIPPED_NOTE if options.before and not before else None
+        await wait_for_first(self.cancelled, work=self._resolve(new, base))
+        new = self.resolved or new
+        if new.spec.image:  # No command changes an image, so a mistake need not cost a migration.
+            await self._store_static_files(new)
+        if self.cancelled.done():
+            return new
+        if self.note:
+            log.warning("command skipped", code=LogCode.BEFORE_COMMAND_SKIPPED, reason=self.note)
+        prepared = {desired.current, base.number, *desired.served}
+        built = {version.spec.files for version in desired.versions if version.number in prepared}
+        if requests := plan_commands(options, new, before, built, timeout):
+            self.respond()  # The caller polls for the commands' output.
+            await self._run_commands(requests, new, options.timing.stop)
+        await self._store_static_files(new)
+        return config_merge.inherit_commit(new, base)
+
+    async def _resolve(self, new: ServiceVersion, base: ServiceVersion) -> None:
+        is_image_kept = new.image_id is not None and new.image_id == base.image_id
+        try:
+            resolved = await resolve_version(self._backend, new)
+        except BackendError as error:
+            # In a Swarm, a kept image is a registry digest, which is not the id of a local image.
+            if not (is_image_kept and error.code is ErrorCode.IMAGE_NOT_FOUND):
+                raise
+            resolved = await resolve_procfile(self._backend, new)
+        self._check_hostnames(resolved.spec)
+        self.resolved = resolved.model_copy(update={"image_id": new.image_id}) if is_image_kept else resolved
+
+    async def _store_static_files(self, version: ServiceVersion) -> None:
+        if version.spec.static and not self.cancelled.done():
+            await wait_for_first(self.cancelled, work=self._static_files.prepare(version))
+
+    async def _run_commands(
+        self, requests: Sequence[JobRequest], version: ServiceVersion, grace: float
+    ) -> None:
+        """Run the commands one after the other. A stopped one has `grace` seconds before it gets SIGKILL."""
+        log.info("pre-deploy command started", code=LogCode.PRE_DEPLOY_STARTED, version=version.number)
+        self._command_state, ending = "running", "failed"
+        try:
+            for request in requests:
+                job = self._job_runner.start(request, version, grace)
+                self.jobs.append(job)
+                try:
+                    await wait_for_first(job.finished, self.cancelled)
+                finally:
+                    job.cancel()
+                    result = await job.wait()
+                if self.cancelled.done():
+                    return
+                if result.error is not None:
+                    raise result.error
+                if result.status is not JobStatus.SUCCEEDED:
+                    option = job.instance.spec.command_option
+                    prefix = f"the {option} " if option.endswith("command") else f"the {option} command "
+                    suffix = " (--before-timeout)" if result.status is JobStatus.TIMED_OUT else ""
+                    raise BackendError(result.reason.wrap(prefix, suffix), code=ErrorCode.PRE_DEPLOY_FAILED)
+            ending = "done"
+        finally:
+            self._command_state = ending
+        log.info("pre-deploy command succeeded", code=LogCode.PRE_DEPLOY_SUCCEEDED, version=version.number)

@@ -1,0 +1,247 @@
+"""Carries out the running deployment, and saves its progress.
+
+`RolloutStateMachine` decides which replicas to replace. The runner only sets the target version of those
+replicas, and the reconciler replaces their instances. Each stage is persisted before its actions take effect,
+so a restarted or standby load balancer can resume the deployment. Only a rollback proceeds without being
+persisted, because it must work on a full disk.
+"""
+
+import asyncio
+import math
+
+import structlog
+
+from loadbalancer.config.service_spec import WEB, ServiceVersion
+from loadbalancer.errors import (
+    EngineUnavailableError,
+)
+from loadbalancer.fleet.deploy.rollout import (
+    ObservedReplica,
+    ReplaceReplica,
+    RolloutAction,
+    RolloutStateMachine,
+)
+from loadbalancer.fleet.deploy.version_stats import VersionStats
+from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.fleet.model.process_plan import choose_versions
+from loadbalancer.fleet.model.reason_codes import Reason
+from loadbalancer.fleet.model.replica import Replica, ReplicaStatus
+from loadbalancer.fleet.model.replica_set import ReplicaSet
+from loadbalancer.fleet.state.desired import (
+    Deployment,
+    DeploymentStage,
+    DesiredFleet,
+)
+from loadbalancer.fleet.state.store import WRITE_RETRY_SECONDS, StateStore
+from loadbalancer.log_codes import LogCode
+from loadbalancer.util.clock_and_random import WallClock, to_datetime
+
+STEP_INTERVAL_SECONDS = 0.1
+"""Maximum time between two steps of a running deployment. An event triggers a step immediately."""
+
+log = structlog.get_logger("loadbalancer.fleet")
+
+
+class DeploymentRun:
+    """The in-memory state of a running rollout, created from the saved deployment `record`.
+
+    The time for which the canaries have served (the bake time) is not saved, so it starts over after a
+    restart.
+    """
+
+    def __init__(self, record: Deployment, desired: DesiredFleet) -> None:
+        self.record = record
+        self.old, self.new = desired.get_version(record.old), desired.get_version(record.new)
+        self.state_machine = RolloutStateMachine(record)
+        self.stats = VersionStats(record.old, record.new)
+
+    @property
+    def direction(self) -> tuple[ServiceVersion, ServiceVersion]:
+        """The version that the replicas are leaving, and the version that they are moving to."""
+        machine = self.state_machine
+        is_forward = machine.is_rolling_forward or machine.stage is DeploymentStage.DONE
+        return (self.old, self.new) if is_forward else (self.new, self.old)
+
+
+class RolloutRunner:
+    """Connects the state machine of the running deployment to the replicas and to the store."""
+
+    def __init__(
+        self,
+        backend: Backend,
+        replica_set: ReplicaSet,
+        store: StateStore[DesiredFleet],
+        wall_clock: WallClock,
+    ) -> None:
+        self._backend = backend
+        self._replica_set = replica_set
+        self._store = store
+        self._wall_clock = wall_clock
+        self.run: DeploymentRun | None = None
+        replica_set.observers.append(self)
+
+    def apply_state(self, desired: DesiredFleet) -> None:
+        """Create, replace or discard the in-memory rollout so that it matches the running deployment in
+        `desired`. The caller must hold the replica set's lock.
+        """
+        record, run = desired.running, self.run
+        if record is None:
+            self.run = None
+        elif run is None or (run.record.id, run.record.rollback_keys) != (record.id, record.rollback_keys):
+            self.run = DeploymentRun(record, desired)
+
+    def resume(self) -> None:
+        """Resume the deployment that the previous load balancer process left unfinished, if any."""
+        if (run := self.run) is None:
+            return
+        members = self._replica_set.all_members()
+        # If all replicas exited, as after a reboot, the version is not to blame.
+        for replica in members if any(member.live_instances for member in members) else ():
+            if replica.instances and not replica.live_instances:
+                reason = "it exited while no load balancer was running"
+                run.state_machine.record_exit(replica.hostname, replica.version.number, reason)
+        stage = run.state_machine.stage.value
+        log.info("resuming deployment", code=LogCode.DEPLOYMENT_RESUMED, id=run.record.id, stage=stage)
+
+    async def step(self) -> float:
+        """Advance the running deployment: save its progress, and then start or cancel replica replacements.
+        Return the seconds until the next step, or infinity if no rollout is running.
+        """
+        run, replica_set = self.run, self._replica_set
+        if run is None:
+            await self.persist_observed_state()
+            return math.inf
+        is_suspended = self._store.desired.preparing or self._awaits_web_replicas(run)
+        actions = [] if is_suspended else await self._plan_replacements(run)
+        stage = run.state_machine.stage
+        await self.persist_observed_state()
+        if not self._store.is_persisted and run.state_machine.cause is None:
+            return WRITE_RETRY_SECONDS
+        async with replica_set.lock.write():
+            if run is not self.run or run.state_machine.stage is not stage:
+                return 0.0  # The planned changes are stale.
+            for replica, action in actions:
+                if not isinstance(action, ReplaceReplica):
+                    if replica.serving_instance is not None:
+                        replica_set.set_target(replica, replica.serving_instance.version)
+                elif replica.successor_version is None and replica.should_run:
+                    replica_set.set_target(replica, run.new if action.version == run.new.number else run.old)
+        return STEP_INTERVAL_SECONDS
+
+    def _awaits_web_replicas(self, run: DeploymentRun) -> bool:
+        """Return whether the rollout brings the first web process, whose replicas are about to be added."""
+        source, target = run.direction
+        is_added = WEB in choose_versions(target) and WEB not in choose_versions(source)
+        is_counted = bool(self._store.desired.applied_replicas and self._store.desired.current)
+        return is_added and not (self._replica_set.size or is_counted) and self._replica_set.options.size > 0
+
+    async def persist_observed_state(self) -> None:
+        """Save the replicas' versions and the rollout's progress in the desired state, if they changed."""
+        if self.merge_observed_state(self._store.desired) is not self._store.desired:
+            await self._store.update(self.merge_observed_state)
+
+    def merge_observed_state(self, desired: DesiredFleet) -> DesiredFleet:
+        """Return the desired state updated with the version that each replica runs, the rollout's current
+        stage, and whether the current version has started serving.
+        """
+        now = to_datetime(self._wall_clock())
+        stored_versions = {member.hostname: member.version for member in desired.members or ()}
+        replaced = {
+            replica.spec: replica.version
+            for replica in self._replica_set.members()
+            if stored_versions.get(replica.hostname) not in (None, replica.version.number)
+        }
+        if replaced:
+            desired = desired.add_members(replaced)
+        if (run := self.run) is not None and (record := desired.running) is not None:
+            machine = run.state_machine
+            if (machine.stage, machine.reason) != (record.stage, record.reason):
+                progress = {"stage": machine.stage, "reason": machine.reason, "cause": machine.cause}
+                desired = desired.record(record.update(now, **progress))
+        if desired.current != next(reversed(desired.served), None) and self._is_serving(desired):
+            desired = desired.mark_served(desired.current, now)
+        return desired.keep_latest(self._replica_set.options.keep_versions)
+
+    def _is_serving(self, desired: DesiredFleet) -> bool:
+        """Return whether the current version is up. Workers count only if there are no web replicas, and a
+        version without any process, or with only its static files, is always up.
+        """
+        members = self._replica_set.members() or self._replica_set.all_members()
+        if desired.current_version.spec.static and not members:
+            return True
+        return not desired.current_version.spec.process_types or any(
+            replica.serving_instance is not None and replica.version.number == desired.current
+            for replica in members
+        )
+
+    async def _plan_replacements(self, run: DeploymentRun) -> list[tuple[Replica, RolloutAction]]:
+        """Run one step of the rollout state machine, and return the resulting (replica, action) pairs."""
+        async with self._replica_set.lock.read():
+            types = run.direction[1].spec.process_types
+            replicas = {
+                replica.hostname: replica
+                for replica in self._replica_set.select()
+                if replica.should_run or not (replica.spec.process in types or replica.stop_problem)
+            }
+            run.stats.observe(replicas.values())
+            old, new = run.stats.get_outcomes()
+            observed = [_observe_replica(replica, types) for replica in replicas.values()]
+            actions = run.state_machine.step(observed, old, new, asyncio.get_running_loop().time())
+        types = run.direction[1].spec.process_types  # The step may have started a rollback.
+        pairs = ((replicas[action.hostname], action) for action in actions)
+        return [(replica, action) for replica, action in pairs if replica.spec.process in types]
+
+    def on_replica_event(self, event: str, replica: Replica, reason: str | None = None) -> None:
+        """Tell the rollout state machine when a replica exits, hangs or is ejected. Implements
+        `ReplicaObserver`.
+        """
+        if (run := self.run) is None:
+            return
+        state_machine, number, message = run.state_machine, replica.version.number, reason or ""
+        # A failure while the engine is unreachable is not the version's fault.
+        if event in ("down", "hung") and not self._backend.problem:
+            state_machine.record_exit(replica.hostname, replica.failed_version.number, message)
+        elif event == "explained":
+            state_machine.update_exit_reason(replica.hostname, message)
+        elif event == "ejected":
+            state_machine.record_ejection(replica.hostname, number, *run.stats.get_outcomes(), message)
+
+    def on_replacement_failed(self, replica: Replica, successor: Instance) -> None:
+        """Log that a new instance (`successor`) failed to replace the running instance of `replica`, and tell
+        the rollout state machine.
+        """
+        number, message = successor.version.number, str(successor.failure)
+        log.warning(
+            "replacement failed",
+            code=LogCode.REPLACEMENT_FAILED,
+            replica=replica.hostname,
+            version=number,
+            reason=message,
+            reason_code=Reason.from_source(successor.failure or message).code,
+        )
+        if (run := self.run) is None:
+            return
+        now = asyncio.get_running_loop().time()
+        if isinstance(successor.failure, EngineUnavailableError):
+            run.state_machine.postpone_replacement(replica.hostname, now)
+        else:
+            run.state_machine.record_start_failure(replica.hostname, number, message, now)
+
+
+def _observe_replica(replica: Replica, process_types: tuple[str, ...]) -> ObservedReplica:
+    return ObservedReplica(
+        replica.hostname,
+        replica.version.number,
+        is_up=replica.state is ReplicaStatus.UP,
+        # Nobody restarts an external server, so a rollout does not wait for one that is down.
+        down_count=replica.down_count
+        + 2 * bool(replica.version.spec.upstream and not replica.serving_instance),
+        successor_version=replica.successor_version,
+        is_draining=replica.is_draining,
+        is_member=replica.is_member,
+        is_silent=any(instance.probe_history.suggests_busy for instance in replica.live_instances),
+        process=replica.spec.process,
+        is_in_gap=replica.is_in_gap,
+        is_obsolete=replica.spec.process not in process_types,
+    )
