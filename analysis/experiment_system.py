@@ -19,6 +19,7 @@ import aiohttp
 import click
 
 from analysis.context import Backend, ExperimentContext
+from loadbalancer.backends.docker.state_store import LABEL_DOCUMENT
 from loadbalancer.telemetry.event_stream import MAX_EVENT_HISTORY
 
 START_TIMEOUT_SECONDS = 180.0
@@ -186,7 +187,18 @@ async def run_system(
                 process.kill()
                 await process.wait()
             if backend == "docker":
+                await _remove_state_volumes(f"analysis-{port}")
                 await _remove_image_tags(f"analysis-{port}")
+
+
+async def _remove_state_volumes(fleet: str) -> None:
+    """Remove the volumes with the saved state of a fleet and its services. They outlive the load balancer."""
+    with suppress(ExperimentError, OSError):
+        template = f'{{{{.Name}}}} {{{{.Label "{LABEL_DOCUMENT}"}}}}'
+        listed = await docker("volume", "ls", "--filter", f"label={LABEL_DOCUMENT}", "--format", template)
+        owners = (line.partition(" ") for line in listed.splitlines())
+        if volumes := [name for name, _, owner in owners if owner.partition(".")[0] == fleet]:
+            await docker("volume", "rm", *volumes)
 
 
 async def _remove_image_tags(fleet: str) -> None:
