@@ -30,7 +30,10 @@ def create_panels(rows: int, columns: int, title: str, *, height: float = 3.2) -
 def draw_bars(axes: Axes, labels: Sequence[str], values: Sequence[float], *, form: str = "{:,.0f}") -> None:
     """Draw a bar for each label, with its value above it in the format `form`."""
     drawn = axes.bar(labels, values, color=[COLOURS[n % len(COLOURS)] for n in range(len(labels))], width=0.7)
-    axes.bar_label(drawn, labels=[form.format(value) for value in values], fontsize=8, padding=1)
+    # The background keeps grid and reference lines from striking through a value.
+    background = {"facecolor": "white", "edgecolor": "none", "pad": 0.3}
+    axes.bar_label(drawn, [form.format(value) for value in values], fontsize=8, padding=2, bbox=background)
+    axes.margins(y=0.1)
     axes.grid(axis="x", visible=False)
 
 

@@ -52,7 +52,7 @@ async def run(context: ExperimentContext) -> dict[str, Any]:
 
 def plot(result: dict[str, Any]) -> dict[str, Figure]:
     """Plot a bar chart of the requests per replica for each ring and policy."""
-    title = f"{result['requests']:,} requests on {REPLICAS} replicas"
+    title = f"{result['requests']:,} requests on {REPLICAS} replicas (dotted line: the mean)"
     figure, axes = plots.create_panels(
         math.ceil(len(result["cases"]) / COLUMNS), min(len(result["cases"]), COLUMNS), title, height=2.6
     )

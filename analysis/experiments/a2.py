@@ -41,8 +41,8 @@ def plot(result: dict[str, Any]) -> dict[str, Figure]:
             sizes, [max(case["counts"]) for case in result[name]], marker="s", linestyle="--", label=label
         )
     left.set_title("Requests per replica")
-    for name, label in (("hashed", "no bound"), ("bounded", "bounded loads")):
-        right.plot(sizes, [case["deviation"] for case in result[name]], marker="o", label=label)
+    for name, label, colour in (("hashed", "no bound", "C1"), ("bounded", "bounded loads", "C2")):
+        right.plot(sizes, [case["deviation"] for case in result[name]], marker="s", color=colour, label=label)
     right.set_title("Standard deviation of requests per replica")
     for axis in (left, right):
         axis.set_xlabel("N")

@@ -7,6 +7,7 @@ from typing import Any
 
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
+from matplotlib.lines import Line2D
 
 from analysis import plots
 from analysis.context import ExperimentContext
@@ -96,13 +97,13 @@ def plot(result: dict[str, Any]) -> dict[str, Figure]:
     timeline, killed, milestones = result["timeline"], result["killed_at"], result["moments"]
     times = [bucket["at"] - killed for bucket in timeline]
     above.step(
-        times, [bucket["answered"] / BUCKET_SECONDS for bucket in timeline], where="post", label="answered"
+        times, [bucket["answered"] / BUCKET_SECONDS for bucket in timeline], where="post", label="succeeded"
     )
     above.step(
         times, [bucket["failed"] / BUCKET_SECONDS for bucket in timeline], where="post", label="failed"
     )
     above.set_title("Requests per second")
-    above.legend(loc="lower left", ncols=2)
+    above.legend(loc="lower right", bbox_to_anchor=(1, 1), borderpad=0, ncols=2, fontsize=8)
     middle.step(times, [bucket["slowest"] * 1000 for bucket in timeline], where="post", color="C2")
     middle.set_title("Slowest response, ms")
     middle.set_ylim(bottom=0)
@@ -112,11 +113,8 @@ def plot(result: dict[str, Any]) -> dict[str, Figure]:
     below.set_ylim(0, REPLICAS + 0.5)
     below.set_xlabel("seconds after the kill")
     for axis in (above, middle, below):
-        axis.axvline(0, color="black", linewidth=1)
-        for name, colour in (("down", "C1"), ("starting", "C4"), ("up", "C2")):
-            if milestones[name] is not None:
-                axis.axvline(milestones[name], color=colour, linewidth=1, linestyle="--")
-    _annotate(below, milestones)
+        lines = _mark_milestones(axis, milestones)
+    figure.legend(handles=lines, loc="outside lower center", ncols=len(lines), fontsize=8)
     return {"a3": figure}
 
 
@@ -132,22 +130,18 @@ def _rotation_timeline(milestones: dict[str, Any], start: float, end: float) -> 
     return [*times, end], [*numbers, numbers[-1]]
 
 
-def _annotate(axes: Axes, milestones: dict[str, Any]) -> None:
-    """Label the vertical lines that mark the kill, its detection, the replacement's start and full recovery."""
-    labels = [("killed", 0.0)] + [
-        (name, milestones[key])
-        for name, key in (("detected", "down"), ("replacement started", "starting"), ("full service", "up"))
-    ]
-    for row, (name, at) in enumerate(labels):
-        if at is not None:
-            axes.annotate(
-                f"{name} {at:.2f} s" if row else name,
-                (at, 0.15 + 0.55 * row),
-                xytext=(4, 0),
-                textcoords="offset points",
-                fontsize=8,
-                bbox={"facecolor": "white", "edgecolor": "none", "pad": 0.5},
-            )
+def _mark_milestones(axes: Axes, milestones: dict[str, Any]) -> list[Line2D]:
+    """Draw and return vertical lines for the kill, its detection, the replacement's start and full recovery."""
+    lines = [axes.axvline(0, color="black", linewidth=1, label="killed")]
+    for key, name, colour, style in (
+        ("down", "detected", "C1", "--"),
+        ("starting", "replacement started", "C4", ":"),
+        ("up", "full service", "C2", "--"),
+    ):
+        if (at := milestones[key]) is not None:
+            label = f"{name} after {at:.2f} s"
+            lines.append(axes.axvline(at, color=colour, linewidth=1, linestyle=style, label=label))
+    return lines
 
 
 def format_result(result: dict[str, Any]) -> str:

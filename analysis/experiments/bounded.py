@@ -115,7 +115,7 @@ def plot(result: dict[str, Any]) -> dict[str, Figure]:
     plots.draw_bars(axes[0], names, [case["peak_in_flight"] for case in result["cases"]])
     axes[0].set_title(f"Peak in flight on one replica\n({CLIENTS} in all)")
     plots.draw_bars(axes[1], names, [case["away"] * 100 for case in result["cases"]], form="{:.1f}")
-    axes[1].set_title("Requests away from home, %")
+    axes[1].set_title("Spillover, % of requests")
     plots.draw_bars(axes[2], names, [case["p99"] * 1000 for case in result["cases"]], form="{:.0f}")
     axes[2].set_title("p99, ms")
     for axis in axes:
@@ -127,10 +127,10 @@ def format_result(result: dict[str, Any]) -> str:
     lines = [
         f"Load: {result['requests']:,} requests for {KEYS:,} keys from {CLIENTS} clients in a closed loop, on {REPLICAS} replicas. "
         "The popularity of the n-th key is proportional to 1/n. *Peak in flight* is the highest count on one replica in "
-        f"`/lb/replicas`, read every {SAMPLE_INTERVAL_SECONDS * 1000:g} ms. A request is *away from home* if a replica other than the "
-        "owner of its key serves it. *Peak to mean* compares the requests of the busiest replica with the mean.",
+        f"`/lb/replicas`, read every {SAMPLE_INTERVAL_SECONDS * 1000:g} ms. *Spillover* is the share of requests served by a replica other than the "
+        "owner of their key. *Peak to mean* compares the requests of the busiest replica with the mean.",
         "",
-        "| load factor | bound | peak in flight | requests away from home | peak to mean | p99, ms | requests/s | failed |",
+        "| load factor | bound | peak in flight | spillover | peak to mean | p99, ms | requests/s | failed |",
         "|---|---|---|---|---|---|---|---|",
     ]
     for case in result["cases"]:

@@ -54,7 +54,9 @@ def _measure_moved_keys(name: str, size: int, keys: list[str], rng: random.Rando
 def plot(result: dict[str, Any]) -> dict[str, Figure]:
     """Plot the measured and the ideal fraction of moved keys against the number of replicas."""
     figure, axes = plots.create_panels(1, 2, "Keys that move when one replica joins or leaves")
-    for axis, kind, title in zip(axes, ("joined", "left"), ("one joins N", "one of N leaves"), strict=True):
+    for axis, kind, title in zip(
+        axes, ("joined", "left"), ("One replica joins N others", "One of N replicas leaves"), strict=True
+    ):
         for name in dict.fromkeys(row["hash"] for row in result["rows"]):
             rows = [row for row in result["rows"] if row["hash"] == name]
             axis.plot(
@@ -70,7 +72,7 @@ def plot(result: dict[str, Any]) -> dict[str, Figure]:
         axis.set_title(title)
         axis.set_xlabel("N")
         axis.set_ylabel("% of the keys")
-    axes[0].legend(fontsize=8)
+    figure.legend(*axes[0].get_legend_handles_labels(), loc="outside lower center", ncols=6, fontsize=8)
     return {"disruption": figure}
 
 
@@ -79,7 +81,8 @@ def format_result(result: dict[str, Any]) -> str:
         f"The owners of {result['keys']:,} keys are compared before and after each change. The ideal share of keys that move is "
         "1/(N + 1) when a replica joins N others, and 1/N when one of N leaves. The table gives the share that moves as a "
         "multiple of the ideal: the mean and the maximum over all N. The replica that leaves is chosen at random. *Between "
-        "others* is the largest share of keys that move from one remaining replica to another.",
+        "others* is the largest share of keys that move from one remaining replica to another. A gap in a line means "
+        "that no key moved, which a logarithmic axis cannot show.",
         "",
         "| hash | N | join: mean × ideal | maximum | leave: mean × ideal | maximum | between others, maximum |",
         "|---|---|---|---|---|---|---|",

@@ -75,7 +75,7 @@ def plot(result: dict[str, Any]) -> dict[str, Figure]:
     names = [case["policy"] for case in result["cases"]]
     shares = [case["slow_share"] * 100 for case in result["cases"]]
     plots.draw_horizontal_bars(axes[0], names, shares, form="{:.1f}")
-    axes[0].set_title("Share of slow one, %")
+    axes[0].set_title("Slow replica's share, %")
     slowest = max(case["p99"] for case in result["cases"]) * 1000
     for axis, percent in zip(axes[1:], ("p50", "p90", "p99"), strict=True):
         plots.draw_horizontal_bars(

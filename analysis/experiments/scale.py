@@ -14,6 +14,7 @@ from analysis import plots
 from analysis.context import Backend, ExperimentContext
 from analysis.experiment_system import run_system
 from analysis.experiments import POLICIES
+from loadbalancer.routing.placement import WIDTH
 from loadbalancer.routing.policies import make_policy
 from loadbalancer.routing.ring import PRESETS, Ring, capacity
 from loadbalancer.routing.upstream import Upstream
@@ -179,7 +180,7 @@ def format_conclusion(result: dict[str, Any]) -> str:
     default = [row for row in result["picks"] if row["name"] == "consistent-hash, bounded"]
     return (
         f"`/add` takes {' and '.join(durations)}, and the default policy picks one of up to {default[-1]['size']:,} "
-        f"replicas in at most {max(row['pick'] for row in default) * 1e6:.1f} µs."
+        f"replicas in at most {max(row['pick'] for row in default) * 1e6:.2f} µs."
     )
 
 
@@ -222,7 +223,8 @@ def _format_picks(result: dict[str, Any]) -> list[str]:
 def _format_rings(result: dict[str, Any]) -> list[str]:
     rings = [row for row in result["picks"] if "build" in row]
     lines = [
-        "Milliseconds to build a ring of N replicas, and, after the comma, to make the ring without one of them.",
+        "Milliseconds to build a ring of N replicas, and, after the comma, to remove one of them. With up to "
+        f"{WIDTH} replicas, the ring `default` computes its slots on demand, which these times leave out.",
         "",
         *_format_table_header(_sizes(rings)),
     ]
