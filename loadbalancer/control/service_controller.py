@@ -109,6 +109,8 @@ class ServiceController:
         self._retry_at = math.inf
         """The event loop time of the next automatic retry, or infinity if none is scheduled."""
         self._backoff = backoff_delays(INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
+        self._is_applying = False
+        """Whether `apply` is running. The fleet may then have new options, but no deployment for them yet."""
         self._logged_error = ""
         self._is_new = startup is None
         """Whether a configuration change added this service, and it has not served yet."""
@@ -250,7 +252,7 @@ class ServiceController:
             has_new_access = self.has_version and self.active.access != select_access(self._accepted.options)
             note = "; the new access controls are active nevertheless" if has_new_access else ""
             return ConfigFailureCause.SERVICE_FAILED, f"{self.failure}{note}"
-        if not self.is_open or self.is_deploying_options:
+        if not self.is_open or self._is_applying or self.is_deploying_options:
             return None
         unapplied = self.unapplied_options if self.has_version or not self.fleet.deployer.is_running else []
         if unapplied or (self.awaits_route and self._is_rolled_back):
@@ -329,7 +331,7 @@ class ServiceController:
         settings = _resolve_service(entry, self._node.settings).settings
         options, previous_id = build_fleet_options(settings, self._node.rng), deployer.describe().id
         await self._configure_components(settings)
-        self._awaited_spec = None
+        self._awaited_spec, self._is_applying = None, True
         try:
             if self.is_open:
                 await self.fleet.configure(options, force=force)
@@ -348,6 +350,8 @@ class ServiceController:
             is_unattended = self._startup is not None and not self.has_version
             self.record_result(error, should_retry=is_unattended or isinstance(error, EngineUnavailableError))
             return
+        finally:
+            self._is_applying = False
         self._accepted = entry
         latest = deployer.describe()
         is_continued = self.is_deploying_options and latest.cause != RollbackCause.MANUAL
