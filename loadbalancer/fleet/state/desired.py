@@ -90,7 +90,7 @@ class Deployment(BaseModel):
         keys: The idempotency keys of the requests that asked for version `new`. Each is `KEY:FINGERPRINT`,
             where the fingerprint identifies the request.
         rollback_keys: The idempotency keys of the requests that asked to return to version `old`.
-        included_in: The id of a later deployment that superseded this one and includes its changes.
+        included_in: The id of a later deployment that took this one's place and includes its changes.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -286,7 +286,7 @@ class DesiredFleet(StoredState):
 
     def follow(self, key: str, id: int | None = None) -> Deployment | None:
         """Return the deployment with the given idempotency `key` or `id`, or None. If a later deployment
-        superseded it and includes its changes, return the later one.
+        has taken its place and includes its changes, return the later one.
         """
         record = self.find_deployment(
             lambda record: record.id == id or _has_key((*record.keys, *record.rollback_keys), key)
@@ -393,16 +393,33 @@ class DesiredFleet(StoredState):
         id = self.deployments[-1].id + 1 if self.deployments else 1
         record = Deployment(id=id, stage=stage, since=now, old=self.current, new=new.number, **fields)
         records = (*self.deployments, record)
+        if record.is_config and self._retries_interrupted_change(new):
+            records = (*records[:-2], records[-2].update(now, included_in=id), record)
         # The last configuration change is retained too, because it explains why options are not applied.
         last_config = [other for other in records if other.is_config][-1:]
         older = [other for other in records[:-MAX_DEPLOYMENTS] if other in last_config]
         return self.copy_with([new], deployments=(*older, *records[-MAX_DEPLOYMENTS:]))
 
+    def _retries_interrupted_change(self, new: ServiceVersion) -> bool:
+        """Return whether the last deployment is a configuration change that a shutdown has interrupted, and
+        `new` includes it. Its `apply` may still be waiting for the outcome.
+        """
+        return any(
+            last.is_config
+            and last.cause == RollbackCause.SHUTDOWN
+            and config_merge.includes_changes(self.baseline[1], self.get_version(last.new), new)
+            for last in self.deployments[-1:]
+        )
+
     def withdraw(self, record: Deployment) -> Self:
         """Return a copy of this state without its newest deployment, `record`, whose request was refused. The
         deployment's version number can be used again.
         """
-        return self.copy_with(deployments=self.deployments[:-1]).copy_with(last_version=record.new - 1)
+        deployments = tuple(
+            other.update(other.since, included_in=None) if other.included_in == record.id else other
+            for other in self.deployments[:-1]
+        )
+        return self.copy_with(deployments=deployments).copy_with(last_version=record.new - 1)
 
     def start_rollout(
         self, record: Deployment, new: ServiceVersion, now: datetime, *, is_baked: bool

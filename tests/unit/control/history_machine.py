@@ -23,6 +23,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
 from analysis.product_simulation.engine import SimulatedContainer
+from loadbalancer.cli.deploy_progress import FINAL_STATES
 from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion
 from loadbalancer.control import service_controller
 from loadbalancer.error_codes import ErrorCode
@@ -170,6 +171,12 @@ class Request:
         body = b"".join(part.get("body", b"") for part in self.parts)
         return (self.parts[0]["status"], json.loads(body)["message"]) if body else None
 
+    @property
+    def is_refused(self) -> bool:
+        """Whether the response itself reports a failure."""
+        status, message = self.response or (0, {})
+        return status >= 300 or bool(message.get("failures"))
+
 
 def to_spec(version: ServiceVersion) -> Spec:
     variables = {f"env.{name}": value for name, value in version.spec.env}
@@ -280,17 +287,17 @@ class VersionHistoryMachine(RuleBasedStateMachine):
         self._run(advance_time(delay))
         has_migration = isinstance(action, Deploy) and action.has_migration
         is_released = self.has_release and not isinstance(action, Rollback)
-        may_be_lost = request.response is None or has_migration or is_released
+        is_answered = request.response is not None
         self._edit(changes)
         self._run(self.world.restart(how))
         outcome, restart = self._run(self._follow(request)), Apply(self.file)
-        if may_be_lost and isinstance(action, Edit) and not outcome:
-            outcome = None  # An `apply` that a shutdown interrupts says that the next start continues it.
+        if isinstance(action, Edit) and not is_answered and request.is_refused:
+            outcome = None  # The shutdown has ended it, with the message that the next start continues it.
         permitted = []
         for history in self.histories:
             permitted += [result[:2] for result in model.overlap(history, request.command, restart)]
-            if may_be_lost:
-                permitted.append((model.run(history, restart)[0], False))
+            if not is_answered or has_migration or is_released:
+                permitted.append(model.interrupt_preparation(history, request.command, restart))
         self._expect((history for history, ok in permitted if outcome in (ok, None)), outcome)
 
     @rule(first=ACTIONS, delay=DELAYS, second=DEPLOYS | EDITS | st.just(Rollback()))
@@ -379,25 +386,33 @@ class VersionHistoryMachine(RuleBasedStateMachine):
         return Request(action, key, parts, task)
 
     async def _follow(self, request: Request) -> bool | None:
-        """Return whether a command succeeds, as the CLI decides it, or None for an interrupted `apply`."""
+        """Return whether a command succeeds, as the CLI decides it.
+
+        The result is None for an `apply` without a response. The CLI sends that again, as a new `apply`.
+        """
         await asyncio.wait({request.task}, timeout=900)
         assert request.task.done(), "the command got no response"
         status, message = request.response or (0, {})
         query = f"key={request.key}"
+        if request.is_refused:
+            return False
         if isinstance(request.command, Apply):
             if not status:
                 return None
-            if status != 200 or message["failures"]:
-                return False
             if SERVICE not in message["deployments"]:
                 return True
             query = f"id={message['deployments'][SERVICE]}"
-        elif status not in (0, 202):
-            return False
+        is_undo = isinstance(request.command, Rollback) and message.get("state", "").startswith("roll")
         for seconds in POLL_SECONDS:
             found, deployment = await self.world.admin_request("GET", f"{PATH}/deploy?{query}")
-            if found == 404 or deployment["outcome"] != "pending":
-                return found == 200 and deployment["outcome"] == "succeeded"
+            if found == 404:
+                return False
+            assert (deployment["state"] in FINAL_STATES) == (deployment["outcome"] != "pending")
+            if deployment["state"] in FINAL_STATES:
+                has_succeeded: bool = deployment["outcome"] == "succeeded"
+                if status:  # The CLI decides by the state, and other clients by the outcome.
+                    assert has_succeeded == (deployment["state"] == ("rolled-back" if is_undo else "done"))
+                return has_succeeded
             await advance_time(seconds)
         raise AssertionError(f"the deployment never ends: {deployment}")
 
@@ -411,9 +426,9 @@ class VersionHistoryMachine(RuleBasedStateMachine):
             containers = [*engine.running.values()]
             running = [one.version for one in containers if not (one.spec.is_worker or one.spec.is_job)]
             types = running[0].spec.process_types if running else ()
-            if deployment["state"] in ("idle", "done", "rolled-back", "failed") and Counter(
-                one.spec.process for one in containers
-            ) == {WEB: self.replicas} | {name: WORKER_COUNTS[name] for name in types if name != WEB}:
+            if deployment["state"] in FINAL_STATES and Counter(one.spec.process for one in containers) == {
+                WEB: self.replicas
+            } | {name: WORKER_COUNTS[name] for name in types if name != WEB}:
                 break
         else:
             raise AssertionError(f"the service never settles: {deployment}, {containers}")

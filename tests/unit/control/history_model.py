@@ -147,21 +147,35 @@ def overlap(history: History, first: Command, second: Command) -> Iterator[tuple
         if isinstance(second, Rollback) and first_ok:  # It joins the rollback in progress.
             yield after_first, True, True
     elif isinstance(second, Rollback):
+        if first_ok and after_first.served == history.served:
+            return  # The first command has started no deployment.
         # It aborts the deployment. An aborted file counts as applied, so that a restart does not deploy it.
         aborted = _mark_applied(_accept(history, first), first) if isinstance(first, Apply) else history
         yield replace(aborted, was_rolled_back=True), False, True
-        if first_ok:  # It reverses the finished deployment before the first command has seen its end.
-            yield after_both, False, second_ok
+        if first_ok:
+            # It reverses the finished deployment before the first command has seen its end. That command
+            # fails, because its change does not serve when it exits.
+            yield after_both, False, True
         else:  # It joins the automatic rollback.
             yield after_first, False, True
     elif (pending := _build_candidate(history, history.current, first)) and _can_release(history, pending):
         # The second command deploys its changes on top of the first one's, as a single version.
         candidate = _build_candidate(_mark_applied(history, first), pending, second)
         merged, second_ok = _roll_out(_accept(history, second), pending, candidate, second)
-        is_included = (
-            _diff(history.current, pending).items() <= _diff(history.current, merged.current).items()
-        )
-        yield merged, second_ok and is_included, second_ok
+        yield merged, second_ok and _includes(history.current, pending, merged.current), second_ok
+
+
+def interrupt_preparation(history: History, command: Command, restart: Apply) -> tuple[History, bool]:
+    """Return the history after a restart that comes before the rollout of `command`, and whether `command`
+    succeeds. Only an `apply` can, because the restart deploys the file.
+    """
+    after, ok = run(history, restart)
+    pending = _build_candidate(history, history.current, command) if isinstance(command, Apply) else None
+    return after, ok and pending is not None and _includes(history.current, pending, after.current)
+
+
+def _includes(base: Spec, first: Spec, second: Spec) -> bool:
+    return _diff(base, first).items() <= _diff(base, second).items()
 
 
 def _diff(old: Spec, new: Spec) -> Changes:

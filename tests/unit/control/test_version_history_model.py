@@ -1,13 +1,22 @@
 """The control plane's version history agrees with the reference model, in random and in known sequences."""
 
 from collections.abc import Iterator
+from contextlib import contextmanager
 
 import pytest
 from hypothesis import settings
 from hypothesis.stateful import run_state_machine_as_test
 
 from tests.unit.control.history_machine import TAGS, Edit, VersionHistoryMachine
-from tests.unit.control.history_model import BROKEN, RETAINED_VERSIONS, UNRELEASABLE, Deploy, Rollback
+from tests.unit.control.history_model import (
+    BROKEN,
+    RETAINED_VERSIONS,
+    UNRELEASABLE,
+    Changes,
+    Deploy,
+    Rollback,
+)
+from tests.unit.fleet.fakes import MISSING_IMAGE
 
 LATEST = TAGS[0]
 
@@ -17,15 +26,21 @@ def test_random_sequences_agree_with_the_model() -> None:
     run_state_machine_as_test(VersionHistoryMachine, settings=options)
 
 
-@pytest.fixture
-def machine() -> Iterator[VersionHistoryMachine]:
-    """A started machine. Each of its rules compares the control plane with the model."""
+@contextmanager
+def start_machine(seed: int = 1, replicas: int = 2, **options: bool) -> Iterator[VersionHistoryMachine]:
+    """Yield a started machine. Each of its rules compares the control plane with the model."""
     machine = VersionHistoryMachine()
     try:
-        machine.start(seed=1, replicas=2)
+        machine.start(seed, replicas, **options)
         yield machine
     finally:
         machine.teardown()
+
+
+@pytest.fixture
+def machine() -> Iterator[VersionHistoryMachine]:
+    with start_machine() as machine:
+        yield machine
 
 
 @pytest.mark.parametrize("how", ["kill", "reboot", "stop"])
@@ -83,9 +98,7 @@ def test_retention_goes_by_the_last_time_that_a_version_served(machine: VersionH
 
 
 def test_workers_and_release_command_follow_the_version() -> None:
-    machine = VersionHistoryMachine()
-    try:
-        machine.start(seed=1, replicas=1, has_workers=True, has_release=True)
+    with start_machine(replicas=1, has_workers=True, has_release=True) as machine:
         first = machine.histories[0].current
         machine.apply(Edit({"process.worker": None, "process.beat": "beat --fast"}))
         machine.deploy(Deploy({"env.B": UNRELEASABLE}))
@@ -93,8 +106,6 @@ def test_workers_and_release_command_follow_the_version() -> None:
         machine.roll_back(Rollback())
         assert machine.histories[0].current == first
         assert [container.version.number for container in machine.host.releases] == [1, 2, 3]
-    finally:
-        machine.teardown()
 
 
 def test_superseded_rollback_still_accepts_its_target(machine: VersionHistoryMachine) -> None:
@@ -119,3 +130,11 @@ def test_file_that_matches_a_running_rollback_is_applied(machine: VersionHistory
     machine.apply(Edit({"env.B": "2"}))
     machine.race(Rollback(), 0.02, Edit({"env.B": None}))
     assert machine.histories[0].observe().drift == []
+
+
+@pytest.mark.parametrize("how", ["kill", "stop"])
+@pytest.mark.parametrize("changes", [{}, {"env.A": "3"}, {"image": MISSING_IMAGE}], ids=str)
+def test_apply_follows_its_change_if_a_restart_ends_its_release_command(how: str, changes: Changes) -> None:
+    with start_machine(replicas=1, has_release=True) as machine:
+        machine.interrupt(Edit({"env.A": "2"}), 0.3, how, changes)
+        assert (machine.histories[0].current["env.A"] == "2") == (not changes)
