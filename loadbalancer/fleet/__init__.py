@@ -8,6 +8,8 @@ The modules, in reading order:
 - `model`: the types that the fleet and the backends share.
 - `state`: the desired state and its persistence.
 - `fleet`: wires the parts together and runs the control loop.
+- `startup`: loads the saved state, or creates the first one.
+- `replica_count`: applies the configured replica count.
 - `replica_manager`: membership changes (`/add`, `/rm`, scaling) and restarts.
 - `reconcile`: starts and stops instances to match the desired state.
 - `health`: active and passive health checks.

@@ -9,4 +9,5 @@ The modules, in reading order:
 - `runner`: applies the state machine's decisions, and saves its progress.
 - `version_stats`: request outcomes for the old and the new version.
 - `history`: lists the versions, and finds their drift from the configuration.
+- `drift_log`: logs that drift at startup and at shutdown.
 """

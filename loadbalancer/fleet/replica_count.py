@@ -1,0 +1,92 @@
+"""Applies the configured replica count to a fleet's desired state, without undoing `/add` and `/rm`."""
+
+from loadbalancer.config.service_spec import WEB
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import BackendError
+from loadbalancer.fleet.deploy.deployer import Deployer
+from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet
+from loadbalancer.fleet.replica_manager import ReplicaManager
+from loadbalancer.fleet.state.desired import DesiredFleet
+from loadbalancer.fleet.state.store import StateStore
+
+
+class ReplicaCountUpdater:
+    """Fits the members to the options, and to whether the version has a web process or external servers."""
+
+    def __init__(
+        self,
+        replica_set: ReplicaSet,
+        store: StateStore[DesiredFleet],
+        deployer: Deployer,
+        replica_manager: ReplicaManager,
+    ) -> None:
+        self._replica_set = replica_set
+        self._store = store
+        self._deployer = deployer
+        self._replica_manager = replica_manager
+
+    async def update(self) -> None:
+        """Add or remove members if the configured count has changed since it was last applied."""
+        await self._store.update(self._fit_members)
+
+    async def follow_rollout(self) -> None:
+        """Add or remove members if the progress of a deployment requires it."""
+        if self._is_web_count_outdated or self._has_stale_external_members:
+            await self.update()
+
+    @property
+    def _is_web_count_outdated(self) -> bool:
+        """Whether a deployment has brought the service's first web process, or has taken it away."""
+        desired = self._store.desired
+        if WEB not in self._deployer.process_versions:
+            return bool(
+                self._deployer.version.number and (self._replica_set.size or desired.applied_replicas)
+            )
+        is_first = not desired.current or (
+            not desired.applied_replicas and self._replica_set.options.size > 0
+        )
+        return is_first and not self._replica_set.size
+
+    @property
+    def _has_stale_external_members(self) -> bool:
+        """Whether the members must change because a rollout to or from external servers has progressed."""
+        desired = self._store.desired
+        return bool(desired.current_version.spec.upstream) and self._fit_members(desired) != desired
+
+    def _fit_members(self, desired: DesiredFleet) -> DesiredFleet:
+        options = self._replica_set.options
+        if self._replica_set.phase is FleetPhase.CLOSING or not self._deployer.version.number:
+            return desired
+        has_web = WEB in self._deployer.process_versions
+        if (fitted := self._replica_manager.fit_external_members(desired)) is not None:
+            return fitted
+        if options.service.upstream and has_web and self._replica_set.size:
+            return desired  # Our own replicas serve, because the external servers are not rolled out.
+        desired = self._replica_manager.set_member_count(
+            desired.apply_worker_counts(options.service),
+            compute_replica_count(desired, options) if has_web else 0,
+        )
+        return desired.model_copy(update={"applied_replicas": options.size if has_web else 0})
+
+
+def compute_replica_count(desired: DesiredFleet, options: FleetOptions) -> int:
+    """Return how many replicas the fleet should have under `options`.
+
+    The configured count applies only if it has changed since it was last applied. Otherwise the current count
+    is kept, so that `/add` and `/rm` are not undone. With autoscaling, the configured count applies only at
+    the first start.
+    """
+    size = len(desired.members or ())
+    if options.scaling is not None and (size or desired.applied_replicas):
+        return size
+    return size if desired.applied_replicas == options.size else options.size
+
+
+def check_capacity(count: int, options: FleetOptions) -> None:
+    if count > options.capacity:
+        raise BackendError(
+            f"this fleet has {count} replicas, but the capacity is only {options.capacity}; remove some, or "
+            "use the --ring and --max-replicas that they were started with",
+            code=ErrorCode.CAPACITY_EXCEEDED,
+        )

@@ -1,0 +1,143 @@
+"""Determines the state in which a fleet opens: the saved one, or a new one with the first version."""
+
+import asyncio
+from collections.abc import Callable, Collection, Sequence
+
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import BackendError
+from loadbalancer.fleet.deploy.preparation import VersionPreparation
+from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.fleet.model.names import cli_hint
+from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.reason_codes import Reason
+from loadbalancer.fleet.model.replica_set import ReplicaSet
+from loadbalancer.fleet.replica_count import check_capacity, compute_replica_count
+from loadbalancer.fleet.state import adoption
+from loadbalancer.fleet.state.desired import DesiredFleet
+from loadbalancer.fleet.static_files import MISSING_STATIC_FILES_ERRORS
+from loadbalancer.util.clock_and_random import WallClock, to_datetime
+
+_FIXABLE_BY_DEPLOY_CODES = (
+    ErrorCode.PROCFILE_NOT_FOUND,
+    ErrorCode.IMAGE_NOT_FOUND,
+    ErrorCode.IMAGE_PULL_FAILED,
+    ErrorCode.COMMAND_NOT_FOUND,
+    ErrorCode.PRE_DEPLOY_FAILED,
+    *MISSING_STATIC_FILES_ERRORS,
+)
+"""The errors of a first version that a later `deploy` can fix. Its image, program or directory is missing, or
+its release command has failed, typically because the code or the secrets have not been uploaded yet.
+"""
+
+
+class FleetStartup:
+    """The steps of `Fleet.open` that precede the first replica. They may be repeated after a failure."""
+
+    def __init__(
+        self,
+        backend: Backend,
+        replica_set: ReplicaSet,
+        make_preparation: Callable[[], VersionPreparation],
+        wall_clock: WallClock,
+    ) -> None:
+        self._backend = backend
+        self._replica_set = replica_set
+        self._make_preparation = make_preparation
+        self._wall_clock = wall_clock
+        self._was_waiting = False
+        """Whether the service was waiting for its first `deploy`. A restart does not end that wait."""
+        self.instances: Sequence[Instance] | None = None
+        """The instances that the previous load balancer process left behind, or None until the backend is
+        open.
+        """
+
+    async def load_state(
+        self, serving: Collection[str], new_options: FleetOptions, *, fresh: bool
+    ) -> DesiredFleet | None:
+        """Return the saved state merged with the instances found, or None if there is nothing to resume."""
+        found, options = await self._find_instances(was_watched=bool(serving)), self._replica_set.options
+        stored = None if fresh else await DesiredFleet.load(self._backend)
+        is_discarded = stored is not None and _has_nothing_to_resume(stored, new_options.service, found)
+        self._was_waiting = stored is not None and is_discarded and not stored.current
+        if fresh or is_discarded or (stored is None and not found):
+            return None
+        stored = stored or DesiredFleet()
+        for instance in found:
+            instance.complete_version(adoption.restore_process_types(instance, stored))
+            instance.complete_version(adoption.complete_version(instance.version, stored, options.service))
+        desired = adoption.adopt_instances(stored, found, serving, options, to_datetime(self._wall_clock()))
+        if compute_replica_count(desired, options) > options.capacity:
+            check_capacity(compute_replica_count(desired, new_options), new_options)
+        return desired
+
+    async def create_state(
+        self, options: FleetOptions, *, may_wait: bool
+    ) -> tuple[DesiredFleet, BackendError | None]:
+        """Prepare the first version, remove existing instances, and return (the new state, None).
+
+        If the service may wait for a `deploy` that would fix a failure, return (a state without a version,
+        the error) instead of raising that error.
+        """
+        check_capacity(options.size, options)
+        desired, failure, now = DesiredFleet(members=()), None, to_datetime(self._wall_clock())
+        version = ServiceVersion(spec=options.service, cause="config", created_at=now)
+        try:
+            version = await self._make_preparation().run(version, desired, options)
+            desired = desired.copy_with([version], current=version.number, applied=options.service)
+        except BackendError as error:
+            if not (may_wait or self._was_waiting) or error.code not in _FIXABLE_BY_DEPLOY_CODES:
+                raise
+            upload = "--build" if options.service.image else "--folder"
+            deploy = cli_hint(f"deploy {upload} FOLDER", self._replica_set.name)
+            reason = Reason.from_source(error).wrap(
+                "waiting for its first version (", f"); to upload one, run: {deploy}"
+            )
+            failure = BackendError(reason, code=error.code)
+        await self.remove_instances()
+        return desired, failure
+
+    async def _find_instances(self, *, was_watched: bool = False) -> Sequence[Instance]:
+        """Open the backend, and return the instances that the previous load balancer process left behind.
+
+        Args:
+            was_watched: Whether another load balancer managed the instances until now. If not, paused
+                instances are treated as exited.
+        """
+        if self.instances is None:
+            await self._backend.open()
+            try:
+                self.instances = await self._backend.find_instances()
+            except BackendError:
+                await self._backend.close()
+                raise
+        for instance in self.instances:
+            if instance.is_paused and not was_watched:
+                instance.mark_exited("was paused while no load balancer was running")
+        return self.instances
+
+    async def remove_instances(self) -> None:
+        """Stop the instances that the previous load balancer process left behind."""
+        grace = self._replica_set.options.timing.stop
+        await asyncio.gather(
+            *(
+                self._backend.stop(instance, instance.get_stop_timeout(grace))
+                for instance in await self._find_instances()
+            )
+        )
+        self.instances = ()
+
+
+def _has_nothing_to_resume(stored: DesiredFleet, spec: ServiceSpec, found: Sequence[Instance]) -> bool:
+    """Return whether the saved state can be discarded because none of its versions has ever served.
+
+    The service then starts over with a first version built from the current, possibly corrected, options and
+    files.
+    """
+    if stored.served or stored.running or (stored.applied is None and stored.members is None):
+        return False
+    if not stored.current:
+        return True
+    is_changed = bool(spec.folder) or stored.applied not in (None, spec)
+    return is_changed and not stored.deployments and all(instance.exited.done() for instance in found)
