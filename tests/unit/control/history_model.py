@@ -147,7 +147,9 @@ def overlap(history: History, first: Command, second: Command) -> Iterator[tuple
         if isinstance(second, Rollback) and first_ok:  # It joins the rollback in progress.
             yield after_first, True, True
     elif isinstance(second, Rollback):
-        if first_ok and after_first.served == history.served:
+        if _build_candidate(history, history.current, first) is None or (
+            first_ok and after_first.served == history.served
+        ):
             return  # The first command has started no deployment.
         # It aborts the deployment. An aborted file counts as applied, so that a restart does not deploy it.
         aborted = _mark_applied(_accept(history, first), first) if isinstance(first, Apply) else history
