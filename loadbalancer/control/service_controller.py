@@ -36,6 +36,7 @@ from loadbalancer.fleet.model.replica_set import FleetPhase
 from loadbalancer.fleet.model.shared_secret import FleetToken
 from loadbalancer.fleet.model.timing import FleetTiming
 from loadbalancer.fleet.pause import ResumeCause
+from loadbalancer.fleet.state.config_merge import diff_options
 from loadbalancer.fleet.state.desired import RollbackCause
 from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.services.registry import make_snapshot_factory
@@ -354,7 +355,13 @@ class ServiceController:
             self._is_applying = False
         self._accepted = entry
         latest = deployer.describe()
-        is_continued = self.is_deploying_options and latest.cause != RollbackCause.MANUAL
+        # Options that need no deployment of their own may depend on one that is rolling forward.
+        is_forced = force and bool(
+            diff_options(self.fleet.store.desired.current_version.spec, options.service)
+        )
+        is_continued = latest.cause is None and (
+            self.is_deploying_options or (is_forced and deployer.is_running)
+        )
         self._rollout_id = latest.id if latest.id != previous_id or is_continued else 0
         self.record_result(None)
 

@@ -380,13 +380,15 @@ class DesiredFleet(StoredState):
 
     def mark_applied(self, options: ServiceSpec) -> Self:
         """Record `options` as applied without starting a deployment for them. If a deployment is running,
-        they count as applied only once it succeeds.
+        they count as applied only once it succeeds, unless the current version has their changes too.
         """
         if options == self.baseline[0]:
             return self
         if (running := self.running) is None or running.has_failed:
             return self.copy_with(applied=options)
-        return self.record(running.update(running.since, options=options))
+        is_serving = config_merge.completes_change(self.applied, options, self.current_version.spec)
+        desired = self.copy_with(applied=options) if is_serving else self
+        return desired.record(running.update(running.since, options=options))
 
     def begin(self, new: ServiceVersion, stage: DeploymentStage, now: datetime, **fields: Any) -> Self:
         """Return a copy of this state with a new deployment from the current version to `new`."""

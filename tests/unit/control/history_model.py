@@ -160,9 +160,17 @@ def overlap(history: History, first: Command, second: Command) -> Iterator[tuple
             yield after_both, False, True
         else:  # It joins the automatic rollback.
             yield after_first, False, True
-    elif (pending := _build_candidate(history, history.current, first)) and _can_release(history, pending):
+    elif pending := _build_candidate(history, history.current, first):
         # The second command deploys its changes on top of the first one's, as a single version.
         candidate = _build_candidate(_mark_applied(history, first), pending, second)
+        if candidate == pending:  # It adds nothing, and follows that deployment if its file depends on it.
+            if (
+                isinstance(first, Deploy)
+                and _build_candidate(history, history.current, second) == history.current
+            ):
+                return
+        elif not _can_release(history, pending):
+            return  # It waits for the release command, which fails.
         merged, second_ok = _roll_out(_accept(history, second), pending, candidate, second)
         yield merged, second_ok and _includes(history.current, pending, merged.current), second_ok
 

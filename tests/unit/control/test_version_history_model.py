@@ -138,3 +138,21 @@ def test_apply_follows_its_change_if_a_restart_ends_its_release_command(how: str
     with start_machine(replicas=1, has_release=True) as machine:
         machine.interrupt(Edit({"env.A": "2"}), 0.3, how, changes)
         assert (machine.histories[0].current["env.A"] == "2") == (not changes)
+
+
+def test_file_can_be_reverted_during_its_automatic_rollback() -> None:
+    with start_machine(replicas=1, stops_first=True) as machine:
+        machine.race(Edit({"command": BROKEN}), 0.4, Edit({"command": "serve"}))
+        assert machine.histories[0].observe().drift == []
+
+
+def test_file_that_already_serves_is_applied_during_a_failing_deploy(machine: VersionHistoryMachine) -> None:
+    machine.deploy(Deploy({"env.A": "2"}))
+    machine.race(Deploy({"command": BROKEN}), 0.002, Edit({"env.A": "2"}))
+    assert machine.histories[0].applied["env.A"] == "2"
+
+
+def test_forced_apply_follows_a_deploy_that_matches_the_file(machine: VersionHistoryMachine) -> None:
+    machine.race(Edit({"command": BROKEN}), 0.002, Rollback())
+    machine.race(Deploy({"command": BROKEN}), 0.002, Edit(force=True))
+    assert machine.histories[0].observe().drift == ["command"]
