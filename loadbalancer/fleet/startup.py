@@ -5,7 +5,7 @@ from collections.abc import Callable, Collection, Sequence
 
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
-from loadbalancer.errors import BackendError
+from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.deploy.preparation import VersionPreparation
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.instance import Instance
@@ -87,14 +87,9 @@ class FleetStartup:
             version = await self._make_preparation().run(version, desired, options)
             desired = desired.copy_with([version], current=version.number, applied=options.service)
         except BackendError as error:
-            if not (may_wait or self._was_waiting) or error.code not in _FIXABLE_BY_DEPLOY_CODES:
+            failure = explain_wait(error, options.service, self._replica_set.name)
+            if failure is None or not (may_wait or self._was_waiting):
                 raise
-            upload = "--build" if options.service.image else "--folder"
-            deploy = cli_hint(f"deploy {upload} FOLDER", self._replica_set.name)
-            reason = Reason.from_source(error).wrap(
-                "waiting for its first version (", f"); to upload one, run: {deploy}"
-            )
-            failure = BackendError(reason, code=error.code)
         await self.remove_instances()
         return desired, failure
 
@@ -127,6 +122,19 @@ class FleetStartup:
             )
         )
         self.instances = ()
+
+
+def explain_wait(error: LoadBalancerError, spec: ServiceSpec, service: str) -> BackendError | None:
+    """Return an error that says how to supply the first version of a service, or None if no `deploy` can fix
+    `error`.
+    """
+    if error.code not in _FIXABLE_BY_DEPLOY_CODES:
+        return None
+    deploy = cli_hint(f"deploy {'--build' if spec.image else '--folder'} FOLDER", service)
+    reason = Reason.from_source(error).wrap(
+        "waiting for its first version (", f"); to upload one, run: {deploy}"
+    )
+    return BackendError(reason, code=error.code)
 
 
 def _has_nothing_to_resume(stored: DesiredFleet, spec: ServiceSpec, found: Sequence[Instance]) -> bool:

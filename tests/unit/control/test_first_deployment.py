@@ -23,6 +23,28 @@ async def test_deploy_without_a_name_skips_the_service_that_is_leaving(world: Co
 
 
 @scenario
+async def test_repeated_apply_says_the_same_until_a_deploy(world: ControlPlaneRig) -> None:
+    await world.start(service_table("blog"))
+    text = service_table("blog") + service_table("shop", image="nosuch")
+    first = await world.apply(text)
+    assert first["failures"]
+    assert await world.apply(text) == first
+
+    await world.call("POST", "/shop/deploy", {"image": "shop:1"})
+    await world.settle()
+    assert (await world.request("shop"), (await world.apply(text))["failures"]) == ("shop", [])
+
+
+@scenario
+async def test_status_names_the_latest_cause_of_the_wait(world: ControlPlaneRig) -> None:
+    await world.start(service_table("blog"))
+    await world.apply(service_table("blog") + service_table("shop", before="45", before_timeout=1))
+    await world.apply(service_table("blog") + service_table("shop", image="nosuch"))
+    problem = Reason.from_source(world.controllers["shop"].fleet.problem)
+    assert (problem.code, "nosuch" in problem) == (ReasonCode.AWAITING_DEPLOYMENT, True)
+
+
+@scenario
 async def test_deploy_follows_a_failed_first_command(world: ControlPlaneRig) -> None:
     await world.start(service_table("blog"))
     text = service_table("blog") + service_table("shop", before="45", before_timeout=1)
