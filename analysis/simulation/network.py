@@ -164,6 +164,8 @@ class SimulatedNetwork:
 
     def _is_held_back(self, link: _Link, envelope: Envelope) -> bool:
         """Decide whether a message belongs to a late burst, and is among those that are held back."""
+        if self._settings.late_one_way and envelope.kind is not Kind.NOTICE:
+            return False
         if not self._settings.late_alike:
             if self._burst != (burst := (envelope.sender, self._loop.now)):
                 self._burst, self._is_burst_late = burst, link.random() < self._settings.late

@@ -100,6 +100,7 @@ world_options = combine_options(
     option("--late", _RATE, 0.0, "Fraction of a node's bursts of messages in which most are held back."),
     option("--lateness", NonNanFloatRange(0, 1e6), 300.0, "Maximum steps for which --late holds a message."),
     click.option("--late-alike", is_flag=True, help="With --late: hold back equal requests to a node alike."),
+    click.option("--late-one-way", is_flag=True, help="With --late: hold back only one-way messages."),
     option(
         "--stable-from",
         NonNanFloatRange(0, 1e9),

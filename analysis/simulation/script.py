@@ -1,17 +1,19 @@
 """Scripted workloads. In `n1:write/n2:read,n3:read`, one client writes at n1 and another reads twice.
 
-A step may specify an update's value and an earliest start time: `n1:write=7@300`. Any client class can follow
-a script without knowing about it. The client generates random operations as usual, and each one that does not
-match the current step is discarded before it starts (rejection sampling).
+A step may specify an update's value and an earliest start time: `n1:write=7@300`. It may be repeated with
+consecutive values: `n1:write=7*3` writes 7, 8 and 9.
+
+Any client class can follow a script without knowing about it. The client generates random operations as
+usual, and each one that does not match the current step is discarded before it starts (rejection sampling).
 """
 
 import asyncio
 import re
 from collections import Counter
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache
-from itertools import count
+from itertools import count, groupby
 from typing import Any, NamedTuple
 
 from analysis.simulation.clients import Client
@@ -23,7 +25,7 @@ MAX_DRAWS = 200
 The first half of these attempts accept only the first key that was generated, so that all clients contend for
 the same key.
 """
-STEP_PATTERN = re.compile(r"(n\d+):([\w-]+)(?:=(\d{1,9}))?(?:@(\d{1,8}))?")
+STEP_PATTERN = re.compile(r"(n\d+):([\w-]+)(?:=(-?\d{1,20}))?(?:@(\d{1,8}))?(?:\*([1-9]\d{0,4}))?")
 KINDS_WITH_VALUES = frozenset({"write", "broadcast", "add", "append"})
 """The operations of the exercises that take a step's value as their argument."""
 
@@ -46,22 +48,34 @@ def parse_script(script: str) -> dict[str, list[ScriptStep]]:
     """
     values = count(1)
 
-    def parse_step(text: str) -> ScriptStep:
+    def parse_steps(text: str) -> list[ScriptStep]:
         if not (match := STEP_PATTERN.fullmatch(text)):
             raise ValueError(f"{text!r} is not a valid operation: write n1:read, or n1:write=7@300")
-        return ScriptStep(match[1], match[2], int(match[3] or next(values)), int(match[4] or 0))
+        step_values = count(int(match[3])) if match[3] else values
+        at = int(match[4] or 0)
+        return [ScriptStep(match[1], match[2], next(step_values), at) for _ in range(int(match[5] or 1))]
 
-    return {f"c{n}": [*map(parse_step, text.split(","))] for n, text in enumerate(script.split("/"), 1)}
+    return {
+        f"c{n}": [step for part in text.split(",") for step in parse_steps(part)]
+        for n, text in enumerate(script.split("/"), 1)
+    }
 
 
 def format_script(clients: Sequence[Sequence[ScriptStep]]) -> str:
     """Return the text form of a script. Clients without steps are left out."""
 
-    def format_step(step: ScriptStep) -> str:
-        value = f"={step.value}" if step.kind in KINDS_WITH_VALUES else ""
-        return f"{step.node}:{step.kind}{value}{f'@{step.at}' if step.at else ''}"
+    def identify_series(numbered: tuple[int, ScriptStep]) -> tuple[str, str, int, int]:
+        place, step = numbered
+        return step.node, step.kind, step.at, step.value - place if step.kind in KINDS_WITH_VALUES else 0
 
-    return "/".join(",".join(map(format_step, steps)) for steps in clients if steps)
+    def format_steps(steps: Sequence[ScriptStep]) -> Iterator[str]:
+        for _, series in groupby(enumerate(steps), identify_series):
+            (_, step), *repeats = series
+            value = f"={step.value}" if step.kind in KINDS_WITH_VALUES else ""
+            times = f"*{len(repeats) + 1}" if repeats else ""
+            yield f"{step.node}:{step.kind}{value}{f'@{step.at}' if step.at else ''}{times}"
+
+    return "/".join(",".join(format_steps(steps)) for steps in clients if steps)
 
 
 def count_operation_kinds(script: str) -> Counter[str]:

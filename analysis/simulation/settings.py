@@ -41,6 +41,7 @@ class Settings:
         lateness: Maximum steps for which a message is held back.
         late_alike: Whether equal requests count as one burst, whoever sends them and whenever. An update
             then stays away from some nodes even if it is repeated or passed on.
+        late_one_way: Whether only one-way messages are held back, so that no request times out.
         stable_from: Step from which no message is lost, duplicated or late, or None.
         client_delay: Fixed delay of messages to and from clients, which are then never lost or late. With
             None, they are treated like other messages.
@@ -87,6 +88,7 @@ class Settings:
     late_alike: bool = False
     stable_from: float | None = None
     client_delay: float | None = None
+    late_one_way: bool = False
 
     def describe(self) -> dict[str, Any]:
         """Return the settings as JSON values for the trace header."""

@@ -8,9 +8,10 @@ import math
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
+from itertools import islice
 
 from analysis.simulation import algorithm as algorithms
-from analysis.simulation import faults
+from analysis.simulation import exercises, faults
 from analysis.simulation.algorithm import Algorithm
 from analysis.simulation.run import SIMULATION_ERRORS, SimulationOutcome, simulate
 from analysis.simulation.script import format_script, parse_script
@@ -97,13 +98,17 @@ def simplify_generated_run(outcome: SimulationOutcome, algorithm: Algorithm) -> 
     remaining = SIMPLIFY_EVENTS
     for seeds in (1, SIMPLIFY_SEEDS):
         position = 0
-        while remaining > 0 and position < len(candidates := list(_simpler_settings(outcome.settings))):
+        candidates = _simpler_settings(outcome.settings)
+        while remaining > 0 and (simpler := next(candidates, None)):
             for seed in (outcome.settings.seed, *range(1, seeds)):
-                candidate = replace(candidates[position], seed=seed)
+                candidate = replace(simpler, seed=seed)
                 result = simulate(candidate, algorithm=algorithm, record=False, explain=False)
                 remaining -= estimate_effort(result)
                 if result.verdict.holds is False and result.verdict.check == outcome.verdict.check:
                     outcome = result
+                    candidates = islice(_simpler_settings(outcome.settings), position, None)
+                    break
+                if remaining <= 0:
                     break
             else:
                 position += 1
@@ -114,11 +119,11 @@ def _simpler_settings(settings: Settings) -> Iterator[Settings]:
     """Yield variants of a generated run with one ingredient less, the most significant first."""
     kinds = dict.fromkeys(type(fault) for fault in settings.faults)
     for kind in kinds:
-        yield replace(settings, faults=tuple(fault for fault in settings.faults if type(fault) is not kind))
+        yield from _keep_faults(settings, [fault for fault in settings.faults if type(fault) is not kind])
     without_rates = (
         replace(settings, duplicate=0.0),
         replace(settings, loss=0.0),
-        replace(settings, late=0.0, lateness=Settings.lateness, late_alike=False),
+        replace(settings, late=0.0, lateness=Settings.lateness, late_alike=False, late_one_way=False),
     )
     yield from (candidate for candidate in without_rates if candidate != settings)
     if settings.script:
@@ -137,7 +142,16 @@ def _simpler_settings(settings: Settings) -> Iterator[Settings]:
     elif settings.operations and settings.operations > 1:
         yield replace(settings, operations=settings.operations // 2)
     for place in range(len(settings.faults) if len(settings.faults) > len(kinds) else 0):
-        yield replace(settings, faults=settings.faults[:place] + settings.faults[place + 1 :])
+        yield from _keep_faults(settings, settings.faults[:place] + settings.faults[place + 1 :])
+
+
+def _keep_faults(settings: Settings, kept: Sequence[faults.Fault]) -> Iterator[Settings]:
+    """Yield the settings with only the `kept` faults, unless the exercise does not permit that run."""
+    kinds = {type(fault) for fault in kept}
+    # Where no request to a running node may time out, only a node that is about to crash has slow links.
+    may_time_out = not settings.exercise or exercises.load_exercises()[settings.exercise].faults
+    if may_time_out or faults.SlowLinkFault not in kinds or faults.CrashFault in kinds:
+        yield replace(settings, faults=tuple(kept))
 
 
 class WorldTooSmallError(Exception):

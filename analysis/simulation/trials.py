@@ -5,7 +5,6 @@ random runs of a larger simulation. `exercise_trials` plans the trials of an exe
 `small_world_trials` derives trials from the operations that the clients call.
 """
 
-import sys
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import closing
@@ -20,9 +19,11 @@ from analysis.simulation import exercises, run, script, shrink
 from analysis.simulation.algorithm import Algorithm, AlgorithmError
 from analysis.simulation.complete.search import ExhaustiveSearch
 from analysis.simulation.error_messages import describe_error
-from analysis.simulation.exercises import cost, worlds
-from analysis.simulation.exercises.availability import Need
+from analysis.simulation.exercises import cost
 from analysis.simulation.exercises.guesses import guess_cause
+from analysis.simulation.exercises.worlds.drawer import base_settings
+from analysis.simulation.exercises.worlds.plan import FixedStage, plan_worlds
+from analysis.simulation.exercises.worlds.small import MAX_SMALL_WORLD_SIZE, enumerate_small_worlds
 from analysis.simulation.parallel import parallel_map
 from analysis.simulation.search import format_count
 from analysis.simulation.settings import Settings
@@ -37,8 +38,6 @@ Effort counts explored events instead of time, so the verdict is the same on eve
 """
 SMALL_WORLD_EFFORT = 30_000
 """Effort limit for each of the many small worlds of an exercise."""
-EVENTS_PER_TRIAL = 30_000
-"""Unit of the event budgets of an exercise's random trials. It corresponds to about half a second."""
 MAX_REPEATED_EVENTS = 5000
 """A trial's first run is repeated to detect nondeterminism, unless it has more events than this."""
 STATES_PER_REPORT = 20
@@ -141,80 +140,33 @@ def exercise_trials(name: str, file: str, extra_seeds: int = 0) -> list[Trial]:
     Args:
         extra_seeds: Number of further random runs, which follow the regular trials.
     """
-    exercise = exercises.load_exercises()[name]
-    base = worlds.base_settings(name, file, 3)
-
-    def random_trial(
-        about: str, draw: Callable[..., Settings], sizes: Sequence[int], *args: int, weight: float, least: int
-    ) -> Trial:
-        nodes = f"{min(sizes)} to {max(sizes)}" if len(sizes) > 1 else sizes[0]
-        return Trial(
-            base,
-            seeds=sys.maxsize,
-            about=f"{nodes} nodes, {about}",
-            effort=int(weight * exercise.effort * EVENTS_PER_TRIAL),
-            draw=partial(draw, name, file, sizes, *args),
-            min_seeds=least,
-        )
-
-    def faulty(sizes: Sequence[int], operations: int, weight: float) -> Trial:
-        about = f"{'mixed faults' if exercise.faults else 'late messages'} and up to {operations} operations"
-        return random_trial(about, worlds.draw_faulty_world, sizes, operations, weight=weight, least=10)
-
-    def stalled(sizes: Sequence[int], operations: int, weight: float) -> list[Trial]:
-        if not exercise.faults or set(exercise.needs.values()) == {Need.ITSELF.value}:
-            return []  # No operation waits for a message that may be very late.
-        about = f"stalled updates and about {operations} operations"
-        return [random_trial(about, worlds.draw_stalled_world, sizes, operations, weight=weight, least=10)]
-
-    def restarts() -> list[Trial]:
-        if not exercise.faults:
-            return []
-        if set(exercise.needs.values()) == {Need.ITSELF.value}:
-            about, runs = "many restarts between updates", len(worlds.list_restart_points(name))
-            return [random_trial(about, worlds.draw_restarting_world, (2,), weight=0, least=runs)]
-        during, after = "restarts during operations", "duplicates that arrive after a restart"
-        return [
-            random_trial(during, worlds.draw_interrupted_world, (3,), weight=1, least=10),
-            random_trial(after, worlds.draw_late_duplicate_world, (2, 3), weight=0, least=60),
-        ]
-
-    def stable(sizes: Sequence[int], weight: float) -> Trial:
-        about = "required responses while nodes are down or cut off"
-        return random_trial(about, worlds.draw_stable_world, sizes, weight=weight, least=20)
-
+    base = base_settings(name, file, 3)
     small = [
         (world.size, Trial(world.settings, allow=world.allow, effort=SMALL_WORLD_EFFORT))
-        for world in worlds.enumerate_small_worlds(name, file)
+        for world in enumerate_small_worlds(name, file)
     ]
-    outages = random_trial("outages of up to ten minutes", worlds.draw_long_outage, (3, 2), weight=1, least=4)
-    every_size = tuple(range(2, exercise.max_nodes + 1))
-    long_sizes = (2, 3, exercise.max_nodes, 5)
     benchmark = Trial(cost.benchmark_settings(name, file), about="the cost benchmark", measures_cost=True)
-    # A quick pass over all sizes comes first, so that most wrong solutions get their verdict at once.
-    trials = [
-        *(trial for size, trial in small if size < worlds.MAX_SMALL_WORLD_SIZE),
-        stable((3, 2), 0.3),
-        faulty((2, 3), 6, 0.6),
-        *([benchmark] if exercise.budget else []),
-        *stalled((3,), 8, 0.8),
-        stable((4, 5), 0.3),
-        *stalled((5, 4), 8, 0.6),
-        faulty(every_size[2:], 24, 0.5),
-        *([outages] if exercise.converges else []),
-        *restarts(),
-        random_trial("long runs", worlds.draw_long_run, long_sizes, weight=0.5, least=4),
-        *(trial for size, trial in small if size >= worlds.MAX_SMALL_WORLD_SIZE),
-        stable(every_size, 1),
-        faulty((3, 2, 3), 16, 2.5),
-        *stalled((3,), 14, 1.5),
-        faulty((4, 5), 16, 1.5),
-        *stalled((5,), 14, 3.5),
-        *stalled((7, 6), 14, 1.5),
-    ]
-    if extra_seeds:
-        trials.append(replace(faulty(every_size, 30, 0), seeds=extra_seeds, min_seeds=extra_seeds))
-    return [*trials, benchmark]
+    fixed = {
+        FixedStage.SMALLEST_WORLDS: [trial for size, trial in small if size < MAX_SMALL_WORLD_SIZE],
+        FixedStage.OTHER_SMALL_WORLDS: [trial for size, trial in small if size >= MAX_SMALL_WORLD_SIZE],
+        FixedStage.BENCHMARK: [benchmark],
+    }
+    trials: list[Trial] = []
+    for stage in plan_worlds(name, file, extra_seeds):
+        if isinstance(stage, FixedStage):
+            trials += fixed[stage]
+        else:
+            trials.append(
+                Trial(
+                    base,
+                    stage.max_runs,
+                    about=stage.about,
+                    effort=stage.events,
+                    draw=stage.draw,
+                    min_seeds=stage.min_runs,
+                )
+            )
+    return trials
 
 
 def small_world_trials(settings: Settings, algorithm: Algorithm, effort: int = DEFAULT_EFFORT) -> list[Trial]:

@@ -20,6 +20,7 @@ from importlib.resources import files
 from analysis.simulation.algorithm import Algorithm, AlgorithmError
 from analysis.simulation.clients import Client
 from analysis.simulation.exercises import clients, nodes
+from analysis.simulation.exercises.availability import Need
 from analysis.simulation.faults import NO_DRAWS
 from analysis.simulation.hazards import NETWORK_AND_CRASHES, Hazards
 from analysis.simulation.settings import Settings
@@ -84,6 +85,16 @@ class Exercise:
     def converges(self) -> bool:
         """Whether the nodes only have to agree in the end."""
         return self.client_class.check == "converges"
+
+    @property
+    def is_local(self) -> bool:
+        """Whether no operation may depend on another node."""
+        return set(map(Need, self.needs.values())) == {Need.ITSELF}
+
+    @property
+    def has_sequencer(self) -> bool:
+        """Whether updates may depend on n1."""
+        return Need(self.needs[self.update]) is Need.MAJORITY_WITH_N1
 
     @property
     def has_distinct_values(self) -> bool:

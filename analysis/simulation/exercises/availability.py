@@ -21,6 +21,9 @@ RECOVERY_STEPS = 10 * STEPS_PER_SECOND
 UNDISTURBED_GAP_STEPS = STEPS_PER_SECOND
 """Minimum time between two operations of an undisturbed run."""
 
+ROUNDING_STEPS = 1e-4
+"""Upper bound on the rounding error of a duration."""
+
 
 class Need(Enum):
     """The nodes that an operation may depend on. It must succeed whenever its node can reach them."""
@@ -58,6 +61,11 @@ def check_availability(
     for request in requests:
         is_success = request.outcome is RequestOutcome.SUCCEEDED
         need = Need(needs[request.kind])
+        if is_success and need is Need.ITSELF and _is_slow_read(request, settings, faults):
+            return Verdict(
+                False,
+                f"{request.node} waited before it responded to the read request of step {request.sent:.0f}",
+            )
         if (is_success and not must_refuse) or not _is_binding(request, need, requests, settings, faults):
             continue
         reachable = _find_reachable_nodes(request, settings, faults)
@@ -78,6 +86,16 @@ def check_availability(
     return HOLDS
 
 
+def _is_slow_read(request: RequestRecord, settings: Settings, faults: Sequence[Fault]) -> bool:
+    """Whether a request is a read that took longer than its two messages, although its node was running."""
+    return (
+        request.kind == "read"
+        and settings.client_delay is not None
+        and request.ended - request.sent > 2 * settings.client_delay + ROUNDING_STEPS
+        and not any(_stops_or_slows(fault, request) for fault in faults if fault.at <= request.ended)
+    )
+
+
 def _is_binding(
     request: RequestRecord,
     need: Need,
@@ -95,8 +113,10 @@ def _is_binding(
     if need is Need.ITSELF:
         return settings.client_delay is not None or not has_message_faults
     changes = [time for fault in started for time in _list_changes(fault, request.ended)]
-    # The exercise that needs all nodes delays no message beyond its timeout.
-    if has_message_faults and need not in (Need.ALL, Need.ALL_BUT_ONE):
+    if need in (Need.ALL, Need.ALL_BUT_ONE):
+        # That exercise delays no request beyond its timeout, and grants no time to recover from the crash.
+        return all(time < request.sent for time in changes)
+    if has_message_faults:
         changes.append(math.inf if settings.stable_from is None else settings.stable_from)
     if need is Need.UNDISTURBED_MAJORITY:
         return not (changes or settings.duplicate) and _are_apart(requests, request.ended)

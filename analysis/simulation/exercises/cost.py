@@ -9,7 +9,7 @@ from analysis.simulation.algorithm import Algorithm
 from analysis.simulation.delays import parse_delay
 from analysis.simulation.exercises import load_exercises
 from analysis.simulation.exercises.clients import ConvergingClient
-from analysis.simulation.exercises.worlds import CLIENT_DELAY_STEPS, base_settings
+from analysis.simulation.exercises.worlds.drawer import CLIENT_DELAY_STEPS, base_settings
 from analysis.simulation.script import ScriptStep, format_script
 from analysis.simulation.settings import STEPS_PER_SECOND, Settings
 from analysis.simulation.watchdog import detect_stall
