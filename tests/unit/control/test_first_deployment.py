@@ -1,11 +1,15 @@
 """`apply` adds a service whose code is not on the server yet, and `deploy` then supplies it."""
 
 import tomllib
+from unittest import mock
 
 import pytest
 
 from loadbalancer.cli.deploy_progress import describe_drift
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
+from loadbalancer.fleet.static_files import StaticFilePublisher
 from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
 from tests.unit.fleet.fakes import advance_time
 
@@ -79,6 +83,17 @@ async def test_first_command_at_startup_is_retried_until_it_succeeds(world: Cont
     attempts = len(world.migrations)
     await advance_time(130)
     assert len(world.migrations) >= attempts + 2
+
+
+@scenario
+async def test_first_image_without_its_static_files_runs_no_command(world: ControlPlaneRig) -> None:
+    await world.start(service_table("blog"))
+    text = service_table("blog") + service_table("shop", static=["/assets=public"], before="1")
+    missing = BackendError("no such directory", code=ErrorCode.STATIC_DIRECTORY_NOT_FOUND)
+    with mock.patch.object(StaticFilePublisher, "prepare", side_effect=missing):
+        assert (await world.call("PUT", "", tomllib.loads(text)))["failures"]
+    failure = world.controllers["shop"].failure
+    assert (failure and failure.code, len(world.migrations)) == (ErrorCode.STATIC_DIRECTORY_NOT_FOUND, 0)
 
 
 def test_drift_warns_that_forcing_removes_variables() -> None:
