@@ -94,7 +94,7 @@ class ServiceController:
     ) -> None:
         self.active = entry
         """The entry whose routes and access controls the proxy enforces."""
-        self.target: ServiceEntry | None = None
+        self.wanted: ServiceEntry | None = None
         """The entry that the service should reach, or None if the configuration no longer has the service."""
         self._accepted = entry
         """The entry whose options the fleet last accepted. `compute_cutover` makes these options active."""
@@ -157,12 +157,12 @@ class ServiceController:
     @property
     def awaits_route(self) -> bool:
         """Whether the service still lacks some of its configured routes."""
-        return self.target is not None and not self.active.has_routes_of(self.target)
+        return self.wanted is not None and not self.active.has_routes_of(self.wanted)
 
     @property
     def is_leaving(self) -> bool:
         """Whether the service is to be removed: it has left the configuration, and has no routes left."""
-        return self.target is None and not self.active.routes
+        return self.wanted is None and not self.active.routes
 
     @property
     def has_inactive_options(self) -> bool:
@@ -220,11 +220,11 @@ class ServiceController:
 
     @property
     def is_settled(self) -> bool:
-        """Whether the service has nothing left to do for its target: it has the target's options and routes,
-        no step needs a retry, and a newly added service has begun to serve.
+        """Whether the service has nothing left to do: it has the wanted options and routes, no step needs
+        a retry, and a newly added service has begun to serve.
         """
         needs_retry = self.failure or self.unapplied_options or self.fleet.deployer.has_undeployed_options
-        has_options = self.target is None or self._accepted.options == self.target.options
+        has_options = self.wanted is None or self._accepted.options == self.wanted.options
         return has_options and not (needs_retry or self._is_awaited)
 
     @property
@@ -322,13 +322,13 @@ class ServiceController:
     # Reconciliation steps
 
     async def apply(self, *, force: bool = False) -> None:
-        """Start the service with the options of its target, or switch the running service to those options. A
-        service without a target keeps its active options.
+        """Start the service with the wanted options, or switch the running service to those options. A
+        service that is no longer wanted keeps its active options.
 
         If that fails, the old options stay in effect, and the error is stored in `failure` instead of being
         raised.
         """
-        entry, deployer = self.target or self.active, self.fleet.deployer
+        entry, deployer = self.wanted or self.active, self.fleet.deployer
         settings = _resolve_service(entry, self._node.settings).settings
         options, previous_id = build_fleet_options(settings, self._node.rng), deployer.describe().id
         await self._configure_components(settings)

@@ -94,10 +94,10 @@ class ServiceManager:
         name = self._node.registry.primary.service.name
         if (
             name == DEFAULT_SERVICE
-            and not self.controllers[name].target
+            and not self.controllers[name].wanted
             and self.controllers[name].runs_sample
         ):
-            return next((other for other, controller in self.controllers.items() if controller.target), name)
+            return next((other for other, controller in self.controllers.items() if controller.wanted), name)
         return name
 
     def list_neighbors(self, service: str) -> dict[str, ServiceSpec]:
@@ -153,12 +153,12 @@ class ServiceManager:
         changing = [
             name
             for name, controller in self.controllers.items()
-            if controller.target and (force or self._locks[name].locked() or not controller.is_settled)
+            if controller.wanted and (force or self._locks[name].locked() or not controller.is_settled)
         ]
         await self._run_for_each(changing, lambda name: self._reconcile_service(name, force=force))
         while True:
             controllers = filter(None, map(self.controllers.get, changing))
-            is_pending = any(controller.target and controller.is_pending for controller in controllers)
+            is_pending = any(controller.wanted and controller.is_pending for controller in controllers)
             await self._cut_over()
             if not is_pending:
                 break
@@ -230,11 +230,11 @@ class ServiceManager:
         published = [registered.service for registered in node.registry.services.values()]
         if created or [*services.values()] != published:  # Avoid notifying workers and standbys needlessly.
             await node.registry.set_services_gradually(services.values())
-        controllers, targets = {**self.controllers, **created}, index_by_name(state.wanted)
+        controllers, wanted = {**self.controllers, **created}, index_by_name(state.wanted)
         self.controllers.clear()
         for entry in state.services:
             controller = self.controllers[entry.name] = controllers[entry.name]
-            controller.active, controller.target = entry, targets.get(entry.name)
+            controller.active, controller.wanted = entry, wanted.get(entry.name)
         self._changed.set()
 
     async def _run(self) -> None:
@@ -280,7 +280,7 @@ class ServiceManager:
                 error = failure
             if self.controllers.get(name) is controller:  # It is desired again, or its removal failed.
                 successor = self.controllers[name] = self._create_controller(controller.active, None)
-                successor.target = controller.target
+                successor.wanted = controller.wanted
                 successor.record_result(error, should_retry=True)
 
     def _drop_removed(self, state: DesiredServices) -> DesiredServices:
