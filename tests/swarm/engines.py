@@ -134,6 +134,10 @@ class OverlayNetwork:
         if configs or documents:
             docker("config", "rm", *{*configs, *documents})
         docker("rm", "--force", self.name)
+        if tags := docker(
+            "images", "--format", "{{.Repository}}:{{.Tag}}", f"loadbalancer-kept:{self.name}*"
+        ):
+            docker("rmi", "--force", *tags.split())
 
         def removed() -> bool:
             try:

@@ -19,6 +19,7 @@ from loadbalancer.backends.docker.container_config import LABEL_FLEET, LABEL_HOS
 from loadbalancer.backends.docker.container_watcher import LOG_TAIL_TIMEOUT_SECONDS, collect_log_tail
 from loadbalancer.backends.docker.failed_start_cleanup import LABEL_START_ID, FailedStartCleanup
 from loadbalancer.backends.docker.image_files import copy_from_image
+from loadbalancer.backends.docker.images import retain_images
 from loadbalancer.backends.docker.network import ReplicaNetwork, inspect_own_container
 from loadbalancer.backends.docker.state_store import LABEL_DOCUMENT, EngineStateStore
 from loadbalancer.backends.docker.stats import read_container_resources
@@ -71,8 +72,8 @@ replacement service adds a suffix to the hostname.
 """
 
 SUSPECT_NODE_SECONDS = 30.0
-"""How long a node is avoided after a replica on it stops responding. The managers take up to 15 seconds to
-notice that a node is down.
+"""How long a node is avoided after it rejects a task, or after a replica on it stops responding. The managers
+take up to 15 seconds to notice that a node is down.
 """
 
 TASK_STOP_TIMEOUT_SECONDS = 20.0
@@ -114,13 +115,14 @@ class SwarmBackend(Backend):
         already counts those services.
         """
         self._suspect_since: dict[str, float] = {}
-        """For each node, the last time that a replica on it stopped responding."""
+        """For each node, the last time that it rejected a task or that a replica on it stopped responding."""
         self._own_labels: dict[str, str] = {}
         """The labels of the load balancer's container."""
         self._docker: Docker
         self._own_details: dict[str, Any] | None = None
         self._object_store: ConfigObjectStore
         self._state_store: EngineStateStore
+        self._retained_images: Collection[str] | None = None
         self._is_legacy_state_removed = False
         self._task_watcher: TaskWatcher
         self._services: SwarmServiceManager
@@ -320,6 +322,9 @@ class SwarmBackend(Backend):
     async def write_state(self, text: str, images: Collection[str]) -> None:
         """Save the desired state, and remove any state that a release before 1.0 saved. Do nothing if Swarm
         is stopping this load balancer.
+
+        The local images among `images` are tagged to protect them from pruning. That works only on this node,
+        because the Swarm API cannot tag an image on another one. A registry image can be pulled again.
         """
         async with swarm_call("save the desired state"):
             if (
@@ -327,6 +332,9 @@ class SwarmBackend(Backend):
             ):  # `docker stack rm` is removing the stack's objects, so do not create another.
                 return
         await self._state_store.write(text)
+        if self._retained_images != images:
+            await retain_images(self._docker, self._fleet, images)
+            self._retained_images = images
         if self._is_legacy_state_removed:
             return
         async with swarm_call("save the desired state"):
@@ -391,9 +399,7 @@ class SwarmBackend(Backend):
         return choose_node(nodes, instance.version.spec.placement, used, self._get_suspect_nodes()) or ""
 
     def _get_suspect_nodes(self) -> set[str]:
-        """Return the IDs of the Swarm nodes on which a replica stopped responding in the last
-        `SUSPECT_NODE_SECONDS`.
-        """
+        """Return the IDs of the Swarm nodes to avoid. See `SUSPECT_NODE_SECONDS`."""
         now = asyncio.get_running_loop().time()
         return {node for node, since in self._suspect_since.items() if now - since < SUSPECT_NODE_SECONDS}
 
@@ -421,6 +427,8 @@ class SwarmBackend(Backend):
         )
         swarm_service.node_id = task.get("NodeID", "")
         if exit_reason is not None and not get_container_id(task):
+            # The node may have lost the image, and as the emptiest node it would be chosen for every retry.
+            self._suspect_since[swarm_service.node_id] = asyncio.get_running_loop().time()
             message = explain_api_error(exit_reason, spec, command_option=swarm_service.spec.command_option)
             raise BackendError(
                 Reason(
