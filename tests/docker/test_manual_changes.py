@@ -4,12 +4,14 @@ from collections.abc import Iterator
 
 import pytest
 
+from analysis.harness.docker_cli import remove_networks
+from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.model.exit_reasons import UNHEALTHY_REASON
 from loadbalancer.fleet.model.reason_codes import ReasonCode
 from loadbalancer.log_codes import LogCode
 from tests.docker.backend import open_backend, wait_for_exit
 from tests.docker.balancer import DockerBalancer, build_replica_options
-from tests.docker.conftest import docker, list_containers, new_fleet, wait_for_health
+from tests.docker.conftest import SERVER_IMAGE, docker, list_containers, new_fleet, wait_for_health
 from tests.harness import eventually
 from tests.integration.test_workers import background_load
 
@@ -119,12 +121,14 @@ def test_restart_restores_names_and_replaces_unhealthy_replica(fleet: str, ailin
 async def test_recreates_removed_network(fleet: str) -> None:
     network = f"loadbalancer-{fleet}"
     async with open_backend(fleet) as backend:
+        await backend.resolve(ServiceSpec(image=SERVER_IMAGE))
+        docker("network", "rm", network)  # The engine never refuses this before the first container.
         who = backend.next_spec()
         instance = await backend.launch(who)
         docker("network", "disconnect", "--force", network, instance.id)
         assert (await wait_for_exit(instance)).code is ReasonCode.NETWORK_DISCONNECTED
         await backend.stop(instance, 0)
-        docker("network", "rm", network)
+        remove_networks(network)
         replacement = await backend.launch(who)
         shown = f'{{{{json (index .NetworkSettings.Networks "{network}")}}}}'
         assert replacement.host in docker("inspect", "--format", shown, replacement.id)
