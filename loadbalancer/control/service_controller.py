@@ -17,7 +17,7 @@ from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
 from loadbalancer.config.settings import Settings
 from loadbalancer.control.desired_state import ServiceEntry
 from loadbalancer.control.failure_causes import ConfigFailureCause, log_config_failure
-from loadbalancer.control.interim_access_controls import replace_access, select_access
+from loadbalancer.control.interim_access_controls import is_stricter, replace_access, select_access
 from loadbalancer.control.process_context import BalancerProcessContext
 from loadbalancer.control.route_cutover import ServiceProgress
 from loadbalancer.error_codes import ErrorCode
@@ -310,7 +310,23 @@ class ServiceController:
     @property
     def _is_rolled_back(self) -> bool:
         last = self.fleet.store.desired.latest
-        return last is not None and last.id == self._rollout_id and last.reason is not None
+        is_reversed = last is not None and last.id == self._rollout_id and last.reason is not None
+        return is_reversed or self._protects_version_before_abort
+
+    @property
+    def _protects_version_before_abort(self) -> bool:
+        """Whether a removed access control still protects the version that serves because a user aborted the
+        rest of that change. The change counts as applied, so no later `apply` or start deploys it.
+        """
+        desired, enforced = self.fleet.store.desired, self.active.access
+        if not (is_stricter(enforced, self.active.options) and is_stricter(enforced, self._accepted.options)):
+            return False
+        record = desired.find_deployment(lambda record: record.is_config)
+        if record is None or not record.is_manual_rollback or record.old != desired.current:
+            return False
+        return desired.applied is not None and bool(
+            diff_options(desired.current_version.spec, desired.applied)
+        )
 
     def _on_snapshot(self) -> None:
         self._is_new = self._is_new and not (self.has_version and self._is_serving)

@@ -1,8 +1,15 @@
 """Commands that follow a deployment which was rolled back."""
 
+import pytest
+
 from tests.integration.middleware_rig import ANN_ENTRY
 from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
 from tests.unit.fleet.fakes import advance_time
+
+
+def list_middleware(world: ControlPlaneRig) -> list[str]:
+    chain = world.lb.directory.build_route_table(None).services[0].middleware
+    return [rule.name for rule in chain.request_middleware] if chain else []
 
 
 @scenario
@@ -35,22 +42,74 @@ async def test_failed_change_stays_unapplied_after_manual_deployment(world: Cont
 
 @scenario
 async def test_removed_access_control_stays_until_deployed(world: ControlPlaneRig) -> None:
-    def gates() -> list[str]:
-        front = world.lb.directory.build_route_table(None).services[0].middleware
-        return [rule.name for rule in front.request_middleware] if front else []
-
     await world.start(
         service_table("shop", replicas=3, basic_auth=[ANN_ENTRY], allow=["192.0.2.0/24"], rate_limit="1/s")
     )
     await world.apply(service_table("shop", replicas=3, image="bad", allow=["192.0.2.2"]))
-    assert gates() == ["allow", "basic-auth"]
+    assert list_middleware(world) == ["allow", "basic-auth"]
     assert world.controllers["shop"].service.settings.allow == ("192.0.2.2",)
     await world.settle()
     await world.restart("reboot")
     await world.settle()
-    assert (gates(), world.running_images()) == (["allow", "basic-auth"], {"shop": ["shop:1"] * 3})
+    assert (list_middleware(world), world.running_images()) == (
+        ["allow", "basic-auth"],
+        {"shop": ["shop:1"] * 3},
+    )
 
     await world.apply(service_table("shop", replicas=3, image="shop:2"))
-    assert gates() == ["allow", "basic-auth"]
+    assert list_middleware(world) == ["allow", "basic-auth"]
     await world.settle()
-    assert (gates(), world.running_images()) == ([], {"shop": ["shop:2"] * 3})
+    assert (list_middleware(world), world.running_images()) == ([], {"shop": ["shop:2"] * 3})
+
+
+PROTECTED = service_table("shop", replicas=2, basic_auth=[ANN_ENTRY])
+UNPROTECTED = service_table("shop", replicas=2, image="shop:2")
+
+
+async def abort_unprotected_version(world: ControlPlaneRig) -> None:
+    await world.start(PROTECTED)
+    world.file.write_text(UNPROTECTED)
+    await world.apply(UNPROTECTED)
+    await advance_time(1)
+    await world.call("DELETE", "/shop/deploy")
+
+
+@pytest.mark.parametrize("seconds", [0, 10], ids=["during the rollback", "after the rollback"])
+@pytest.mark.parametrize("how", ["kill", "stop", "takeover", "apply"])
+@scenario
+async def test_aborted_change_keeps_access_control(world: ControlPlaneRig, how: str, seconds: int) -> None:
+    await abort_unprotected_version(world)
+    await advance_time(seconds)
+    await (world.apply(UNPROTECTED) if how == "apply" else world.restart(how))
+    await world.settle()
+    assert (list_middleware(world), world.running_images()) == (["basic-auth"], {"shop": ["shop:1"] * 2})
+
+
+@pytest.mark.parametrize("how", ["force", "deploy", "revert"])
+@scenario
+async def test_access_control_of_aborted_change_can_be_removed(world: ControlPlaneRig, how: str) -> None:
+    await abort_unprotected_version(world)
+    await world.settle()
+    if how == "force":
+        await world.apply(UNPROTECTED, "?force=true")
+    elif how == "deploy":
+        await world.call("POST", "/shop/deploy", {"image": "shop:2", "bake": 0})
+    else:
+        await world.apply(service_table("shop", replicas=2))
+    await world.settle()
+    image = "shop:1" if how == "revert" else "shop:2"
+    assert (list_middleware(world), world.running_images()) == ([], {"shop": [image] * 2})
+
+
+@scenario
+async def test_access_control_can_be_removed_after_rollback_of_finished_change(
+    world: ControlPlaneRig,
+) -> None:
+    await world.start(PROTECTED)
+    await world.apply(service_table("shop", replicas=2, image="shop:2", basic_auth=[ANN_ENTRY]))
+    await world.settle()
+    await world.call("DELETE", "/shop/deploy")
+    await world.settle()
+    await world.apply(UNPROTECTED)
+    await world.settle()
+    assert (list_middleware(world), world.running_images()) == ([], {"shop": ["shop:1"] * 2})
