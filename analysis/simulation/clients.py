@@ -97,8 +97,6 @@ class Client:
         "converges": ("the nodes converge", "the nodes do not converge"),
     }
     """For each check, how a verdict starts if the check passes, and if it fails."""
-    has_minimal_verdicts: ClassVar[bool] = False
-    """Whether `judge` names exactly the conflicting operations, so that they need no minimizing."""
     reads: ClassVar[frozenset[str]] = frozenset({"read", "left"})
     """Names of the read-only operations."""
     marks: ClassVar[Mapping[str, str]] = {OperationOutcome.OK.value: "+", "failed": "-", "unknown": "?"}
@@ -170,7 +168,7 @@ class Client:
         argument: Any = None,
         key: Hashable = None,
         tries: int = 1,
-        result: Callable[[Any], Any] = lambda answer: answer,
+        result: Callable[[Any], Any] = lambda response: response,
     ) -> Any:
         """Call an operation, record it in the history and return the response.
 
@@ -228,7 +226,7 @@ class Client:
         future: asyncio.Future[Any] = loop.create_future()
         self._waiting[number] = node, future
         timeout = self.world.settings.patience / loop.steps_per_second
-        timer = loop.call_later(timeout, _fail, future, TimedOutError(f"{node} does not answer in time"))
+        timer = loop.call_later(timeout, _fail, future, TimedOutError(f"{node} did not respond in time"))
         self.world.network.send(
             Envelope(self.id, node, Kind.REQUEST, number, type(message).__name__, message)
         )

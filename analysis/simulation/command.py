@@ -217,9 +217,11 @@ def plan_exhaustive_trials(
         UsageError: The options or the algorithm do not allow an exhaustive search.
     """
     if not is_fault_free(settings) or settings.ordered or settings.order or settings.answered:
-        raise click.UsageError("--complete tries every order and loss itself: --allow names further faults")
+        raise click.UsageError(
+            "--complete already tries every message order and loss; use --allow for other faults"
+        )
     if algorithm.is_seed_only and not settings.exercise:
-        raise click.UsageError(f"{algorithm.name} arranges its world itself, so only seeds can be searched")
+        raise click.UsageError(f"{algorithm.name} controls its own world, so it supports only --search")
     if settings.script:
         return [trials.Trial(settings, allow=allow, effort=effort)]
     if worlds := trials.small_world_trials(settings, algorithm, effort):
@@ -337,6 +339,7 @@ def serve_or_export_page(file: str | None, port: int | None, folder: Path | None
 
 def outcome_to_json(outcome: SimulationOutcome) -> dict[str, Any]:
     settings, verdict = outcome.settings, outcome.verdict
+    completed = sum(operation.completed for operation in outcome.history.values())
     return {
         "algorithm": settings.algorithm,
         "nodes": settings.nodes,
@@ -346,7 +349,8 @@ def outcome_to_json(outcome: SimulationOutcome) -> dict[str, Any]:
         "faults": outcome.faults,
         "operations": {
             "called": len(outcome.history) + outcome.failed,
-            "answered": sum(operation.completed for operation in outcome.history.values()),
+            "completed": completed,
+            "answered": completed,  # The released name of "completed".
             "failed": outcome.failed,
         },
         "messages": {"sent": outcome.messages, "lost": outcome.lost},
@@ -361,12 +365,12 @@ def outcome_to_json(outcome: SimulationOutcome) -> dict[str, Any]:
 def format_outcome(outcome: SimulationOutcome) -> str:
     """Format an outcome for the terminal."""
     settings, verdict = outcome.settings, outcome.verdict
-    answered = sum(operation.completed for operation in outcome.history.values())
+    completed = sum(operation.completed for operation in outcome.history.values())
     lines = [
         f"{settings.algorithm}: {format_count(settings.nodes, 'node')}, "
         f"{format_count(settings.clients, 'client')}, "
         f"{format_count(settings.steps, 'step')}, seed {settings.seed}",
-        f"{format_count(len(outcome.history) + outcome.failed, 'operation')}, {answered:,} answered; "
+        f"{format_count(len(outcome.history) + outcome.failed, 'operation')}, {completed:,} completed; "
         f"{format_count(outcome.messages, 'message')}, {outcome.lost:,} lost",
         *(f"fault: {fault}" for fault in outcome.faults),
         *(
@@ -376,7 +380,7 @@ def format_outcome(outcome: SimulationOutcome) -> str:
         verdict.sentence,
         *(f"  {outcome.history[number]}" for number in verdict.operations),
     ]
-    if not answered and not outcome.errors and not settings.script and not settings.exercise:
+    if not completed and not outcome.errors and not settings.script and not settings.exercise:
         lines.append("Is there an endpoint for each message of the clients?")
     return "\n".join(lines)
 

@@ -1,7 +1,7 @@
 """Reduces a failing history to a small set of conflicting operations."""
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
 from analysis.simulation.checkers.history import UNKNOWN, Operation, Verdict
@@ -11,6 +11,8 @@ MAX_OPERATIONS = 150
 """Maximum number of operations in a history to minimize. Longer histories would take too much time."""
 MAX_OPEN_UPDATES = 6
 """Maximum number of incomplete updates in a reduced history. The checker must try all of their orders."""
+MAX_CONCURRENT_OPERATIONS = 2
+"""Maximum number of operations that are listed only because they overlap a violation."""
 
 NumberedHistory = dict[int, Operation]
 
@@ -62,6 +64,20 @@ def minimize_counterexample(
     return tuple(sorted(_relevant_operations(minimal)))
 
 
+def find_concurrent_operations(history: NumberedHistory, conflicting: Sequence[int]) -> list[int]:
+    """Return the numbers of other operations that were in progress when the last conflicting one was called.
+
+    They are not needed to prove the violation, but in a simplified run they are often its cause.
+    """
+    start = max((history[number].called for number in conflicting), default=0)
+    overlapping = [
+        number
+        for number, operation in sorted(history.items())
+        if number not in conflicting and operation.called < start < operation.returned
+    ]
+    return overlapping[-MAX_CONCURRENT_OPERATIONS:]
+
+
 def _drop_response(history: NumberedHistory, number: int, reads: frozenset[str]) -> NumberedHistory:
     operation = history[number]
     others = {other: entry for other, entry in history.items() if other != number}
@@ -75,9 +91,9 @@ def _relevant_operations(history: NumberedHistory) -> Iterator[int]:
     """Yield the numbers of the completed operations, and of the incomplete updates that they may have
     observed.
     """
-    answered = [operation for operation in history.values() if operation.completed]
-    keys = {operation.key for operation in answered}
-    seen = {token for operation in answered for token in _tokenize(operation.result)}
+    completed = [operation for operation in history.values() if operation.completed]
+    keys = {operation.key for operation in completed}
+    seen = {token for operation in completed for token in _tokenize(operation.result)}
     for number, operation in history.items():
         if operation.completed or (operation.key in keys and seen & _tokenize(operation.argument)):
             yield number

@@ -100,4 +100,4 @@ def parse_delay(text: str) -> DelayDistribution:
 
 
 def _invalid_delay_message(text: str) -> str:
-    return f"{text!r} is no delay: write 5, 1:10, exponential:MEAN or lognormal:MEDIAN:SIGMA"
+    return f"{text!r} is not a valid delay: write 5, 1:10, exponential:MEAN or lognormal:MEDIAN:SIGMA"

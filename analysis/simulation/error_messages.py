@@ -20,9 +20,9 @@ def describe_error(error: BaseException, path: str | None, node_class: type | No
     if "'coroutine' object" in text:
         text += ". Is an await missing?"
     lines = [frame.lineno for frame in _frames_in_file(error, path)]
-    call_match = re.search(r"(\w+)\(\) (?:takes|missing|misses|got)", text)
+    call_match = re.search(r"(\w+)\(\) (?:takes|missing|does not call|got)", text)
     if node_class is not None and f"{node_class.__name__}.__init__() " in text:
-        text += ". It is __init__(self, surroundings), and begins with super().__init__(surroundings)"
+        text += ". Define __init__(self, surroundings), and start it with super().__init__(surroundings)"
     if not lines and call_match:
         code = getattr(getattr(node_class, call_match[1], None), "__code__", None)
         lines = [code.co_firstlineno] if code is not None and code.co_filename == path else []

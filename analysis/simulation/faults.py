@@ -203,7 +203,7 @@ def _parse_times(text: str) -> tuple[float, float | None]:
     first, _, second = text.partition(":")
     at, until = _parse_number(first), _parse_number(second) if second else None
     if until is not None and until <= at:
-        raise ValueError("the end must be later than the begin")
+        raise ValueError("the end must be later than the start")
     return at, until
 
 
@@ -272,7 +272,7 @@ def parse_fault(kind: str, text: str) -> Fault:
             raise ValueError("the node is missing")
     except ValueError as error:
         hint = f"{error}; " if " " in str(error) and "could not" not in str(error) else ""
-        raise ValueError(f"{text!r} is no {kind}: {hint}write {syntax}") from None
+        raise ValueError(f"{text!r} is not a valid {kind}: {hint}write {syntax}") from None
     return fault
 
 

@@ -137,7 +137,7 @@ def _grade_in_subprocess(path: Path, page: Path, exercise: str, seconds: int, me
         try:
             return GradeRow(*json.loads(result.read_bytes()))
         except (FileNotFoundError, ValueError):
-            return GradeRow("", "fails", exercise, f"it ends Python, with status {process.returncode}")
+            return GradeRow("", "fails", exercise, f"it exits Python with status {process.returncode}")
 
 
 def _grade_file(path: str, page: Path, exercise: str) -> GradeRow:
@@ -151,7 +151,7 @@ def _grade_file(path: str, page: Path, exercise: str) -> GradeRow:
             if candidate.accepts(algorithm) and candidate.budget is None
         ]
         if not matching:
-            return GradeRow("", "fails", "", "its class of nodes is that of no exercise")
+            return GradeRow("", "fails", "", "its node class matches no exercise")
         exercise = matching[-1]
     findings = list(trials.iter_trial_results(trials.exercise_trials(exercise, path), processes=1))
     last = findings[-1]
@@ -209,8 +209,8 @@ def _wait_for_timeout(seconds: int) -> str:
             frame = sys._current_frames()[threading.main_thread().ident or 0]
             positions.add((frame.f_code, frame.f_lasti))
         if len(positions) == 1 and time.process_time() < before + idle / MAX_WALL_TO_CPU_RATIO:
-            return f"it stands still in {frame.f_code.co_filename}, line {frame.f_lineno}"
-    return f"no verdict after {seconds} s of processor time (--seconds)"
+            return f"it hangs in {frame.f_code.co_filename}, line {frame.f_lineno}"
+    return f"no verdict after {seconds} s of CPU time (--seconds)"
 
 
 if __name__ == "__main__":

@@ -219,7 +219,7 @@ class VirtualTimeLoop(asyncio.BaseEventLoop):
         elif self._calls:
             self._run_next_call()
         else:
-            raise SimulationStuckError("everything waits, and nothing is to come")
+            raise SimulationStuckError("deadlock: every task is waiting, and no event is scheduled")
 
     def stop(self) -> None:
         """Stop `run_forever` after the currently ready callbacks."""

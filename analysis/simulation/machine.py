@@ -129,7 +129,7 @@ class SimulatedMachine:
         try:
             node = self._node_class(self)
             if not hasattr(node, "surroundings"):
-                raise TypeError(f"{self._node_class.__name__}.__init__() misses the one of Node")
+                raise TypeError(f"{self._node_class.__name__}.__init__() does not call Node.__init__")
             self.node = node
             self.node.start()
             self.node.members_changed()
@@ -251,9 +251,9 @@ class SimulatedMachine:
             return  # Coroutines cancelled by the crash may still send during cleanup.
         if isinstance(envelope.message, type) and envelope.kind in (Kind.REQUEST, Kind.NOTICE):
             name = envelope.message.__name__
-            raise TypeError(f"{name} is a class of messages, and no message: write {name}(), with its values")
+            raise TypeError(f"{name} is a message class, not a message: write {name}(), with its values")
         if not isinstance(envelope.to, str):
-            raise TypeError(f"{envelope.to!r} is no id of a node, such as 'n1'. Each node needs its own ask")
+            raise TypeError(f"{envelope.to!r} is not a node id such as 'n1'. Call ask once for each node")
         if envelope.kind is Kind.REFUSAL and envelope.to in self.world.machines:
             self._report_missing_endpoint(envelope)
         if self.life and envelope.kind is Kind.REQUEST:

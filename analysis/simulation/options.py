@@ -32,7 +32,7 @@ class NonNanFloatRange(click.FloatRange):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         number = super().convert(value, param, ctx)
         if math.isnan(number):
-            self.fail(f"{value!r} is no number", param, ctx)
+            self.fail(f"{value!r} is not a number", param, ctx)
         return number
 
 
@@ -54,7 +54,7 @@ class DelayParamType(click.ParamType[DelayDistribution]):
         except ValueError as error:
             self.fail(str(error), param, ctx)
         if self._must_be_positive and delay.first < delays.MIN_DELAY_STEPS:
-            self.fail(f"{value!r}: each message takes {delays.MIN_DELAY_STEPS:g} steps at least", param, ctx)
+            self.fail(f"{value!r}: a message takes at least {delays.MIN_DELAY_STEPS:g} steps", param, ctx)
         return delay
 
 
@@ -140,7 +140,15 @@ client_options = combine_options(
     option(
         "--pause-between", DelayParamType(positive=False), "0:20", "Steps between two operations of a client."
     ),
-    option("--patience", NonNanFloatRange(1, 1_000_000), 200.0, "Request timeout of a client, in steps."),
+    click.option(
+        "--client-timeout",
+        "--patience",
+        "patience",
+        type=NonNanFloatRange(1, 1_000_000),
+        default=200.0,
+        show_default=True,
+        help="Request timeout of a client, in steps.",
+    ),
     click.option("--operations", type=click.IntRange(0), help="Maximum operations of each client."),
     option(
         "--settle",
@@ -154,7 +162,9 @@ client_options = combine_options(
     click.option("--script", default="", help="Operations of each client: n1:write/n2:read,n3:read."),
     click.option("--order", default="", help="Order of all events, as printed by an exhaustive search."),
     click.option(
+        "--require-responses",
         "--answered",
+        "answered",
         is_flag=True,
         help="Require every operation to succeed, or those that the exercise names.",
     ),

@@ -10,10 +10,10 @@ from analysis.simulation import algorithm as algorithms
 from analysis.simulation import exercises
 from analysis.simulation.algorithm import Algorithm, AlgorithmError
 from analysis.simulation.checkers import convergence
-from analysis.simulation.checkers.history import HOLDS, Operation, Verdict
+from analysis.simulation.checkers.history import HOLDS, Operation, Verdict, Violation
 from analysis.simulation.checkers.linearizability import TooManyConfigurationsError
 from analysis.simulation.clients import CHECKS
-from analysis.simulation.counterexample import minimize_counterexample
+from analysis.simulation.counterexample import find_concurrent_operations, minimize_counterexample
 from analysis.simulation.error_messages import describe_error
 from analysis.simulation.exercises.availability import check_availability
 from analysis.simulation.loop import SimulationStuckError
@@ -38,12 +38,14 @@ class CheckResult:
         holds: Whether the check passed, or None if it was inconclusive.
         sentence: Human-readable summary.
         operations: Numbers of the conflicting operations.
+        code: The kind of violation, if the checker can tell.
     """
 
     check: str
     holds: bool | None
     sentence: str
     operations: tuple[int, ...] = ()
+    code: Violation | None = None
 
 
 @dataclass(frozen=True)
@@ -168,35 +170,36 @@ def check_world(world: World, check: str, *, explain: bool = True) -> CheckResul
     if world.missing_method_error:
         return CheckResult(check, None, world.missing_method_error)
     if not world.errors and not (responses := check_responses(world)):
-        return CheckResult("available", False, f"a required response is missing: {responses.reason}")
+        return CheckResult("available", False, responses.reason, code=responses.code)
     try:
         verdict = _run_check(world, check, [operation for _, operation in numbered])
     except (TooManyConfigurationsError, ValueError) as error:
-        return CheckResult(check, None, f"the check gives up: {error}")
+        return CheckResult(check, None, f"the check is inconclusive: {error}")
     completed = sum(operation.completed for _, operation in numbered)
     if world.errors and (verdict or world.settings.exercise):
-        return CheckResult(check, None, "the algorithm has errors, so the check says nothing")
+        return CheckResult(check, None, "the algorithm raised an error, so the check is inconclusive")
     if verdict and (shared := world.changed_by_nodes()):
         return CheckResult(
             check,
             None,
-            f"the nodes share the variable {' and '.join(shared)}, so the check says nothing: "
+            f"the nodes share the variable {' and '.join(shared)}, so the check is inconclusive: "
             "keep values in self.storage, or in attributes of self",
         )
     if verdict and not completed and check != "converges":
-        return CheckResult(check, None, "no operation has an answer, so the check says nothing")
+        return CheckResult(check, None, "no operation has completed, so the check is inconclusive")
     client = world.algorithm.client
     passed, failed = client.wording.get(check, (check, f"not {check}"))
     if verdict:
         return CheckResult(check, True, f"{passed}: no violation in {completed:,} completed operations")
     involved = tuple(sorted(number for number, operation in numbered if operation in verdict.operations))
-    if explain and not client.has_minimal_verdicts:
+    if explain and not verdict.is_minimal:
         involved = minimize_counterexample(
             dict(numbered), verdict, client.reads, partial(client.judge, check)
         )
-    return CheckResult(
-        check, False, f"{failed}: {textwrap.shorten(verdict.reason, MAX_REASON_CHARS)}", involved
-    )
+    if explain and world.settings.exercise and check != "converges":
+        involved = tuple(sorted({*involved, *find_concurrent_operations(dict(numbered), involved)}))
+    sentence = f"{failed}: {textwrap.shorten(verdict.reason, MAX_REASON_CHARS)}"
+    return CheckResult(check, False, sentence, involved, verdict.code)
 
 
 def check_responses(world: World) -> Verdict:
@@ -209,7 +212,10 @@ def check_responses(world: World) -> Verdict:
         return check_availability(
             world.requests, settings, world.schedule(), exercise.needs, must_refuse=exercise.must_refuse
         )
-    return Verdict(False, f"{world.unanswered[0]} was refused or timed out") if world.unanswered else HOLDS
+    if world.unanswered:
+        call = world.unanswered[0].describe_call()
+        return Verdict(False, f"{call} was refused or timed out, although every operation must succeed")
+    return HOLDS
 
 
 def _run_check(world: World, check: str, history: list[Operation]) -> Verdict:

@@ -145,7 +145,7 @@ def _run_chunk(chunk: tuple[Settings, int, int]) -> SeedSearchResult:
                     outcome = simulate(chosen, algorithm=algorithm, record=False, explain=False)
             except CpuTimeoutError:
                 result.undecided.append(
-                    SeedResult(seed, "a node does not come back. Is there an endless loop?")
+                    SeedResult(seed, "a node does not return. Is there an infinite loop?")
                 )
                 continue
             result.operations += len(outcome.history)
@@ -188,7 +188,7 @@ def settings_to_args(settings: Settings) -> list[str]:
     """Return `simulate` arguments for the non-default settings. All faults must be listed explicitly."""
     args: list[str] = []
     defaults = Settings(settings.algorithm)
-    names = {"pause": "--pause-between"}
+    names = {"pause": "--pause-between", "patience": "--client-timeout", "answered": "--require-responses"}
     for name in (setting.name for setting in fields(Settings)):
         value = getattr(settings, name)
         if name in ("algorithm", "faults", "draws") or value == getattr(defaults, name):

@@ -52,7 +52,7 @@ MAX_EXTRA_TIMERS = 20
 NUMBER_WORDS = ("one", "two", "three", "four", "five")
 NONDETERMINISM_MESSAGE = (
     "the run cannot be repeated: does the algorithm use a real clock, `random`, `uuid`, or variables that "
-    "its nodes share? Take time and chance from self.now() and self.rng"
+    "its nodes share? Take time and random numbers from self.now() and self.rng"
 )
 
 
@@ -100,7 +100,7 @@ class Trial:
             ).items()
         ]
         listed = ", ".join([format_count(self.settings.nodes, "node"), *phrases[:-1]])
-        after = f" after {self.calm:g} calm seconds" if self.calm else ""
+        after = f" after {self.calm:g} fault-free seconds" if self.calm else ""
         return f"{listed} and {phrases[-1]}{after} ({self.settings.script})"
 
 
@@ -115,7 +115,7 @@ class TrialResult:
     Args:
         sentence: Describes the coverage, the violation or the error.
         run: Settings that reproduce the violation or error.
-        mistake: A guess at the cause.
+        mistake: A guess at the cause, or empty if the run points to none.
         runs: Number of runs that passed.
         complete: Whether the runs exhaust the small world, or None if they were random.
         nodes: The largest number of nodes in a run that passed.
@@ -269,7 +269,7 @@ def _run_random_trial(
             return
         if is_violation:
             outcome = shrink.simplify_generated_run(outcome, algorithm)
-        if problem := _find_problem(trial, outcome):
+        if problem := _find_problem(trial, outcome, algorithm):
             yield problem
             return
         effort += shrink.estimate_effort(outcome)
@@ -282,7 +282,7 @@ def _run_random_trial(
 
 def _run_cost_trial(trial: Trial, algorithm: Algorithm) -> TrialResult:
     outcome = run.simulate(trial.settings, algorithm=algorithm, record=False, explain=False)
-    if problem := _find_problem(trial, outcome):
+    if problem := _find_problem(trial, outcome, algorithm):
         return problem
     measured = cost.measure_cost(trial.settings, algorithm)
     budget = exercises.load_exercises()[str(trial.settings.exercise)].budget
@@ -299,7 +299,7 @@ def _run_exhaustive_trial(trial: Trial, algorithm: Algorithm) -> Iterator[TrialR
 
     def partial_result(template: str, *, is_complete: bool) -> TrialResult:
         template = template.format(f"{format_count(exhaustive.runs, 'run')} of {trial}")
-        template += "" if exhaustive.has_answered_all else "; none of them answers all operations"
+        template += "" if exhaustive.has_answered_all else "; none of them completes all operations"
         return TrialResult(
             TrialGrade.RIGHT,
             template,
@@ -327,7 +327,9 @@ def _run_exhaustive_trial(trial: Trial, algorithm: Algorithm) -> Iterator[TrialR
     tolerates_timers = algorithm.hazards.any_timing or trial.settings.exercise
     if exhaustive.counterexample is not None:
         outcome = run.simulate(exhaustive.counterexample, algorithm=algorithm, record=False, explain=False)
-        yield _find_problem(trial, outcome) or TrialResult(TrialGrade.FAILS, NONDETERMINISM_MESSAGE)
+        yield _find_problem(trial, outcome, algorithm) or TrialResult(
+            TrialGrade.FAILS, NONDETERMINISM_MESSAGE
+        )
     elif needs_timers and not trial.calm and not trial.settings.exercise:
         yield from _run_exhaustive_trial(replace(trial, calm=WARMUP_SECONDS), algorithm)
     elif needs_timers and tolerates_timers and trial.allow.count("timer") < MAX_EXTRA_TIMERS:
@@ -357,7 +359,7 @@ def summarize_results(results: Sequence[TrialResult]) -> str:
     return f"right in {', and in '.join(parts)}" + (f"; {last.sentence}" if last.cost else "")
 
 
-def _find_problem(trial: Trial, outcome: run.SimulationOutcome) -> TrialResult | None:
+def _find_problem(trial: Trial, outcome: run.SimulationOutcome, algorithm: Algorithm) -> TrialResult | None:
     """Return a failing result if the run had an error, a violation or an inconclusive check, or else None.
 
     An inconclusive check is ignored if no operation completed, because faults may have blocked them all.
@@ -370,8 +372,8 @@ def _find_problem(trial: Trial, outcome: run.SimulationOutcome) -> TrialResult |
             return TrialResult(TrialGrade.WRONG, f"wrong in a run of {trial}", settings)
         size = format_count(len(outcome.history) + outcome.failed, "operation")
         sentence = f"wrong in a run with {settings.nodes} nodes and {size}; {outcome.verdict.sentence}"
-        guess = guess_cause(settings, outcome.verdict.check, trial.allow)
-        return TrialResult(TrialGrade.WRONG, sentence, settings, guess)
+        guess = guess_cause(outcome, algorithm)
+        return TrialResult(TrialGrade.WRONG, sentence, settings, guess.hint if guess else "")
     if outcome.verdict.holds is None and any(operation.completed for operation in outcome.history.values()):
         return TrialResult(TrialGrade.FAILS, outcome.verdict.sentence, outcome.settings)
     return None

@@ -32,7 +32,7 @@ def describe_timeout(error: CpuTimeoutError, path: str) -> str:
     """Format a timeout message with the line at which the algorithm was interrupted."""
     lines = [frame.lineno for frame in traceback.extract_tb(error.__traceback__) if frame.filename == path]
     location = f"{path}, line {lines[-1]}" if lines else path
-    return f"{location}: the algorithm does not come back. Is there an endless loop?"
+    return f"{location}: the algorithm does not return. Is there an infinite loop?"
 
 
 def limit_cpu_time(seconds: float) -> AbstractContextManager[None]:

@@ -46,7 +46,7 @@ async def test_slider_shows_each_step(page: Page, address: str) -> None:
     await expect(page.locator("#lanes .state.crashed")).to_have_count(1)
     await expect(page.locator("#lanes .partition")).to_have_count(3)
     await move_to(page, 103)
-    await expect(page.locator("#nodes tr").nth(0)).to_contain_text("up, leads")
+    await expect(page.locator("#nodes tr").nth(0)).to_contain_text("up, leader")
     await expect(page.locator("#lanes .message.copy")).to_have_count(1)
 
 
@@ -87,10 +87,10 @@ async def test_highlights_conflicting_operations(page: Page, address: str) -> No
     numbers = await marked.evaluate_all("all => all.map((each) => Number(each.dataset.operation))")
     assert sorted(numbers) == STALE_READ
     await expect(page.locator("#overview .violating")).to_have_count(2)
-    await page.get_by_role("button", name="c1 write(2), 29–35").click()
+    await page.get_by_role("button", name="c1 write(2), steps 29 to 35").click()
     await expect(page.locator("#time")).to_have_text("35 / 103")
     tip = await hover(page, page.locator("#lanes .violating rect").first)
-    await expect(tip).to_contain_text("contradicts other operations")
+    await expect(tip).to_contain_text("part of the violation")
 
 
 async def test_operation_shows_result_after_it_ends(page: Page, address: str) -> None:
@@ -108,7 +108,7 @@ async def test_message_shows_causal_chain(page: Page, address: str) -> None:
     await move_to(page, 30)
     lost = page.locator("#lanes .message.lost").first
     tip = await hover(page, lost)
-    await expect(tip).to_contain_text("the network loses it")
+    await expect(tip).to_contain_text("the network dropped it")
     await page.mouse.down()
     await page.mouse.up()
     await expect(page.locator("#chain li")).to_have_count(3)

@@ -164,7 +164,7 @@ async def test_every_builtin_algorithm_runs(simulator: Page) -> None:
     for name in algorithm.list_builtin_algorithms():
         await choose_algorithm(simulator, name)
         await press(simulator, "run")
-        await expect(simulator.locator("#events")).to_contain_text(re.compile(r"c\d \w+\(.*\d–\d"))
+        await expect(simulator.locator("#events")).to_contain_text(re.compile(r"c\d \w+\(.*\d to \d"))
         await expect(simulator.locator("#note")).to_be_hidden()
         await press(simulator, "stop")
 
@@ -177,7 +177,9 @@ async def test_seed_search_finds_violation(simulator: Page, tmp_path: Path) -> N
     await press(simulator, "take")
     assert int(await simulator.locator("#set-seed").input_value()) < 100
     listed = simulator.locator("#contradictions li")
-    await expect(listed.first).to_have_text(re.compile(r"^c\d (write\(\d+\)|read\(\) → \d+), \d+–\d+$"))
+    await expect(listed.first).to_have_text(
+        re.compile(r"^c\d (write\(\d+\)|read\(\) → \d+), steps \d+ to \d+$")
+    )
     await expect_run_action(simulator, "resume")
     await expect(simulator.locator("#world .stored").first).to_have_text(re.compile(r"^\d+ \(v\d+\)$"))
     count = await listed.count()
@@ -215,13 +217,11 @@ async def test_solved_exercise_carries_over_to_next(simulator: Page) -> None:
     await expect(simulator.locator("#note")).to_contain_text(in_order("line 20", "await"))
     await expect(simulator.locator("#output")).to_be_empty()
     await check_solution(simulator, "copies", mutated_solution("copies", WAIT_ALL, "pass"))
-    await expect(simulator.locator("#note")).to_contain_text(
-        exercises.load_exercises()["copies"].guesses["default"].replace("`", "")
-    )
+    await expect(simulator.locator("#note")).to_contain_text(in_order("n2", "send"))
     await simulator.set_viewport_size({"width": 1366, "height": 768})
     await check_solution(simulator, "copies", submitted_solution("copies", "waits for a majority"))
     await expect(simulator.locator("#world .node")).to_have_count(3)
-    for part in await simulator.locator("#verdict, #contradictions, #note, #world .node").all():
+    for part in await simulator.locator("#verdict, #contradictions, #note, #world .node, .legend").all():
         await expect(part).to_be_in_viewport(ratio=0.99)
     await expect(simulator.locator("#set-nodes")).to_be_hidden()
     await expect(simulator.locator("#ladder .done")).to_have_count(0)
@@ -233,6 +233,13 @@ async def test_solved_exercise_carries_over_to_next(simulator: Page) -> None:
     await simulator.locator("#task summary").nth(1).click()  # The first holds the rules.
     hint = exercises.load_exercises()["majority"].hints[0].replace("`", "")
     await expect(simulator.locator("#task details[open] p")).to_have_text(hint)
+
+
+async def test_opens_code_saved_by_dea37d5(simulator: Page) -> None:
+    await simulator.evaluate("localStorage.setItem('algorithm log', '# my log')")
+    await choose_exercise(simulator, "log")
+    await expect(simulator.locator("#code")).to_have_value("# my log")
+    await simulator.evaluate("localStorage.removeItem('algorithm log')")
 
 
 async def test_parallel_trials_match_sequential_result(simulator: Page, tmp_path: Path) -> None:

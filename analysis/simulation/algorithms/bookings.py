@@ -173,7 +173,7 @@ class Bookings(Node):
                 self.send(DATABASE, Rollback(name))
             else:
                 return result
-        raise RefusedError("the database does not answer")
+        raise RefusedError("the database does not respond")
 
     async def lock(self, name: str, row: Row) -> tuple[Any, int]:
         """Lock a row. Return the row and the database time at which the lock was granted."""

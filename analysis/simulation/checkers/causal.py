@@ -94,7 +94,7 @@ def check_final(history: Iterable[Operation], final: Mapping[Hashable, Any], ini
             return Verdict(False, f"nobody wrote {value!r}, which is the value of {key!r} in the end")
         lost = [event for event in acknowledged if all(source.precedes(event) for source in sources)]
         if lost:
-            reason = f"{lost[0].operation} is lost: the value of {key!r} is {value!r} in the end"
+            reason = f"{lost[0].operation.describe_call()} was lost: the final value is {value!r}"
             return Verdict(False, reason, tuple(event.operation for event in (*sources, lost[0])))
     return HOLDS
 
@@ -143,7 +143,8 @@ def _find_sources(events: list[list[_CausalEvent]], initial: Any) -> Verdict:
         if operation.kind == "read" and operation.result != initial:
             event.source = writes.get((operation.key, operation.result))
             if event.source is None:
-                return Verdict(False, f"nobody wrote the value that {operation} returned", (operation,))
+                reason = f"{operation.describe_call()} returned {operation.result!r}, which nobody wrote"
+                return Verdict(False, reason, (operation,))
     return HOLDS
 
 
@@ -241,6 +242,7 @@ def _describe_violation(read: _CausalEvent, latest: _CausalEvent) -> Verdict:
     involved = [event.operation for event in (source, latest, read) if event is not None]
     return Verdict(
         False,
-        f"{read.operation} returns a value that {latest.operation} had overwritten ({guarantee})",
+        f"{read.operation.describe_call()} returned {read.operation.result!r}, which "
+        f"{latest.operation.describe_call()} had overwritten ({guarantee})",
         tuple(involved),
     )

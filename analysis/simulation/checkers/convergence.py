@@ -4,7 +4,7 @@ import reprlib
 from collections.abc import Mapping
 from typing import Any
 
-from analysis.simulation.checkers.history import HOLDS, Verdict
+from analysis.simulation.checkers.history import HOLDS, Verdict, Violation
 
 
 def check(states: Mapping[str, Any]) -> Verdict:
@@ -12,7 +12,8 @@ def check(states: Mapping[str, Any]) -> Verdict:
     names = sorted(states)
     for name in names[1:]:
         if states[name] != states[names[0]]:
-            return Verdict(False, _describe_difference(names[0], states[names[0]], name, states[name]))
+            difference = _describe_difference(names[0], states[names[0]], name, states[name])
+            return Verdict(False, f"at the end of the run, {difference}", code=Violation.DIVERGED_STATE)
     return HOLDS
 
 

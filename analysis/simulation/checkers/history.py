@@ -6,6 +6,7 @@ Checkers treat the system as a black box and know nothing about nodes, messages 
 import math
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
+from enum import StrEnum, auto
 from typing import Any, Protocol
 
 ModelState = Hashable
@@ -45,16 +46,23 @@ class Operation:
     def __str__(self) -> str:
         key_prefix = "" if self.key is None else f"{self.key}: "
         argument = "" if self.argument is None else repr(self.argument)
-        result = f" -> {self.result!r}" if self.completed else " -> ?"
-        if self.completed and self.result is None and self.argument is not None:
-            result = ""  # Updates have no result to show.
-        end = _format_time(self.returned) if self.completed else "?"
-        return f"{self.client} {key_prefix}{self.kind}({argument}){result}, {_format_time(self.called)}-{end}"
+        call = f"{self.client} {key_prefix}{self.kind}({argument})"
+        if not self.completed:
+            return f"{call}, from step {format_time(self.called)}, outcome unknown"
+        has_result = self.result is not None or self.argument is None
+        result = f" -> {self.result!r}" if has_result else ""
+        return f"{call}{result}, steps {format_time(self.called)} to {format_time(self.returned)}"
+
+    def describe_call(self) -> str:
+        """Return a phrase that identifies the operation in a sentence, such as `c1's write(3) at step 18`."""
+        argument = "" if self.argument is None else f"({self.argument!r})"
+        key = "" if self.key is None else f" of {self.key!r}"
+        return f"{self.client}'s {self.kind}{argument}{key} at step {format_time(self.called)}"
 
 
-def _format_time(steps: float) -> str:
-    """Format a time in fixed-point notation, without the tiny offset that orders simultaneous events."""
-    return f"{steps:.4f}".rstrip("0").removesuffix(".")
+def format_time(steps: float) -> str:
+    """Format a time to a tenth of a step."""
+    return f"{steps:.1f}".removesuffix(".0")
 
 
 class Specification(Protocol):
@@ -77,6 +85,32 @@ class Specification(Protocol):
         """Whether the operation's result and the state after it are independent of the state before it."""
 
 
+class Violation(StrEnum):
+    """The kinds of violation that checkers can tell apart."""
+
+    UNKNOWN_VALUE = auto()
+    """A result contains a value that no client had submitted."""
+    STALE_READ = auto()
+    """A read missed a write that had completed."""
+    REGRESSED_READ = auto()
+    """A read returned an older value than an earlier read."""
+    ALTERNATING_READS = auto()
+    """Reads disagree on the order of two concurrent writes."""
+    DUPLICATE_VALUE = auto()
+    DUPLICATE_ID = auto()
+    DUPLICATE_TERM = auto()
+    MISSING_ENTRY = auto()
+    """An operation saw a shorter log than an earlier operation."""
+    CONFLICTING_ENTRIES = auto()
+    INVALID_POSITION = auto()
+    DIVERGED_STATE = auto()
+    LOST_UPDATE = auto()
+    EXCESS_COUNT = auto()
+    UNEXPECTED_SUCCESS = auto()
+    UNEXPECTED_REFUSAL = auto()
+    MISSING_RESPONSE = auto()
+
+
 @dataclass(frozen=True, slots=True)
 class Verdict:
     """A checker's result.
@@ -84,12 +118,16 @@ class Verdict:
     Args:
         holds: Whether the history satisfies the consistency model.
         reason: Description of the violation, or an empty string if there is none.
-        operations: The conflicting operations.
+        operations: The conflicting operations. With a `code`, the last one contradicts the one before it.
+        code: The kind of violation, or None if the checker cannot tell.
+        is_minimal: Whether `operations` are exactly those that show the violation.
     """
 
     holds: bool
     reason: str = ""
     operations: Sequence[Operation] = field(default=())
+    code: Violation | None = None
+    is_minimal: bool = False
 
     def __bool__(self) -> bool:
         return self.holds

@@ -21,6 +21,7 @@ from typing import Any
 
 from analysis.simulation.checkers.history import HOLDS, Operation, Specification, Verdict, split_by_key
 from analysis.simulation.checkers.models import RegisterModel
+from analysis.simulation.checkers.register_reads import explain_read
 
 DEFAULT_SPECIFICATION = RegisterModel()
 
@@ -48,8 +49,8 @@ def check(history: Iterable[Operation], specification: Specification = DEFAULT_S
         specification: The model of each object. The default is a register that initially holds None.
 
     Returns:
-        The verdict. A violation lists the operation that cannot be linearized, the operations concurrent with
-        it, and the last updates before it.
+        The verdict. Unless `explain_read` finds a simpler explanation, a violation lists the operation that
+        cannot be linearized, the operations concurrent with it, and the last updates before it.
 
     Raises:
         TooManyConfigurationsError: The check would take too long.
@@ -79,6 +80,7 @@ class _LinearizabilitySearch:
 
     def __init__(self, history: Sequence[Operation], specification: Specification) -> None:
         self._history = history
+        self._specification = specification
         self._apply = specification.apply
         self._reads = [specification.is_read(operation) for operation in history]
         self._overwrites = [specification.overwrites(operation) for operation in history]
@@ -189,9 +191,14 @@ class _LinearizabilitySearch:
 
     def _describe_violation(self, index: int) -> Verdict:
         operation = self._history[index]
+        if type(self._specification) is RegisterModel:
+            explained = explain_read(operation, self._history, self._specification.initial)
+            if explained is not None:
+                return explained
         involved = {index, *self._last_updates, *self._open_bits}
         return Verdict(
             False,
-            f"no order of the operations explains {operation}",
+            f"{operation.describe_call()} returned {operation.result!r}, which no order of the "
+            "operations explains",
             tuple(sorted((self._history[i] for i in involved), key=lambda entry: entry.called)),
         )

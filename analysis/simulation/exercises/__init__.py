@@ -7,6 +7,7 @@ The modules, in reading order:
 - `availability`: decides which requests must succeed or be refused.
 - `worlds`: generates the worlds in which a solution is graded.
 - `cost`: measures messages per operation and the time to converge.
+- `evidence`: collects facts about a failing run.
 - `guesses`: guesses the cause of a violation.
 - `task`: formats a task, its rules and its start file.
 """
@@ -39,7 +40,6 @@ class Exercise:
         base: Name of the base class for solutions.
         solution: Path of the reference solution, relative to the simulator package.
         needs: The operations, each with the nodes that it may depend on (`availability.Need`).
-        guesses: Likely causes of a violation, by ingredient (see `guesses`).
         long_run: Number of operations in the longest run.
         start: Starter code, or empty to continue from the student's previous solution.
         options: The options with which the web page opens the exercise.
@@ -56,7 +56,6 @@ class Exercise:
     base: str
     solution: str
     needs: Mapping[str, str]
-    guesses: Mapping[str, str]
     long_run: int
     start: str = ""
     options: str = ""

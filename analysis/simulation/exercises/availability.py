@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from enum import Enum
 from itertools import pairwise
 
-from analysis.simulation.checkers.history import HOLDS, Verdict
+from analysis.simulation.checkers.history import HOLDS, Verdict, Violation, format_time
 from analysis.simulation.clients import RequestOutcome, RequestRecord
 from analysis.simulation.faults import ClockSkewFault, CrashFault, Fault, PartitionFault, PauseFault
 from analysis.simulation.settings import STEPS_PER_SECOND, Settings
@@ -64,7 +64,8 @@ def check_availability(
         if is_success and need is Need.ITSELF and _is_slow_read(request, settings, faults):
             return Verdict(
                 False,
-                f"{request.node} waited before it responded to the read request of step {request.sent:.0f}",
+                f"{request.node} waited before it responded to the read request at step "
+                f"{format_time(request.sent)}, but a read must not wait",
             )
         if (is_success and not must_refuse) or not _is_binding(request, need, requests, settings, faults):
             continue
@@ -72,16 +73,17 @@ def check_availability(
         is_met = need.is_met(reachable, settings.nodes)
         if is_success if is_met else request.outcome is RequestOutcome.REFUSED or not must_refuse:
             continue
-        what = {
-            RequestOutcome.SUCCEEDED: "completed",
-            RequestOutcome.REFUSED: "refused",
-            RequestOutcome.TIMED_OUT: "did not respond to",
+        what, code = {
+            RequestOutcome.SUCCEEDED: ("completed", Violation.UNEXPECTED_SUCCESS),
+            RequestOutcome.REFUSED: ("refused", Violation.UNEXPECTED_REFUSAL),
+            RequestOutcome.TIMED_OUT: ("did not respond in time to", Violation.MISSING_RESPONSE),
         }[request.outcome]
         return Verdict(
             False,
-            f"{request.node} {what} the {request.kind} request of step {request.sent:.0f}, which must "
-            f"{'succeed' if is_met else 'be refused'}: it could reach {len(reachable)} of the "
+            f"{request.node} {what} the {request.kind} request at step {format_time(request.sent)}, but had "
+            f"to {'complete' if is_met else 'refuse'} it: {request.node} could reach {len(reachable)} of the "
             f"{settings.nodes} nodes, counting itself",
+            code=code,
         )
     return HOLDS
 

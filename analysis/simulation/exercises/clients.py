@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from itertools import permutations
 from typing import Any, ClassVar
 
-from analysis.simulation.checkers.history import HOLDS, UNKNOWN, Operation, Verdict
+from analysis.simulation.checkers.history import HOLDS, UNKNOWN, Operation, Verdict, Violation
 from analysis.simulation.checkers.models import Counter
 from analysis.simulation.clients import CHECKS, Client
 from analysis.simulation.messages import Add, Read
@@ -42,8 +42,8 @@ class ClientCampaign:
     """A client's request that the receiving node run for leader."""
 
 
-def _violation(reason: str, *operations: Operation) -> Verdict:
-    return Verdict(False, reason, operations)
+def _violation(code: Violation | None, reason: str, *operations: Operation) -> Verdict:
+    return Verdict(False, reason, tuple(dict.fromkeys(operations)), code, is_minimal=True)
 
 
 def _expect_int(response: Any) -> int:
@@ -92,7 +92,7 @@ class StopAtFailedWriteClient(Client):
 class IdClient(Client):
     """A client that requests IDs and checks that they are unique."""
 
-    has_minimal_verdicts = True
+    duplicate_code: ClassVar[Violation] = Violation.DUPLICATE_ID
     wording: ClassVar[Mapping[str, tuple[str, str]]] = dict.fromkeys(
         CHECKS, ("the ids are unique", "duplicate id")
     )
@@ -106,15 +106,18 @@ class IdClient(Client):
         first: dict[Any, Operation] = {}
         for operation in history:
             if operation.completed and first.setdefault(operation.result, operation) is not operation:
-                return _violation(
-                    f"{operation.result!r} was returned twice", first[operation.result], operation
+                other = first[operation.result]
+                reason = (
+                    f"{other.describe_call()} and {operation.describe_call()} both returned {other.result!r}"
                 )
+                return _violation(cls.duplicate_code, reason, other, operation)
         return HOLDS
 
 
 class ElectionClient(IdClient):
     """A client that asks nodes to become the leader."""
 
+    duplicate_code = Violation.DUPLICATE_TERM
     wording: ClassVar[Mapping[str, tuple[str, str]]] = dict.fromkeys(
         CHECKS, ("the terms are unique and increasing", "invalid term")
     )
@@ -129,7 +132,10 @@ class ElectionClient(IdClient):
         """
         for first, later in permutations((operation for operation in history if operation.completed), 2):
             if first.returned < later.called and later.result < first.result:
-                return _violation(f"term {later.result} was won after term {first.result}", first, later)
+                reason = (
+                    f"{later.describe_call()} won term {later.result}, after term {first.result} had been won"
+                )
+                return _violation(None, reason, first, later)
         return super().judge(check, history)
 
 
@@ -139,7 +145,7 @@ class ConvergingClient(Client):
     check = "converges"
     wording: ClassVar[Mapping[str, tuple[str, str]]] = {
         **Client.wording,
-        "converges": ("the nodes converge", "the nodes do not converge correctly"),
+        "converges": ("the nodes converge", "incorrect state"),
     }
 
     @classmethod
@@ -176,18 +182,30 @@ class BroadcastClient(ConvergingClient):
         final = Operation("", "read", result=states["n1"])
         reads = [operation for operation in history if operation.kind == "read" and operation.completed]
         for read in (*reads, final):
-            where, witnesses = ("the final state", []) if read is final else ("a read", [read])
+            where, witnesses = (
+                ("the final state", [])
+                if read is final
+                else (f"the result of {read.describe_call()}", [read])
+            )
             seen: set[int] = set()
             for value in read.result:
                 if value not in sent or sent[value].called > read.returned:
-                    return _violation(f"{where} contains {value}, which nobody has broadcast", *witnesses)
+                    return _violation(
+                        Violation.UNKNOWN_VALUE,
+                        f"{where} contains {value}, which no client had broadcast",
+                        *witnesses,
+                    )
                 if value in seen:
-                    return _violation(f"{where} contains {value} twice", sent[value], *witnesses)
+                    return _violation(
+                        Violation.DUPLICATE_VALUE, f"{where} contains {value} twice", sent[value], *witnesses
+                    )
                 seen.add(value)
         for value, operation in sent.items():
             if operation.completed and value not in seen:
                 return _violation(
-                    f"no node has {value} in the end, although its broadcast returned", operation
+                    Violation.LOST_UPDATE,
+                    f"no node has {value} at the end of the run, although its broadcast had completed",
+                    operation,
                 )
         return HOLDS
 
@@ -225,11 +243,17 @@ class CounterClient(ConvergingClient):
         for node, count in states.items():
             if not minimum <= count <= maximum:
                 expected = f"{minimum}" if minimum == maximum else f"{minimum} to {maximum}"
-                return _violation(f"{node} ends with a count of {count}, but the additions sum to {expected}")
+                return _violation(
+                    Violation.LOST_UPDATE if count < minimum else Violation.EXCESS_COUNT,
+                    f"{node} ends with a count of {count}, but the additions sum to {expected}",
+                )
         for read in (operation for operation in history if operation.kind == "read" and operation.completed):
             added = sum(operation.argument for operation in additions if operation.called < read.returned)
             if read.result > added:
-                return _violation(f"a read returned {read.result} when only {added} had been added", read)
+                reason = (
+                    f"{read.describe_call()} returned {read.result}, but the additions so far sum to {added}"
+                )
+                return _violation(Violation.EXCESS_COUNT, reason, read)
         return HOLDS
 
 
@@ -261,29 +285,65 @@ class LogClient(Client):
             )
             entries = dict.fromkeys(observed, operation) | entries
             lengths[operation] = observed[-1][0] + 1 if observed else 0
-            started = {value for value, append in appends.items() if append.called < operation.returned}
-            if not all(value in started and 0 <= position < len(started) for position, value in observed):
-                return _violation(
-                    "the log is longer than the appends so far, or has a value that nobody appended",
-                    operation,
-                )
+            if not (verdict := _check_log_result(operation, appends)):
+                return verdict
         for entry, other in permutations(entries, 2):
             if entry[0] == other[0] or entry[1] == other[1]:
-                reason = (
-                    f"position {entry[0]} holds both {entry[1]} and {other[1]}"
-                    if entry[0] == other[0]
-                    else f"the value {entry[1]} is at both position {entry[0]} and position {other[0]}"
+                found = sorted((entry, other), key=lambda each: entries[each].returned)
+                return _violation(
+                    Violation.CONFLICTING_ENTRIES if entry[0] == other[0] else Violation.DUPLICATE_VALUE,
+                    ", but ".join(
+                        f"{entries[position, value].describe_call()} has {value} at position {position}"
+                        for position, value in found
+                    ),
+                    *(entries[each] for each in found),
                 )
-                return _violation(reason, entries[entry], entries[other])
         for first, length in lengths.items():
             for later in lengths:
                 if first.returned < later.called and lengths[later] < length:
-                    return _violation(
-                        f"the log had length {length}, but a later operation saw length {lengths[later]}",
-                        first,
-                        later,
+                    reason = (
+                        f"{later.describe_call()} returned {_describe_log_result(later)}, although "
+                        f"{first.describe_call()} had already returned {_describe_log_result(first)}"
                     )
+                    return _violation(Violation.MISSING_ENTRY, reason, first, later)
             for (position, value), witness in entries.items():
                 if first.returned < appends[value].called and position < length:
-                    return _violation(f"{value} was not appended at the end", first, witness)
+                    reason = (
+                        f"{appends[value].describe_call()} got position {position}, although "
+                        f"{first.describe_call()} had already returned {_describe_log_result(first)}"
+                    )
+                    return _violation(None, reason, first, appends[value], witness)
         return HOLDS
+
+
+def _describe_log_result(operation: Operation) -> str:
+    return (
+        reprlib.repr(list(operation.result)) if operation.kind == "read" else f"position {operation.result}"
+    )
+
+
+def _check_log_result(operation: Operation, appends: Mapping[int, Operation]) -> Verdict:
+    """Check that the appends called so far can account for the result of one operation."""
+    started = {value for value, append in appends.items() if append.called < operation.returned}
+    if operation.kind != "read":
+        if 0 <= operation.result < len(started):
+            return HOLDS
+        reason = (
+            f"{operation.describe_call()} returned position {operation.result}, but positions start at 0 and "
+            f"only {len(started)} {'value' if len(started) == 1 else 'values'} had been appended"
+        )
+        return _violation(Violation.INVALID_POSITION, reason, operation)
+    positions: dict[int, int] = {}
+    for position, value in enumerate(operation.result):
+        if value not in started:
+            reason = (
+                f"the result of {operation.describe_call()} contains {value}, which no client had appended"
+            )
+            return _violation(Violation.UNKNOWN_VALUE, reason, operation)
+        if positions.setdefault(value, position) != position:
+            reason = (
+                f"the result of {operation.describe_call()} contains {value} twice, at positions "
+                f"{positions[value]} and {position}"
+            )
+            return _violation(Violation.DUPLICATE_VALUE, reason, appends[value], operation)
+    return HOLDS

@@ -61,9 +61,7 @@ def _ensure_archive() -> Path:
         path.parent.mkdir(parents=True, exist_ok=True)
         _download(path.parent)
         if not _has_valid_checksum(path):
-            raise PyodideUnavailableError(
-                f"{path} has not the hash that it should have. Delete it, and try again."
-            )
+            raise PyodideUnavailableError(f"{path} has the wrong checksum. Delete it, and try again.")
     return path
 
 
@@ -89,6 +87,6 @@ def _download(folder: Path) -> None:
     if process.returncode:
         reason = (process.stderr.splitlines() or ["no reason"])[0].removeprefix("npm error ")
         raise PyodideUnavailableError(
-            f"{hint} npm cannot bring it ({reason}). Is there a network? "
+            f"{hint} npm cannot download it ({reason}). Is there a network? "
             f"Otherwise put the file into {folder}."
         )

@@ -4,6 +4,8 @@ import csv
 import json
 import random
 import shlex
+import subprocess
+import sys
 import tomllib
 from pathlib import Path
 
@@ -12,7 +14,6 @@ from click.testing import CliRunner
 
 from analysis.__main__ import commands
 from analysis.simulation import exercises, run
-from analysis.simulation.exercises.guesses import COMMON_GUESSES
 from analysis.simulation.options import parse_settings
 from analysis.simulation.search import settings_to_args
 from analysis.simulation.trials import TrialGrade, summarize_results
@@ -91,15 +92,15 @@ def test_rejects_independent_submissions(exercise: str, mistake: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("exercise", "old", "new", "ingredient"),
+    ("exercise", "old", "new", "fact"),
     [
-        ("unique-ids", *VOLATILE_STORAGE, "crash"),
-        ("majority", "self.majority - 1", "len(self.others)", "available"),
+        ("unique-ids", *VOLATILE_STORAGE, "`self.storage`"),
+        ("copies", WAIT_ALL, "pass", "n2"),
     ],
 )
-def test_guess_follows_the_simplified_run(exercise: str, old: str, new: str, ingredient: str) -> None:
+def test_guess_follows_the_simplified_run(exercise: str, old: str, new: str, fact: str) -> None:
     result = grade_source(exercise, mutated_solution(exercise, old, new))[-1]
-    assert result.mistake == COMMON_GUESSES[ingredient]
+    assert fact in result.mistake
 
 
 @pytest.mark.parametrize(
@@ -179,6 +180,27 @@ def test_programs_and_saved_runs_of_dea37d5_still_run(tmp_path: Path) -> None:
             assert (outcome.verdict.holds is not False, outcome.errors) == (True, []), args
 
 
+@pytest.mark.filterwarnings(r"ignore:\S+ is deprecated; use \S+$:DeprecationWarning")
+def test_algorithms_traces_and_json_of_dea37d5_still_work(tmp_path: Path) -> None:
+    """Students start from copies of the built-in algorithms, and keep traces and repeat commands."""
+    extract_release("dea37d5", tmp_path, ("analysis", "loadbalancer", "server"))
+    for path in (tmp_path / "analysis/simulation/algorithms").glob("[a-z]*.py"):
+        outcome = run.simulate(parse_settings(str(path), ["--clients", "1", "--steps", "500"]), record=False)
+        assert (outcome.verdict.holds, outcome.errors) == (True, []), path.name
+    args = shlex.split("simulate write_all --steps 200 --patience 150 --answered --no-shrink --json")
+    command = [sys.executable, "-m", "analysis", *args, "--trace", "old.jsonl"]
+    old = json.loads(subprocess.run(command, cwd=tmp_path, capture_output=True, timeout=300).stdout)
+    new = json.loads(CliRunner().invoke(commands, args).stdout)
+    assert "no order" in old["sentence"], "the released simulator ran"
+    assert old.keys() <= new.keys()
+    assert old["operations"].items() <= new["operations"].items()
+    assert (new["holds"], new["patience"]) == (old["holds"], old["patience"])
+    replayed = CliRunner().invoke(
+        commands, ["replay", str(tmp_path / "old.jsonl"), str(tmp_path / "old.html")]
+    )
+    assert replayed.exit_code == 0
+
+
 def test_error_gets_no_consistency_verdict(tmp_path: Path) -> None:
     (path := tmp_path / "mine.py").write_text(EXERCISES["copies"].start + "        assert value < 5\n")
     outcome = run.simulate(parse_settings(str(path), ["--exercise", "atomic", "--steps", "200"]))
@@ -196,7 +218,7 @@ def test_error_gets_no_consistency_verdict(tmp_path: Path) -> None:
             "copies",
             "self.ask(node,",
             "self.ask(self.nodes,",
-            "line 19: TypeError: ('n1', 'n2') is no id",
+            "line 19: TypeError: ('n1', 'n2') is not a node id",
         ),
         ("copies", "Mine(Register)", "Mine(Node)", "wants a subclass of Register"),
         ("unique-ids", "self.id, count", "__import__('uuid').uuid4()", "cannot be repeated"),

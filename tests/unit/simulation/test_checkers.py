@@ -138,7 +138,7 @@ def test_finds_single_bad_read_in_long_history() -> None:
     verdict = linearizability.check(history, RegisterModel())
     assert not verdict
     assert history[wrong] in verdict.operations
-    assert str(history[wrong]) in verdict.reason
+    assert history[wrong].describe_call() in verdict.reason
 
 
 def test_operation_values_are_frozen() -> None:
@@ -233,8 +233,8 @@ def test_convergence() -> None:
 
 
 def test_formats_times_without_exponent() -> None:
-    assert str(Operation("c1", "write", 1, None, 5e-324, 16.0)) == "c1 write(1), 0-16"
-    assert str(Operation("c1", "write", 1, None, 0.25, 1_234_560.0)) == "c1 write(1), 0.25-1234560"
+    assert str(Operation("c1", "write", 1, None, 5e-324, 16.0)) == "c1 write(1), steps 0 to 16"
+    assert str(Operation("c1", "write", 1, None, 0.2437, 1_234_560.0)) == "c1 write(1), steps 0.2 to 1234560"
 
 
 @pytest.mark.parametrize(

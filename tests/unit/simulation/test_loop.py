@@ -73,7 +73,7 @@ def test_livelock_and_deadlock_raise(monkeypatch: pytest.MonkeyPatch) -> None:
     async def wait() -> None:
         await asyncio.Event().wait()
 
-    for work, message in ((spin, "without a wait"), (wait, "nothing is to come")):
+    for work, message in ((spin, "without a wait"), (wait, "deadlock")):
         with (
             pytest.raises(SimulationStuckError, match=message),
             asyncio.Runner(loop_factory=VirtualTimeLoop) as runner,

@@ -92,7 +92,8 @@ def test_finds_and_shrinks_violation(player: SimulationPlayer) -> None:
 
 @pytest.mark.wording
 @pytest.mark.parametrize(
-    ("value", "sentence"), [("valeu", "the algorithm has errors"), ("shared", "the nodes share the variable")]
+    ("value", "sentence"),
+    [("valeu", "the algorithm raised an error"), ("shared", "the nodes share the variable")],
 )
 def test_search_stops_at_faulty_algorithm(player: SimulationPlayer, value: str, sentence: str) -> None:
     code = (
@@ -208,9 +209,9 @@ def test_runtime_download_errors_give_hints(tmp_path: Path, monkeypatch: pytest.
     npm.write_text("#!/bin/sh\necho 'npm error code ENOTFOUND' >&2\nexit 1\n")
     npm.chmod(0o755)
     offline = CliRunner().invoke(commands, ["simulate", "--export", str(tmp_path / "site")])
-    assert "npm cannot bring it (code ENOTFOUND). Is there a network?" in offline.output
+    assert "npm cannot download it (code ENOTFOUND). Is there a network?" in offline.output
     npm.write_text('#!/bin/sh\necho other > "$5/pyodide-314.0.8.tgz"\n')
-    assert "has not the hash" in CliRunner().invoke(commands, ["simulate", "--serve"]).output
+    assert "wrong checksum" in CliRunner().invoke(commands, ["simulate", "--serve"]).output
 
 
 def test_cache_folder_per_platform() -> None:

@@ -74,7 +74,7 @@ def test_passing_run_cannot_be_shrunk() -> None:
 def test_printed_command_keeps_precision() -> None:
     crash = CrashFault("n1", 1_234_567.0, 12_345_678.5)
     arguments = format_repro_command(Settings("abd", patience=1_000_001.0, faults=(crash,)))
-    assert "--patience 1000001" in arguments
+    assert "--client-timeout 1000001" in arguments
     assert "--crash n1@1234567:12345678.5" in arguments
 
 

@@ -194,7 +194,7 @@ export class Lanes {
     if (message) return [describeMessage(message), `${describeKind(message)}, sent at ${showTime(message.sent)}`, describeFate(message)];
     const operation = this.run.operations.get(Number(target.closest?.("[data-operation]")?.dataset.operation));
     if (operation) {
-      return [describeOperation(operation), ...(this.violating.has(operation.op) ? ["contradicts other operations"] : [])];
+      return [describeOperation(operation), ...(this.violating.has(operation.op) ? ["part of the violation"] : [])];
     }
     const lane = this.laneAt(y);
     if (!lane || !this.run.header.nodes.includes(lane)) return null;

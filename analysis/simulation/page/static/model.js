@@ -274,27 +274,28 @@ export function label(operation) {
   return value === false ? call + "=False" : `${call}=${result}`;
 }
 
-/** An operation as its client knows it at a time: without the answer that comes later. */
+/** An operation as its client knows it at a time: without the response that comes later. */
 export function known(operation, time) {
   return operation.returned !== null && operation.returned > time ? { ...operation, outcome: null, value: null } : operation;
 }
 
-/** An operation from its beginning to its end: `c1 write(3), 30–46`, `c2 read() → 3, 50–62`. */
+/** An operation from its beginning to its end: `c1 write(3), steps 30 to 46`. */
 export function describeOperation(operation) {
   const { client, name, args = [], invoked, returned, outcome, value } = operation;
   const call = `${client} ${name}(${brief(args.map(show).join(", "), 100)})`;
   const result = outcome === "ok" && (name === "read" || (value ?? null) !== null) ? ` → ${brief(show(value ?? "None"), 200)}` : "";
   const end = { failed: ", failed", unknown: ", outcome unknown" }[outcome] ?? "";
-  if (returned === null) return `${call}, from ${showTime(invoked)}, no response yet`;
-  return `${call}${result}, ${showTime(invoked)}–${showTime(returned)}${end}`;
+  const rounded = (time) => Number(time.toFixed(1)); // Verdicts have the same precision.
+  if (returned === null) return `${call}, from step ${rounded(invoked)}, no response yet`;
+  return `${call}${result}, steps ${rounded(invoked)} to ${rounded(returned)}${end}`;
 }
 
 const WHY = {
-  loss: "the network loses it",
-  partition: "a partition is in its way",
+  loss: "the network dropped it",
+  partition: "a partition blocked it",
   crash: "its receiver has crashed",
   pause: "its receiver is paused",
-  click: "you lose it",
+  click: "you dropped it",
   stopped: "its receiver has stopped",
 };
 
@@ -312,7 +313,7 @@ export function describeMessage(message) {
 export function describeFate(message) {
   if (message.fate === "received") return `received at ${showTime(message.ended)}`;
   if (message.fate === "lost") return `lost at ${showTime(message.ended)}: ${WHY[message.why] ?? message.why}`;
-  return `under way, due at ${showTime(message.due)}`;
+  return `in flight, due at ${showTime(message.due)}`;
 }
 
 /** An event of the trace as one line of text. */
@@ -323,20 +324,20 @@ export function describe(event, run) {
     case "send": return `${event.from} sends ${brief(event.text, 200)} to ${event.to}`;
     case "receive": return message ? `${message.to} receives ${brief(message.text, 200)} from ${message.from}` : "a message arrives";
     case "lose": return message ? `${describeMessage(message)} is lost: ${WHY[event.why] ?? event.why}` : "a message is lost";
-    case "duplicate": return message ? `${describeMessage(message)} is under way twice` : "a message is doubled";
+    case "duplicate": return message ? `${describeMessage(message)} is duplicated` : "a message is duplicated";
     case "crash": return `${event.node} crashes; its storage is ${event.storage}`;
     case "restart": return `${event.node} restarts`;
     case "pause": return `${event.node} pauses`;
-    case "resume": return `${event.node} goes on`;
+    case "resume": return `${event.node} resumes`;
     case "skew": return `the clock of ${event.node} runs at ${event.factor} times the speed, ${event.offset} off`;
     case "partition": return `a partition: ${event.groups.map((group) => group.join(" ")).join(" | ")}`;
-    case "heal": return "the network is whole";
+    case "heal": return "the partition heals";
     case "slow": return event.factor === 1 ? `messages from ${event.from} to ${event.to} are as fast as before` : `messages from ${event.from} to ${event.to} take ${event.factor} times as long`;
     case "invoke": return `${event.client} calls ${event.name}(${event.args.map(show).join(", ")})`;
     case "return": return operation ? describeOperation({ ...operation, ...event }) : "an operation ends";
     case "store": return `${event.node} stores ${brief(stored(event.storage).join(", "), 200)}`;
-    case "leader": return `${event.node} leads`;
-    case "error": return `${event.node} has an error: ${event.text}`;
+    case "leader": return `${event.node} is the leader`;
+    case "error": return `${event.node} raises an error: ${event.text}`;
     case "verdict": return event.sentence;
     default: return `${event.e}`;
   }

@@ -20,6 +20,9 @@ const SEARCH = 60_000;
 /** Steps that pass at once on the way to a violation. */
 const LEAP = 20;
 
+/** Pixels that stay free below the world for its legend. */
+const LEGEND_HEIGHT = 34;
+
 /** Fields with options of the command: the id of each, its usual value, and the factor from the option to the field. */
 const FIELDS = {
   "--nodes": ["set-nodes", "5", 1], "--clients": ["set-clients", "3", 1], "--seed": ["set-seed", "1", 1], "--delay": ["set-delay", "1:10"],
@@ -47,7 +50,7 @@ const simulation = new Simulation({
 const examiner = new Examiner(simulation, (line) => page.state === "busy" && busy(line));
 
 function busy(line) {
-  note(`The algorithm is at line ${line}, and does not come back. Is there an endless loop? Stop ends it.`, true);
+  note(`The algorithm is still running at line ${line}. If that is an infinite loop, press Stop.`, true);
   editor.mark(line);
 }
 
@@ -132,9 +135,9 @@ async function share() {
   location.hash = await pack(chosen()?.code === code ? rest : { code, ...rest });
   try {
     await navigator.clipboard.writeText(location.href);
-    note("The link is on the clipboard. It carries the text and the options.");
+    note("The link is on the clipboard. It contains the code and the options.");
   } catch {
-    note("The link is the address of this page now. It carries the text and the options.");
+    note("The link is now in the address bar. It contains the code and the options.");
   }
 }
 
@@ -147,10 +150,10 @@ async function takeLink() {
     byId("algorithm").value = code === undefined ? name : OWN;
     editor.text = code ?? chosen().code;
     fill(words);
-    if (code !== undefined) note("This text comes with a link. Your own is kept until you change this one.");
+    if (code !== undefined) note("This code is from a link. Your own code is kept until you edit this one.");
     return true;
   } catch {
-    note("The address carries no text that this page can read.", true);
+    note("The link contains no code that this page can read.", true);
     return false;
   }
 }
@@ -170,7 +173,7 @@ async function open(found = null) {
   if (reply.stopped) return false;
   if (reply.refused) {
     preview();
-    conclude("It cannot run.", null);
+    conclude("The simulation cannot run.", null);
     return false;
   }
   world.show(page.run);
@@ -231,7 +234,7 @@ function revealCounterexample() {
   showAll();
   const stage = byId("world").closest(".stage");
   const above = byId("world").getBoundingClientRect().top - stage.getBoundingClientRect().top;
-  world.fit(innerHeight - above);
+  world.fit(innerHeight - above - LEGEND_HEIGHT);
   stage.scrollIntoView();
 }
 
@@ -265,7 +268,8 @@ async function find() {
   const { findings = [], summary = "" } = reply;
   const { grade, run, mistake } = findings.at(-1) ?? {};
   ladder.judge(grade === "RIGHT");
-  if (run) return showViolation(run, grade === "WRONG" && (mistake ? `A guess at the cause: ${mistake}` : summary[0].toUpperCase() + summary.slice(1)));
+  const guess = mistake ? `A guess at the cause: ${mistake}` : "The run does not point to one cause. Press Replay to step through it.";
+  if (run) return showViolation(run, grade === "WRONG" && (ladder.chosen ? guess : summary[0].toUpperCase() + summary.slice(1)));
   if (grade === "FAILS") return conclude(`No verdict: ${summary}`, null);
   if (grade === "WRONG") return conclude(`${ladder.chosen.name}: ${summary}.`, false);
   if (grade && ladder.chosen) return conclude(`${ladder.chosen.name}: ${summary}.`, true);
@@ -275,7 +279,7 @@ async function find() {
     if (reply.stopped) return undefined;
     if (reply.options) return showViolation(reply.options);
   }
-  if (reply.refused) return conclude("It cannot run.", null);
+  if (reply.refused) return conclude("The simulation cannot run.", null);
   return conclude(`No violation in ${reply.tried} seeds${summary && `, and ${summary}`}.`, true);
 }
 
@@ -331,7 +335,7 @@ function nameRun() {
   const same = page.state === "paused" && page.opened === present();
   const action = page.state === "running" ? "pause" : same ? "resume" : "run";
   byId("run").dataset.action = action;
-  byId("run").textContent = { pause: "Pause", resume: "Go on", run: "Run" }[action];
+  byId("run").textContent = { pause: "Pause", resume: "Resume", run: "Run" }[action];
 }
 
 function note(text, wrong = false) {
@@ -366,7 +370,7 @@ function showNodes() {
   for (const [index, node] of nodes.entries()) {
     const row = body.rows[index] ?? nodeRow(body, node);
     const state = stateOf(node);
-    const told = state + (page.run.leader(page.known) === node ? ", leads" : "");
+    const told = state + (page.run.leader(page.known) === node ? ", leader" : "");
     if (row.cells[2].textContent !== told) row.cells[2].textContent = told;
     row.cells[3].firstChild.textContent = brief(stored(page.run.storage(node, page.known)).join(", "), 2000);
     if (row.dataset.state === state) continue;
@@ -381,7 +385,7 @@ function showNodes() {
 
 function nodeRow(body, node) {
   const row = body.insertRow();
-  const tick = make("input", "", { type: "checkbox", "aria-label": `Cut ${node} off`, value: node });
+  const tick = make("input", "", { type: "checkbox", "aria-label": `Isolate ${node}`, value: node });
   row.append(make("td"), make("th", node, { scope: "row" }), make("td"), make("td"), make("td"));
   row.cells[0].append(tick);
   row.cells[3].append(make("span", "", { class: "mono value" }));
@@ -428,7 +432,7 @@ function frame(stamp) {
 async function offerAlgorithms() {
   page.algorithms = await (await fetch("algorithms.json")).json();
   for (const { name, promise } of page.algorithms) byId("algorithm").append(make("option", name, { value: name, title: promise }));
-  byId("algorithm").prepend(make("option", "your text", { value: OWN }));
+  byId("algorithm").prepend(make("option", "your code", { value: OWN }));
   if (!(await takeLink())) chooseExercise();
 }
 
@@ -458,7 +462,7 @@ function onKey(event) {
 function cutTicked() {
   const ticked = [...byId("nodes").querySelectorAll("input:checked")].map((each) => each.value);
   const rest = page.run.header.nodes.filter((node) => !ticked.includes(node));
-  if (!ticked.length || !rest.length) note("Tick some of the nodes, but not all.");
+  if (!ticked.length || !rest.length) note("Select some of the nodes, but not all.");
   else meddle({ do: "partition", groups: [ticked, rest] });
 }
 

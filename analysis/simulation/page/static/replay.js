@@ -15,6 +15,9 @@ const view = { time: 0, span: 1, from: 0, playing: false, stamp: 0, drawn: false
 
 // -- what does not change --------------------------------------------------------------------------------------
 
+/** Labels of the settings whose keys in a trace do not explain themselves. */
+const SETTING_LABELS = { patience: "client timeout", pause: "think time", operations: "operations per client" };
+
 function showHeader() {
   const { algorithm, seed, settings = {}, nodes, clients } = run.header;
   document.title = `Replay: ${algorithm}, seed ${seed}`;
@@ -22,7 +25,7 @@ function showHeader() {
   const others = Object.entries(settings).filter(([, value]) => value && !Array.isArray(value));
   const told = others.filter(([name]) => !["algorithm", "seed", "nodes", "clients"].includes(name));
   const count = ({ length }, noun) => `${length} ${noun}${length === 1 ? "" : "s"}`;
-  const list = [`seed ${seed}`, count(nodes, "node"), count(clients, "client"), ...told.map(([name, value]) => `${name} ${show(value)}`)];
+  const list = [`seed ${seed}`, count(nodes, "node"), count(clients, "client"), ...told.map(([name, value]) => `${SETTING_LABELS[name] ?? name} ${show(value)}`)];
   if (settings.faults?.length) list.push(...settings.faults);
   byId("settings").textContent = list.join(", ");
 }
@@ -80,7 +83,7 @@ function showNodes() {
   const rows = run.header.nodes.map((node) => {
     const row = document.createElement("tr");
     const skew = run.skew(node, view.time);
-    const state = [run.state(node, view.time), run.leader(view.time) === node ? "leads" : "", skew ? `clock × ${skew.factor}` : ""];
+    const state = [run.state(node, view.time), run.leader(view.time) === node ? "leader" : "", skew ? `clock × ${skew.factor}` : ""];
     row.append(make("th", node, { scope: "row" }), make("td", state.filter(Boolean).join(", ")), make("td"));
     row.cells[2].append(make("span", brief(stored(run.storage(node, view.time)).join(", "), 2000), { class: "mono value" }));
     return row;
@@ -261,6 +264,8 @@ function listen() {
 
 if (innerWidth < 600) byId("window").value = "20";
 if (innerWidth > 1800) byId("window").value = "80";
+// A short run with a violation is shown whole, because its last operation is the one that fails.
+if (innerWidth >= 1000 && lanes.violating.size && last > 40 && last <= 80) byId("window").value = "80";
 view.span = Math.min(Number(byId("window").value), last);
 byId("slider").max = String(last);
 showHeader();

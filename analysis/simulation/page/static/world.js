@@ -5,6 +5,14 @@ import { draw } from "./draw.js";
 
 const NODE = 23;
 const SIGNAL = 7;
+
+/** Pixels above and below the ring, for the clients with the gateway, and for the lowest node's storage. */
+const TOP = 112;
+const BOTTOM = 24;
+
+/** Pixels of the window that are left for what is above the world, unless `fit` has measured them. */
+const CONTROLS = 350;
+
 const LOSS_MILLISECONDS = 900;
 
 /** Maximum number of messages on the drawing. */
@@ -42,7 +50,7 @@ export class World {
     this.drawn = new Map(); // client or node: its element, and what it shows
     this.losses = 0;
     this.drag = null;
-    this.maxHeight = Infinity;
+    this.maxHeight = null;
     this.listen();
   }
 
@@ -54,7 +62,7 @@ export class World {
 
   /** Show another run. */
   show(run) {
-    this.maxHeight = Infinity;
+    this.maxHeight = null;
     this.run = run;
     this.signals.clear();
     for (const name of ["ways", "signals", "cut"]) this.layers[name].replaceChildren();
@@ -66,22 +74,22 @@ export class World {
     const { nodes, clients } = this.run.header;
     const width = Math.max(this.svg.clientWidth, 240);
     this.width = width;
-    const top = 138;
-    const room = (this.maxHeight - top - 2 * NODE - 44) / 2;
-    const radius = Math.max(nodes.length > 5 ? 90 : 70, Math.min(width / 2 - 70, 235, room));
-    const height = top + 2 * radius + 2 * NODE + 44;
+    // In a low window the ring becomes an ellipse, so that its nodes keep their distance.
+    const room = ((this.maxHeight ?? innerHeight - CONTROLS) - TOP - 2 * NODE - BOTTOM) / 2;
+    const rx = Math.max(70, Math.min(width / 2 - 70, 235));
+    const ry = Math.max(nodes.length > 7 ? 110 : 70, Math.min(rx, room));
+    const height = TOP + 2 * ry + 2 * NODE + BOTTOM;
     this.svg.setAttribute("viewBox", `0 0 ${width} ${height}`);
     this.svg.setAttribute("height", height);
-    this.center = [width / 2, top + radius + NODE];
-    this.radius = radius;
+    this.center = [width / 2, TOP + ry + NODE];
     this.places = new Map();
-    for (const [index, client] of clients.entries()) this.places.set(client, [(width * (index + 0.5)) / clients.length, 34]);
+    for (const [index, client] of clients.entries()) this.places.set(client, [(width * (index + 0.5)) / clients.length, 28]);
     for (const [index, node] of nodes.entries()) {
       const angle = (2 * Math.PI * index) / nodes.length - Math.PI / 2;
-      this.places.set(node, [this.center[0] + radius * Math.cos(angle), this.center[1] + radius * Math.sin(angle)]);
+      this.places.set(node, [this.center[0] + rx * Math.cos(angle), this.center[1] + ry * Math.sin(angle)]);
     }
-    this.bar = [Math.min(width * 0.12, 80), width - Math.min(width * 0.12, 80), 98];
-    this.layers.back.replaceChildren(draw("circle", { class: "ring", cx: this.center[0], cy: this.center[1], r: radius }), this.gateway());
+    this.bar = [Math.min(width * 0.12, 80), width - Math.min(width * 0.12, 80), 80];
+    this.layers.back.replaceChildren(draw("ellipse", { class: "ring", cx: this.center[0], cy: this.center[1], rx, ry }), this.gateway());
     this.layers.places.replaceChildren();
     this.drawn.clear();
     for (const { line, message } of this.signals.values()) line.setAttribute("points", this.way(message).join(" "));
@@ -97,6 +105,10 @@ export class World {
     const [from, to] = [message.from, message.to];
     const place = (id, other) => (id === GATEWAY ? this.gate(this.places.get(other) ?? this.center) : this.places.get(id) ?? this.center);
     const ends = [place(from, to), place(to, from)];
+    if (from === to) { // A loop beside the node leaves its name readable.
+      const [x, y] = ends[0];
+      return [[x + NODE, y - 10], [x + NODE + 22, y - 10], [x + NODE + 22, y + 6], [x + NODE, y + 6]];
+    }
     const { clients, nodes } = this.run.header;
     if (clients.includes(from) && nodes.includes(to)) ends.splice(1, 0, this.gate(ends[0]));
     if (nodes.includes(from) && clients.includes(to)) ends.splice(1, 0, this.gate(ends[1]));
@@ -142,7 +154,7 @@ export class World {
   }
 
   signal(message) {
-    const disc = draw("g", { class: `signal ${message.kind}`, role: "button", tabindex: 0, "data-message": message.id, "aria-label": `Lose ${describeMessage(message)}` });
+    const disc = draw("g", { class: `signal ${message.kind}`, role: "button", tabindex: 0, "data-message": message.id, "aria-label": `Drop ${describeMessage(message)}` });
     disc.append(draw("circle", { class: "reach", r: SIGNAL + 8 }), draw("circle", { class: "body", r: SIGNAL }));
     const line = draw("polyline", { class: "path", points: this.way(message).join(" ") });
     this.layers.signals.append(disc);
@@ -273,7 +285,7 @@ export class World {
   tell(target) {
     if (!this.run) return null;
     const message = this.run.messages.get(Number(target.closest("[data-message]")?.dataset.message));
-    if (message) return [describeMessage(message), `${describeKind(message)}, sent at ${showTime(message.sent)}, due at ${showTime(message.due)}`, "Click to lose it."];
+    if (message) return [describeMessage(message), `${describeKind(message)}, sent at ${showTime(message.sent)}, due at ${showTime(message.due)}`, "Click to drop it."];
     const node = target.closest("[data-node]")?.dataset.node;
     if (!node) return null;
     const values = stored(this.run.storage(node, this.time));
