@@ -15,7 +15,9 @@ from analysis.simulation.settings import STEPS_PER_SECOND
 from analysis.simulation.trials import TrialGrade
 from tests.unit.simulation.student_solutions import grade_source, reference_solution
 
-RARE_MISTAKES = tomllib.loads(Path(__file__).with_name("rare_mistakes.toml").read_text())
+RARE_MISTAKES: dict[str, dict[str, str]] = tomllib.loads(
+    Path(__file__).with_name("rare_mistakes.toml").read_text()
+)
 SHARED_CODE = """
 from dataclasses import dataclass
 from analysis.simulation import *
