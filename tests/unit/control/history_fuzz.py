@@ -48,10 +48,10 @@ def draw_sequences(number: int, count: int = SEQUENCES_PER_SEED) -> list[Sequenc
         steps.clear()
 
     members, state = {"teardown": teardown}, VersionHistoryMachine.setup_state()
-    for decorator, rules in ((initialize, state.initializers), (rule, state.rules)):
-        for each in rules:
-            name = each.function.__name__
-            members[name] = decorator(**each.arguments)(make_recorder(name))
+    for each in (*state.initializers, *state.rules):
+        name = each.function.__name__
+        decorator: Any = initialize if each in state.initializers else rule
+        members[name] = decorator(**each.arguments)(make_recorder(name))
     options = settings(
         max_examples=count * 6 // 5,  # Some examples end early.
         stateful_step_count=STEPS,
