@@ -221,7 +221,7 @@ def plan_exhaustive_trials(
             "--complete already tries every message order and loss; use --allow for other faults"
         )
     if algorithm.is_seed_only and not settings.exercise:
-        raise click.UsageError(f"{algorithm.name} controls its own world, so it supports only --search")
+        raise click.UsageError(f"{algorithm.name} controls its own world, so it needs a search of seeds")
     if settings.script:
         return [trials.Trial(settings, allow=allow, effort=effort)]
     if worlds := trials.small_world_trials(settings, algorithm, effort):

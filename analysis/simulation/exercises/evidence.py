@@ -15,6 +15,8 @@ from analysis.simulation.trace import TraceEvent, format_value
 from server.cluster.node import Node
 from server.cluster.surroundings import Kind, Surroundings
 
+MAX_ADDITIONS = 12
+"""Maximum number of additions whose possible sums are listed. Each one can double their number."""
 _SYNCHRONIZATION_TYPES = (asyncio.Future, asyncio.Lock, asyncio.Event, asyncio.Semaphore, asyncio.Condition)
 """Attributes of these types belong to tasks, and cannot outlive them."""
 
@@ -100,9 +102,12 @@ class RunEvidence:
 
     def find_decrease(self) -> tuple[str, int, int] | None:
         """Return a node that replaced a stored sum of additions with a smaller one, and both sums."""
+        amounts = [operation.argument for operation in self.history.values() if operation.argument]
+        if len(amounts) > MAX_ADDITIONS:
+            return None
         sums = {0}
-        for operation in self.history.values():
-            sums |= {total + (operation.argument or 0) for total in sums}
+        for amount in amounts:
+            sums |= {total + amount for total in sums}
         latest: dict[tuple[str, ...], int] = {}
         for event in self._select("store"):
             for path, number in _list_numbers(event["storage"], (event["node"],)):
@@ -138,7 +143,7 @@ class RunEvidence:
                         continue
                     if format_value(value) != format_value(vars(self).get(name)):
                         lost[name] = None
-                        vars(self)[name] = value
+                        setattr(self, name, value)
                 latest[self.id] = self
 
         return list(lost) if self._passes(self.settings, replace(self._algorithm, node=Restoring)) else []

@@ -138,11 +138,14 @@ def test_violation_is_reproducible(words: str) -> None:
     ("words", "ending"),
     [
         ("abd --script n1:write/n2:read,n3:read", "one write and two reads"),
-        ("raft --script n1:write", "one write after 2.5 calm seconds"),
-        ("primary_backup --script n1:write,n1:read", "one read after 2.5 calm seconds"),
+        ("raft --script n1:write", "one write after 2.5 fault-free seconds"),
+        ("primary_backup --script n1:write,n1:read", "one read after 2.5 fault-free seconds"),
         ("bookings --script n1:book,n2:left --allow crash --allow duplicate", "one crash and one duplicate"),
-        ("lazy_likes --script n1:like,n2:read --allow duplicate", "one duplicate after 2.5 calm seconds"),
-        ("lazy_replication --script n1:write --allow crash", "one crash after 2.5 calm seconds"),
+        (
+            "lazy_likes --script n1:like,n2:read --allow duplicate",
+            "one duplicate after 2.5 fault-free seconds",
+        ),
+        ("lazy_replication --script n1:write --allow crash", "one crash after 2.5 fault-free seconds"),
     ],
 )
 def test_verdict_describes_coverage(words: str, ending: str) -> None:
