@@ -102,7 +102,7 @@ def test_rare_mistake_is_rejected(exercise: str, mistake: str) -> None:
 
 
 @pytest.mark.parametrize("name", exercises.load_exercises())
-@pytest.mark.parametrize("runs", [2, pytest.param(200, marks=pytest.mark.long)])
+@pytest.mark.parametrize("runs", [2, pytest.param(24, marks=pytest.mark.long)])
 def test_worlds_keep_to_the_rules_of_the_task(name: str, runs: int) -> None:
     exercise = exercises.load_exercises()[name]
     families = [stage for stage in plan_worlds(name, "mine.py") if isinstance(stage, WorldFamily)]

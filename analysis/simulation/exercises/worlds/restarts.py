@@ -128,7 +128,7 @@ def draw_crash_loop_world(name: str, file: str, sizes: Sequence[int], seed: int)
     A life lasts from less than a millisecond to seconds. The counts are exact if updates wait for nothing.
     """
     drawer = WorldDrawer(name, file, sizes, seed, "crash loop")
-    rng = drawer.rng
+    rng, nodes = drawer.rng, drawer.nodes
     lives, updates, period = (
         (4, 1, 0.04),
         (20, 2, 4),
@@ -137,7 +137,7 @@ def draw_crash_loop_world(name: str, file: str, sizes: Sequence[int], seed: int)
         (260, 1, 0.4),
         (6, 3, 40),
     )[(seed - 1) % 6]
-    home, first = rng.choice(drawer.nodes), rng.randrange(1, 300)
+    home, first = nodes[0] if seed <= 6 else rng.choice(nodes[1:]), rng.randrange(1, 300)
     # An update starts with its period and takes half of it. A restart falls into the other half.
     ends = [first + period * updates * life for life in range(1, lives)]
     faults = (CrashFault(home, round(end - period * 0.4, 6), round(end - period * 0.3, 6)) for end in ends)
@@ -149,4 +149,5 @@ def draw_crash_loop_world(name: str, file: str, sizes: Sequence[int], seed: int)
         faults=tuple(faults),
         answered=True,
     )
-    return with_script(settings, [drawer.draw_series(home, lives * updates, at=first)])
+    elsewhere = [drawer.draw_series(node, 2) for node in nodes if node != home]
+    return with_script(settings, [drawer.draw_series(home, lives * updates, at=first), *elsewhere])
