@@ -64,11 +64,24 @@ def scale(wanted: tuple[str, ...], url: str, token: str | None) -> None:
             hostnames = target.list_hostnames(token)
             members = {"N": len(hostnames), "replicas": hostnames}
         else:
-            members = admin_client.call(target.url, "GET", "/lb/rep", token)
-            if delta := count - members["N"]:
-                method, path = ("POST", "/lb/add") if delta > 0 else ("DELETE", "/lb/rm")
-                members = admin_client.call(target.url, method, path, token, {"n": abs(delta)})
+            members = _scale_web(target.url, count, token)
         _print_members(members)
+
+
+def _scale_web(url: str, count: int, token: str | None) -> Any:
+    """Set the number of web replicas, and return the `message` of `/lb/rep`.
+
+    The request has the count, because the differences that two concurrent commands compute would add up.
+    """
+    members = admin_client.call(url, "GET", "/lb/rep", token)
+    if not (delta := count - members["N"]):
+        return members
+    try:
+        admin_client.call(url, "POST", "/lb/processes/web/scale", token, {"replicas": count})
+    except admin_client.EndpointNotFoundError:  # An earlier release accepts only a difference.
+        method, path = ("POST", "/lb/add") if delta > 0 else ("DELETE", "/lb/rm")
+        return admin_client.call(url, method, path, token, {"n": abs(delta)})
+    return admin_client.call(url, "GET", "/lb/rep", token)
 
 
 @click.command(short_help="Restart replicas with zero downtime.")

@@ -38,8 +38,6 @@ SERVICE_COMMANDS: dict[str, tuple[str, Any]] = {
     "add 2 a": ("POST /add", {"n": 2, "hostnames": ("a",)}),
     "rm 2 a": ("DELETE /rm", {"n": 2, "hostnames": ("a",)}),
     "rm a b": ("DELETE /rm", {"n": 2, "hostnames": ("a", "b")}),
-    "scale 5": ("POST /add", {"n": 2}),
-    "scale 0": ("DELETE /rm", {"n": 3}),
     "scale 3": ("GET /rep", None),
     "restart": ("POST /replicas/a%20b/restart", None),
     "restart c": ("POST /replicas/c/restart", None),
@@ -99,9 +97,18 @@ def test_logs_options_become_query() -> None:
     ]
 
 
-def test_scale_accepts_service_prefix(call: mock.Mock) -> None:
-    assert last_request(call, "scale api=4")[1:] == ("POST /add", {"n": 1})
+@pytest.mark.parametrize("arguments", ["api=4", "4 --service api"])
+def test_scale_sends_the_count_instead_of_a_difference(call: mock.Mock, arguments: str) -> None:
+    last_request(call, f"scale {arguments}")
+    changes = [one.args[1:] for one in call.call_args_list if one.args[1] != "GET"]
+    assert changes == [("POST", "/lb/processes/web/scale", "sesame", {"replicas": 4})]
     assert {one.args[0] for one in call.call_args_list} == {f"{URL}/lb/services/api"}
+
+
+@pytest.mark.parametrize(("count", "expected"), [(5, ("POST /add", {"n": 2})), (0, ("DELETE /rm", {"n": 3}))])
+def test_scale_sends_a_difference_to_an_earlier_release(call: mock.Mock, count: int, expected: Any) -> None:
+    call.side_effect = [RESPONSE, admin_client.EndpointNotFoundError("not found"), RESPONSE]
+    assert last_request(call, f"scale {count}")[1:] == expected
 
 
 def test_apply_sends_file_and_prints_changes(call: mock.Mock, tmp_path: Path) -> None:
