@@ -1,5 +1,7 @@
 """Applies the configured replica count to a fleet's desired state, without undoing `/add` and `/rm`."""
 
+from contextlib import nullcontext
+
 from loadbalancer.config.service_spec import WEB
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
@@ -29,6 +31,12 @@ class ReplicaCountUpdater:
     async def update(self) -> None:
         """Add or remove members if the configured count has changed since it was last applied."""
         await self._store.update(self._fit_members)
+
+    async def update_after_scaling(self) -> None:
+        """Like `update`, but if the configured count has changed, first let a running `scale` finish."""
+        is_changed = self._store.desired.applied_replicas != self._replica_set.options.size
+        async with self._replica_manager.scale_lock if is_changed else nullcontext():
+            await self.update()
 
     async def follow_rollout(self) -> None:
         """Add or remove members if the progress of a deployment requires it."""

@@ -75,8 +75,10 @@ class ReplicaManager:
         self._hostname_generator = HostnameGenerator(rng, lambda: int(wall_clock() * 1000), self._prefix)
         self._changes = JobGroup(LoadBalancerError)
         self._reservations = JobGroup(Exception)  # `_changes` logs their errors.
-        self._scale_lock = asyncio.Lock()
-        """Serializes `scale`, because replicas that are being added do not count towards the size yet."""
+        self.scale_lock = asyncio.Lock()
+        """Serializes `scale` and changes of the configured count, because replicas that are being added do
+        not count towards the size yet.
+        """
         self._on_manual_resize = on_manual_resize
 
     # User commands, which return once the change has taken effect
@@ -149,7 +151,7 @@ class ReplicaManager:
             )
 
     async def _scale_web(self, n: int) -> None:
-        async with self._scale_lock:
+        async with self.scale_lock:
             if delta := n - self._replica_set.size:
                 await (self._add(delta, ()) if delta > 0 else self._remove(-delta, ()))
 
