@@ -391,6 +391,16 @@ class ServiceController:
         elif should_retry:
             self._retry_at = asyncio.get_running_loop().time() + next(self._backoff)
 
+    def take_over(self, retired: "ServiceController") -> None:
+        """Continue the work of a closed controller of the same service, without resetting its backoff or
+        logging its error again.
+        """
+        self.wanted, self._backoff, self._logged_error = (
+            retired.wanted,
+            retired._backoff,
+            retired._logged_error,
+        )
+
     def attach_publisher(self) -> None:
         """Make the proxy use this fleet's routing snapshots for the service's requests."""
         self._registered.switch.select(self.fleet.publisher)
