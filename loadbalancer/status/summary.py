@@ -13,6 +13,8 @@ from loadbalancer.config.services import ConfigWarning, ServiceSettings
 from loadbalancer.fleet.cron import CronJobView
 from loadbalancer.fleet.model import exit_reasons
 from loadbalancer.fleet.model.api_views import ProcessTypeState
+from loadbalancer.fleet.model.names import cli_hint
+from loadbalancer.fleet.state.desired import Deployment
 from loadbalancer.net.hostnames import covers_host
 from loadbalancer.status.diagnosis import Diagnosis, ServiceStatus
 from loadbalancer.telemetry.counters import MAINTENANCE, REJECTING_MIDDLEWARE, UnmatchedRequest
@@ -215,6 +217,14 @@ def describe_config_warning(warning: ConfigWarning) -> StatusProblem:
     if warning.is_unprotected:
         return StatusProblem(Severity.BAD, "an access control has no effect", warning.message, hint)
     return StatusProblem(Severity.WARN, "the configuration has a problem", warning.message, hint)
+
+
+def describe_failed_rollback(service: str, fleet_name: str, deployment: Deployment) -> StatusProblem:
+    """Return a warning that a deployment could not be rolled back, so that its version may still serve."""
+    title = f"the rollback of {fleet_name or 'the service'} has failed"
+    message = f"version {deployment.old} did not replace version {deployment.new}: {deployment.reason}"
+    hint = f"fix the cause and run `{cli_hint('rollback', fleet_name)}` again, or deploy another version"
+    return StatusProblem(Severity.WARN, title, message, hint, services=(service,))
 
 
 def describe_exposure(service: str, exposed: Sequence[tuple[str, Sequence[str]]]) -> StatusProblem:

@@ -113,3 +113,22 @@ async def test_access_control_can_be_removed_after_rollback_of_finished_change(
     await world.apply(UNPROTECTED)
     await world.settle()
     assert (list_middleware(world), world.running_images()) == ([], {"shop": ["shop:1"] * 2})
+
+
+@scenario
+async def test_status_reports_failed_rollback_until_one_succeeds(world: ControlPlaneRig) -> None:
+    async def roll_back() -> tuple[str, list[tuple[str, list[str]]]]:
+        await world.call("DELETE", "/shop/deploy")
+        await world.settle()
+        problems = (await world.call("GET", "/shop/status"))["problems"]
+        state = (await world.call("GET", "/shop/deploy"))["state"]
+        return state, [(problem["level"], problem["services"]) for problem in problems]
+
+    world.is_bad_image_fixed = True
+    await world.start(service_table("shop", image="bad"))
+    await world.call("POST", "/shop/deploy", {"image": "shop:2", "bake": 0})
+    await world.settle()
+    world.is_bad_image_fixed = False
+    assert await roll_back() == ("failed", [("warn", ["shop"])])
+    world.is_bad_image_fixed = True
+    assert await roll_back() == ("rolled-back", [])
