@@ -321,12 +321,9 @@ class ServiceController:
         desired, enforced = self.fleet.store.desired, self.active.access
         if not (is_stricter(enforced, self.active.options) and is_stricter(enforced, self._accepted.options)):
             return False
-        record = desired.find_deployment(lambda record: record.is_config)
-        if record is None or not record.is_manual_rollback or record.old != desired.current:
+        if desired.aborted_config_change is None or desired.applied is None:
             return False
-        return desired.applied is not None and bool(
-            diff_options(desired.current_version.spec, desired.applied)
-        )
+        return bool(diff_options(desired.current_version.spec, desired.applied))
 
     def _on_snapshot(self) -> None:
         self._is_new = self._is_new and not (self.has_version and self._is_serving)

@@ -252,6 +252,14 @@ class DesiredFleet(StoredState):
         return self.preparing or self.running or (self.deployments[-1] if self.deployments else None)
 
     @property
+    def aborted_config_change(self) -> Deployment | None:
+        """The configuration change that a user rolled back to the current version, or None. Later changes
+        that have failed do not count, because they left that version in place.
+        """
+        record = self.find_deployment(lambda record: record.is_config and not record.has_failed)
+        return record if record and record.is_manual_rollback and record.old == self.current else None
+
+    @property
     def rollback_target(self) -> int | None:
         """The number of the version that `rollback` returns to by default: the most recent earlier version
         that served and that no user rolled back.
@@ -397,9 +405,10 @@ class DesiredFleet(StoredState):
         records = (*self.deployments, record)
         if record.is_config and self._retries_interrupted_change(new):
             records = (*records[:-2], records[-2].update(now, included_in=id), record)
-        # The last configuration change is retained too, because it explains why options are not applied.
-        last_config = [other for other in records if other.is_config][-1:]
-        older = [other for other in records[:-MAX_DEPLOYMENTS] if other in last_config]
+        # The last configuration change is retained too, because it explains why options are not applied. So
+        # is an aborted one, because a removed access control depends on it.
+        retained = [*[other for other in records if other.is_config][-1:], self.aborted_config_change]
+        older = [other for other in records[:-MAX_DEPLOYMENTS] if other in retained]
         return self.copy_with([new], deployments=(*older, *records[-MAX_DEPLOYMENTS:]))
 
     def _retries_interrupted_change(self, new: ServiceVersion) -> bool:

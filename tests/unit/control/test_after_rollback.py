@@ -2,6 +2,7 @@
 
 import pytest
 
+from loadbalancer.fleet.state.desired import MAX_DEPLOYMENTS
 from tests.integration.middleware_rig import ANN_ENTRY
 from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
 from tests.unit.fleet.fakes import advance_time
@@ -81,6 +82,22 @@ async def test_aborted_change_keeps_access_control(world: ControlPlaneRig, how: 
     await abort_unprotected_version(world)
     await advance_time(seconds)
     await (world.apply(UNPROTECTED) if how == "apply" else world.restart(how))
+    await world.settle()
+    assert (list_middleware(world), world.running_images()) == (["basic-auth"], {"shop": ["shop:1"] * 2})
+
+
+@pytest.mark.parametrize("failures", [1, MAX_DEPLOYMENTS + 1])
+@scenario
+async def test_aborted_change_keeps_access_control_after_failed_changes(
+    world: ControlPlaneRig, failures: int
+) -> None:
+    await abort_unprotected_version(world)
+    await world.settle()
+    for _ in range(failures):
+        await world.apply(service_table("shop", replicas=2, image="bad"))
+        await advance_time(2)
+    await world.settle()
+    await world.apply(UNPROTECTED)
     await world.settle()
     assert (list_middleware(world), world.running_images()) == (["basic-auth"], {"shop": ["shop:1"] * 2})
 
