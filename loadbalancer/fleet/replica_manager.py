@@ -135,6 +135,8 @@ class ReplicaManager:
         and retried.
         """
         self._replica_set.check_open()
+        if process == WEB:
+            self._check_has_version()
         self.check_process(process)
         if process != WEB:
             await self._run_change(lambda: self._scale_workers(process, n), f"scale {process}")
@@ -148,6 +150,12 @@ class ReplicaManager:
             raise BadRequestError(
                 f"the service has no process type '{process}'; available types: {', '.join(known) or 'none'}",
                 code=ErrorCode.UNKNOWN_PROCESS_TYPE,
+            )
+
+    def _check_has_version(self) -> None:
+        if not self._store.desired.current:
+            raise ConflictError(
+                "the service has no version yet; deploy one first", code=ErrorCode.SERVICE_NOT_STARTED
             )
 
     async def _scale_web(self, n: int) -> None:
@@ -202,10 +210,7 @@ class ReplicaManager:
         replica_set = self._replica_set
         new_replicas: list[Replica] = []
         replica_set.check_open()
-        if not self._store.desired.current:
-            raise ConflictError(
-                "the service has no version yet; deploy one first", code=ErrorCode.SERVICE_NOT_STARTED
-            )
+        self._check_has_version()
         self.check_process(WEB)
 
         async def wait_for_all(condition: Callable[[Replica], object]) -> None:

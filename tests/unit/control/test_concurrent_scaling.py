@@ -1,9 +1,10 @@
-"""Commands that set the replica count at the same time do not add up."""
+"""`scale` while the configuration of its service is being applied."""
 
 import asyncio
 
 import pytest
 
+from loadbalancer.error_codes import ErrorCode
 from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
 
 
@@ -19,3 +20,11 @@ async def test_apply_sets_the_count_after_scale_has_finished(world: ControlPlane
     await scaling
     await world.settle()
     assert world.running_images() == {"shop": ["shop:1"] * configured}
+
+
+@scenario
+async def test_scale_needs_a_first_version(world: ControlPlaneRig) -> None:
+    await world.start(service_table("shop"))
+    await world.apply(service_table("shop") + service_table("api", image="nosuch"))
+    status, _ = await world.admin_request("POST", "/lb/services/api/processes/web/scale", {"replicas": 2})
+    assert (status, world.last_error_code) == (409, ErrorCode.SERVICE_NOT_STARTED)
