@@ -115,7 +115,7 @@ class ServiceController:
         self._logged_error = ""
         self._is_new = startup is None
         """Whether a configuration change added this service, and it has not served yet."""
-        self._awaited_spec: ServiceSpec | None = None
+        self._failed_spec: ServiceSpec | None = None
         """The spec that the last `apply` failed to roll out. Once `deploy` supplies it, `apply` reruns."""
         self._rollout_id = 0
         """The ID of the deployment that rolls out the current options, or 0 if there is none."""
@@ -239,7 +239,7 @@ class ServiceController:
     @property
     def is_due(self) -> bool:
         """Whether the service manager should now retry a failed step, or remove the service."""
-        if self._awaited_spec is not None and self._is_applied(self._awaited_spec):
+        if self._failed_spec is not None and self._is_applied(self._failed_spec):
             return True
         if self._retry_at == math.inf:
             return self.is_leaving
@@ -345,7 +345,7 @@ class ServiceController:
         settings = _resolve_service(entry, self._node.settings).settings
         options, previous_id = build_fleet_options(settings, self._node.rng), deployer.describe().id
         await self._configure_components(settings)
-        self._awaited_spec, self._is_applying = None, True
+        self._failed_spec, self._is_applying = None, True
         try:
             if self.is_open:
                 await self.fleet.configure(options, force=force)
@@ -354,7 +354,7 @@ class ServiceController:
                 previous_id = deployer.describe().id
         except LoadBalancerError as error:
             if self.is_open and not self._is_applied(options.service):
-                self._awaited_spec = options.service
+                self._failed_spec = options.service
             if self.has_version or not self.is_open:
                 await self._configure_components(
                     _resolve_service(self._accepted, self._node.settings).settings
@@ -388,7 +388,7 @@ class ServiceController:
         elif should_retry:
             self._retry_at = asyncio.get_running_loop().time() + next(self._backoff)
 
-    def take_over(self, retired: "ServiceController") -> None:
+    def inherit_state(self, retired: "ServiceController") -> None:
         """Continue the work of a closed controller of the same service, without resetting its backoff or
         logging its error again.
         """
@@ -418,8 +418,8 @@ class ServiceController:
         startup = self._startup or StartupContext()
         # A load balancer must not start if none of its services can, so the first attempt does not wait.
         # Nor does a failure that may be transient, because nobody is present to try again.
-        is_lasting = self.failure is not None and self.failure.code not in _POSSIBLY_TRANSIENT_CODES
-        may_wait = self._startup is None or is_lasting
+        is_permanent = self.failure is not None and self.failure.code not in _POSSIBLY_TRANSIENT_CODES
+        may_wait = self._startup is None or is_permanent
         if failure := await self.fleet.open(
             startup.serving, options, fresh=startup.is_fresh, may_wait=may_wait
         ):

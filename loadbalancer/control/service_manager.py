@@ -280,7 +280,7 @@ class ServiceManager:
                 error = failure
             if self.controllers.get(name) is controller:  # It is desired again, or its removal failed.
                 successor = self.controllers[name] = self._create_controller(controller.active, None)
-                successor.take_over(controller)
+                successor.inherit_state(controller)
                 successor.record_result(error, should_retry=True)
 
     def _drop_removed(self, state: DesiredServices) -> DesiredServices:

@@ -87,7 +87,7 @@ class FleetStartup:
             version = await self._make_preparation().run(version, desired, options)
             desired = desired.copy_with([version], current=version.number, applied=options.service)
         except BackendError as error:
-            failure = explain_wait(error, options.service, self._replica_set.name)
+            failure = explain_missing_version(error, options.service, self._replica_set.name)
             if failure is None or not (may_wait or self._was_waiting):
                 raise
         await self.remove_instances()
@@ -124,7 +124,7 @@ class FleetStartup:
         self.instances = ()
 
 
-def explain_wait(error: LoadBalancerError, spec: ServiceSpec, service: str) -> BackendError | None:
+def explain_missing_version(error: LoadBalancerError, spec: ServiceSpec, service: str) -> BackendError | None:
     """Return an error that says how to supply the first version of a service, or None if no `deploy` can fix
     `error`.
     """

@@ -254,7 +254,7 @@ class Deployer:
             VersionState.from_version(known.get(number) or ServiceVersion(number=number))
             for number in (record.old, record.new)
         )
-        preparation = self._preparation if self._preparation.id == record.id else None
+        preparation = self._preparation if self._preparation.deployment_id == record.id else None
         return DeploymentState(
             id=record.id,
             state=stage.value,
@@ -307,19 +307,19 @@ class Deployer:
             observed = self._runner.merge_observed_state(desired)
             if (changed := begin(observed)) is observed:
                 return desired
-            preparation.id, self._preparation = changed.deployments[-1].id, preparation
+            preparation.deployment_id, self._preparation = changed.deployments[-1].id, preparation
             return changed
 
         async def record_and_prepare() -> None:
             await self._store.update(record, strict=True)
-            if preparation.id:
+            if preparation.deployment_id:
                 await self._prepare(preparation, request)
 
         job = self._jobs.start(record_and_prepare(), "prepare deployment")
         await wait_for_first(job, preparation.responded)
         if job.done():
             get_task_result(job)
-        return preparation.id or None
+        return preparation.deployment_id or None
 
     async def _prepare(self, preparation: VersionPreparation, request: DeploymentRequest) -> None:
         """Prepare the version of the newest deployment, and then start its rollout or record its failure."""
@@ -331,12 +331,12 @@ class Deployer:
                 new, desired, replica_set.options, request.before, request.before_timeout
             )
         except LoadBalancerError as error:
-            failure = _blame_request(error, is_resolved=preparation.resolved is not None)
+            failure = _classify_preparation_error(error, is_resolved=preparation.resolved is not None)
         except Exception as error:  # The record must end, or it would block all later deployments.
             failure = BackendError(f"unexpected error: {type(error).__name__}")
             log.exception("cannot prepare deployment", code=LogCode.CHANGE_FAILED)
         timer.cancel()
-        is_direct = self._can_skip_canary(self._store.desired)
+        skips_canary = self._can_skip_canary(self._store.desired)
 
         def finish(desired: DesiredFleet) -> DesiredFleet:
             desired, now = self._runner.merge_observed_state(desired), self._now()
@@ -353,10 +353,14 @@ class Deployer:
             return desired.start_rollout(record, new, now, is_baked=self._has_baked)
 
         await self._store.update(finish)
-        if failure is not None and not self._store.desired.follow("", preparation.id):
+        if failure is not None and not self._store.desired.follow("", preparation.deployment_id):
             raise failure
         async with replica_set.lock.write():
-            if is_direct and (run := self._runner.run) is not None and run.record.id == preparation.id:
+            if (
+                skips_canary
+                and (run := self._runner.run) is not None
+                and run.record.id == preparation.deployment_id
+            ):
                 for replica in replica_set.all_members():
                     if replica.spec.process in new.spec.process_types:
                         replica_set.set_target(replica, new)
@@ -410,7 +414,7 @@ class Deployer:
         self._runner.resume()
 
 
-def _blame_request(error: LoadBalancerError, *, is_resolved: bool) -> LoadBalancerError:
+def _classify_preparation_error(error: LoadBalancerError, *, is_resolved: bool) -> LoadBalancerError:
     """Return a preparation's error as a `BadRequestError` if the version's code or static files are wrong."""
     if not isinstance(error, BackendError) or isinstance(error, EngineUnavailableError):
         return error

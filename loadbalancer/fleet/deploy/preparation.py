@@ -90,7 +90,7 @@ class VersionPreparation:
         self._static_files = static_files
         self._check_hostnames = check_hostnames
         self._command_state = ""
-        self.id = 0
+        self.deployment_id = 0
         """The ID of the deployment, once it is recorded."""
         self.resolved: ServiceVersion | None = None
         """The version, once its code can no longer change."""

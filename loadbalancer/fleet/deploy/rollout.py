@@ -141,7 +141,7 @@ class RolloutStateMachine:
 
     # Events
 
-    def _is_on_trial(self, version: int) -> bool:
+    def _is_candidate(self, version: int) -> bool:
         """Return whether a failure of `version` causes a rollback."""
         return self.is_rolling_forward and version == self.rollout.new
 
@@ -155,7 +155,7 @@ class RolloutStateMachine:
         During a rollout, this starts a rollback. During a rollback, the replacement is retried with backoff,
         up to `MAX_ROLLBACK_ATTEMPTS` attempts in all.
         """
-        if self._is_on_trial(version):
+        if self._is_candidate(version):
             self._roll_back(f"the new version was not ready: {reason}", RollbackCause.START_FAILED)
         elif self.stage is DeploymentStage.ROLLING_BACK and version == self.rollout.old:
             attempts = self._attempts[hostname] = self._attempts.get(hostname, 0) + 1
@@ -173,7 +173,7 @@ class RolloutStateMachine:
 
     def record_exit(self, hostname: str, version: int, reason: str) -> None:
         """Record that a replica has exited, and roll back if it ran the new version."""
-        if self._is_on_trial(version):
+        if self._is_candidate(version):
             self._failed_replica = hostname
             self._roll_back(f"{hostname} of the new version went down: {reason}", RollbackCause.REPLICA_DOWN)
 
@@ -198,7 +198,7 @@ class RolloutStateMachine:
             old: Request outcomes of the old version.
             new: Request outcomes of the new version.
         """
-        is_relevant = self._is_on_trial(version) and not self._is_old_version_down
+        is_relevant = self._is_candidate(version) and not self._is_old_version_down
         if is_relevant and has_higher_failure_rate(
             new, old, likelihood_ratio=EJECTION_LIKELIHOOD_RATIO, min_requests=1
         ):
