@@ -18,8 +18,9 @@ def describe_task(name: str) -> str:
     return (
         f"{exercise.text} In a run without faults, {BENCHMARK_NODES} nodes receive {BENCHMARK_OPERATIONS} "
         f"values in {BENCHMARK_SECONDS} seconds, and then run for another twenty. They may send each other "
-        f"at most {exercise.budget['messages']:g} messages per value in that time, counting responses. Each "
-        f"value must reach all nodes within {exercise.budget['seconds']:g} seconds. {first_level.text}"
+        f"at most {exercise.budget['messages']:g} messages per value in that time, counting responses. A "
+        "message takes up to 0.1 seconds, and each value must reach all nodes within "
+        f"{exercise.budget['seconds']:g} seconds. {first_level.text}"
     )
 
 
@@ -34,17 +35,21 @@ def list_rules(exercise: Exercise) -> list[str]:
     ]
     if exercise.faults:
         rules += [
-            "Messages can be lost, duplicated, reordered or delayed for any time. The network can be "
-            "partitioned for up to ten minutes.",
+            "Messages can be lost, reordered or delayed for any time, and those between nodes can be "
+            "duplicated. A partition splits the nodes into groups, for up to ten minutes.",
             "Nodes can pause, and can crash and restart at any time, even all at once. Only `self.storage` "
             "survives a crash. A node owes no response while it is paused or down.",
-            "The clocks of the nodes can differ by any amount, and can run at different speeds.",
+            "The clocks of the nodes can differ by any amount. They can also run at different speeds. That "
+            "is a fault: results must still be right, but deadlines that depend on other nodes do not apply.",
         ]
     else:
         rules.append(
             "Messages can be reordered or delayed for any time, but none is lost or duplicated, and no "
-            "request to a running node times out. The clocks of the nodes can differ by any amount."
+            "request to a running node times out. The wait for a late message does not count toward the ten "
+            "seconds. The clocks of the nodes can differ by any amount."
         )
+    if exercise.converges:
+        rules.append("Every fault ends: in the end, all nodes are up and can reach each other.")
     if {Need.MAJORITY, Need.MAJORITY_WITH_N1} & set(map(Need, exercise.needs.values())):
         rules.append(
             "The network is stable at the start of a run, and again once no message has been lost or delayed "

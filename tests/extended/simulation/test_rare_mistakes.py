@@ -7,6 +7,7 @@ import pytest
 
 from analysis.simulation import exercises, run, trials
 from analysis.simulation.exercises.worlds.plan import WorldFamily, plan_worlds
+from analysis.simulation.exercises.worlds.sides import NEAR_DELAY
 from analysis.simulation.faults import CrashFault, PartitionFault, SlowLinkFault
 from analysis.simulation.options import parse_settings
 from analysis.simulation.script import parse_script
@@ -72,11 +73,13 @@ def format_mistake(exercise: str, mistake: str) -> str:
     ("exercise", "mistake", "family"),
     [
         ("copies", "backs up without waiting", "outlast a write"),
+        ("copies", "waits for three copies at most", "far apart"),
         ("majority", "opens a circuit breaker for twelve seconds", "after failures"),
         ("atomic", "stores values as floats", "change half-way"),
         ("atomic", "repeats a failed write with a new version", "time out"),
         ("unique-ids", "names a life by its first millisecond", "crash loop"),
         ("broadcast", "waits in reads just after a restart", "updates spread"),
+        ("broadcast", "compares arithmetic digests", "similar values"),
         ("counter", "remembers the last 256 additions", "series of updates"),
         ("log", "remembers values for a minute", "long waits"),
     ],
@@ -126,6 +129,7 @@ def test_worlds_keep_to_the_rules_of_the_task(name: str, runs: int) -> None:
             crashes = [fault.until for fault in world.faults if isinstance(fault, CrashFault)]
             assert crashes in ([], [None])
             assert (world.loss, world.duplicate, PartitionFault in kinds) == (0, 0, False)
-            assert crashes or SlowLinkFault not in kinds
+            if SlowLinkFault in kinds and not crashes:  # No request may time out.
+                assert str(world.delay) == NEAR_DELAY
         parsed = parse_settings("mine.py", settings_to_args(world))
         assert (parsed.script, set(parsed.faults)) == (world.script, set(world.faults))

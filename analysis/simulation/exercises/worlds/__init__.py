@@ -8,6 +8,7 @@ The modules, in reading order:
 - `drawer`: draws the operations, values and faults that all random worlds consist of.
 - `small`: enumerates the worlds for the exhaustive search.
 - `races`: short runs in which faults hit operations half-way.
+- `sides`: runs in which the cluster has two sides that know different things.
 - `restarts`: runs in which nodes lose their memory at the worst moments.
 - `responses`: runs in which the task requires particular responses.
 - `extremes`: runs with many operations or long waits.

@@ -8,7 +8,7 @@ from functools import partial
 
 from analysis.simulation.exercises import load_exercises
 from analysis.simulation.exercises.availability import Need
-from analysis.simulation.exercises.worlds import extremes, races, responses, restarts
+from analysis.simulation.exercises.worlds import extremes, races, responses, restarts, sides
 from analysis.simulation.settings import Settings
 
 EVENTS_PER_WEIGHT = 30_000
@@ -81,6 +81,10 @@ def plan_worlds(name: str, file: str, extra_runs: int = 0) -> list[WorldFamily |
     in_flight = family(
         "messages that outlast a write", races.draw_in_flight_world, applies=not exercise.faults
     )
+    distant = family("two sides that are far apart", sides.draw_distant_world, applies=not exercise.faults)
+    lookalike = family(
+        "partitioned sides with similar values", sides.draw_lookalike_world, applies=exercise.converges
+    )
     stable = family("required responses while nodes are down or cut off", responses.draw_stable_world)
     recovery = family(
         "required responses after failures", responses.draw_recovery_world, applies=must_recover
@@ -117,6 +121,8 @@ def plan_worlds(name: str, file: str, extra_runs: int = 0) -> list[WorldFamily |
         *timeouts((3,), weight=0.7),
         *spreading((3, 2), weight=0.6),
         *in_flight((3, 4, 3, 2), weight=5),
+        *distant(every_size[::-1], least=72),
+        *lookalike((2, 3, 2), least=18),
         *stable((4, 5), weight=0.3, least=20),
         *duplicated((2, 3), least=60),
         *interrupted((3,), weight=1),
@@ -139,6 +145,7 @@ def plan_worlds(name: str, file: str, extra_runs: int = 0) -> list[WorldFamily |
         *timeouts((3, 5, 3, 4, 3, 7), weight=3),
         *spreading((3, 4, 2, 3, 5), weight=4),
         *in_flight(every_size, weight=15),
+        *distant(every_size[2:], least=240),
         *recovery((3, 5, 4, 3, 7), weight=1.5),
         *echoing((3,), weight=1, least=4),
         *hot_node((2,), least=2 if is_local and not exercise.converges else 1),
