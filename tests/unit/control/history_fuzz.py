@@ -53,7 +53,6 @@ def draw_sequences(number: int, count: int = SEQUENCES_PER_SEED) -> list[Sequenc
         decorator: Any = initialize if each in state.initializers else rule
         members[name] = decorator(**each.arguments)(make_recorder(name))
     options = settings(
-        max_examples=count * 6 // 5,  # Some examples end early.
         stateful_step_count=STEPS,
         phases=[Phase.generate],
         database=None,
@@ -61,9 +60,13 @@ def draw_sequences(number: int, count: int = SEQUENCES_PER_SEED) -> list[Sequenc
         deadline=None,
         suppress_health_check=list(HealthCheck),
     )
-    run_state_machine_as_test(
-        seed(number)(type("Recorder", (RuleBasedStateMachine,), members)), settings=options
-    )
+    for _ in range(10):  # Some examples end early, so one round may not give enough.
+        recorder = seed(rng.getrandbits(64))(type("Recorder", (RuleBasedStateMachine,), members))
+        run_state_machine_as_test(
+            recorder, settings=settings(options, max_examples=count - len(sequences) + 20)
+        )
+        if len(sequences) >= count:
+            break
     return [*sequences][-count:]  # The first examples are the simplest.
 
 
