@@ -145,11 +145,13 @@ def exercise_trials(name: str, file: str, extra_seeds: int = 0) -> list[Trial]:
         (world.size, Trial(world.settings, allow=world.allow, effort=SMALL_WORLD_EFFORT))
         for world in enumerate_small_worlds(name, file)
     ]
-    benchmark = Trial(cost.benchmark_settings(name, file), about="the cost benchmark", measures_cost=True)
+    benchmark = Trial(cost.benchmark_settings(name, file), about="the load is even", measures_cost=True)
+    workloads = cost.list_uneven_workloads(name, file) if exercises.load_exercises()[name].budget else []
     fixed = {
         FixedStage.SMALLEST_WORLDS: [trial for size, trial in small if size < MAX_SMALL_WORLD_SIZE],
         FixedStage.OTHER_SMALL_WORLDS: [trial for size, trial in small if size >= MAX_SMALL_WORLD_SIZE],
         FixedStage.BENCHMARK: [benchmark],
+        FixedStage.UNEVEN_LOADS: [Trial(load, about=about, measures_cost=True) for about, load in workloads],
     }
     trials: list[Trial] = []
     for stage in plan_worlds(name, file, extra_seeds):
@@ -289,7 +291,7 @@ def _run_cost_trial(trial: Trial, algorithm: Algorithm) -> TrialResult:
     if budget is None or measured.fits(budget):
         return TrialResult(TrialGrade.RIGHT, f"it takes {measured}", cost=asdict(measured))
     limits = f"{budget['messages']:g} messages and {budget['seconds']:g} s"
-    sentence = f"over budget: it takes {measured}, but the limits are {limits}"
+    sentence = f"over budget: it takes {measured} when {trial.about}, but the limits are {limits}"
     return TrialResult(TrialGrade.WRONG, sentence, cost=asdict(measured))
 
 

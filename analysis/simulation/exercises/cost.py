@@ -1,7 +1,9 @@
-"""Measures what a solution costs in a fixed run without faults."""
+"""Measures what a solution costs in fixed runs without faults."""
 
-from collections.abc import Mapping
+import random
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from operator import itemgetter
 from statistics import fmean
 
 from analysis.simulation import run
@@ -17,6 +19,7 @@ from analysis.simulation.world import World
 
 BENCHMARK_NODES, BENCHMARK_OPERATIONS, BENCHMARK_SECONDS = 7, 100, 10
 """The size of the measured run. The duration applies to converging exercises, whose updates never wait."""
+BENCHMARK_STEPS = BENCHMARK_SECONDS * STEPS_PER_SECOND
 POLL_STEPS = 10
 """Resolution of the time to converge."""
 
@@ -53,14 +56,48 @@ def benchmark_settings(name: str, file: str) -> Settings:
     settings = replace(base_settings(name, file, BENCHMARK_NODES), client_delay=CLIENT_DELAY_STEPS)
     if not exercise.converges:
         return replace(settings, clients=1, operations=BENCHMARK_OPERATIONS, steps=1000 * STEPS_PER_SECOND)
-    steps = BENCHMARK_SECONDS * STEPS_PER_SECOND
-    updates = [
-        ScriptStep(f"n{1 + n % BENCHMARK_NODES}", exercise.update, n + 1, n * steps // BENCHMARK_OPERATIONS)
+    arrivals = [
+        (1 + n % BENCHMARK_NODES, n * BENCHMARK_STEPS // BENCHMARK_OPERATIONS)
         for n in range(BENCHMARK_OPERATIONS)
     ]
+    return _with_updates(settings, exercise.update, arrivals)
+
+
+def list_uneven_workloads(name: str, file: str) -> list[tuple[str, Settings]]:
+    """Return the other runs in which a budget must hold, each with a clause that describes it.
+
+    An even load hides solutions that wait for a batch to fill, or for other nodes to be busy.
+    """
+    rng, nodes = random.Random(name), range(1, BENCHMARK_NODES + 1)
+    times = range(0, BENCHMARK_STEPS, POLL_STEPS)
+
+    def draw(count: int, at_nodes: Sequence[int], at_times: Sequence[int]) -> list[tuple[int, int]]:
+        return [(rng.choice(at_nodes), rng.choice(at_times)) for _ in range(count)]
+
+    total = BENCHMARK_OPERATIONS
+    workloads = [("the updates arrive at random", draw(total, nodes, times)) for _ in range(2)]
+    workloads += [("all updates arrive at once", draw(total, nodes, times[:1]))]
+    for busy in (nodes[0], nodes[-1]):
+        workloads.append((f"all updates arrive at n{busy}", draw(total, [busy], times)))
+        for burst in (times[:1], times[:10], times[-1:]):
+            lone = [(node, rng.choice(times)) for node in nodes]
+            arrivals = draw(total - len(lone), [busy], burst) + lone
+            workloads.append((f"n{busy} gets a burst and the other updates arrive one by one", arrivals))
+    settings, kind = benchmark_settings(name, file), load_exercises()[name].update
+    return [
+        (about, _with_updates(replace(settings, seed=seed), kind, arrivals))
+        for seed, (about, arrivals) in enumerate(workloads, 2)
+    ]
+
+
+def _with_updates(settings: Settings, kind: str, arrivals: Sequence[tuple[int, int]]) -> Settings:
+    """Script an update for each pair of a node's number and a step."""
+    ordered = enumerate(sorted(arrivals, key=itemgetter(1)), 1)
     # Each update has its own client, so that a slow response cannot reduce the load.
-    script = format_script([[update] for update in updates])
-    return replace(settings, script=script, clients=len(updates), steps=steps, pause=parse_delay("0"))
+    script = format_script([[ScriptStep(f"n{node}", kind, value, at)] for value, (node, at) in ordered])
+    return replace(
+        settings, script=script, clients=len(arrivals), steps=BENCHMARK_STEPS, pause=parse_delay("0")
+    )
 
 
 def measure_cost(settings: Settings, algorithm: Algorithm) -> Cost:

@@ -17,9 +17,10 @@ def describe_task(name: str) -> str:
     first_level = next(other for other in load_exercises().values() if other.base == exercise.base)
     return (
         f"{exercise.text} In a run without faults, {BENCHMARK_NODES} nodes receive {BENCHMARK_OPERATIONS} "
-        f"values in {BENCHMARK_SECONDS} seconds, and then run for another twenty. They may send each other "
-        f"at most {exercise.budget['messages']:g} messages per value in that time, counting responses. A "
-        "message takes up to 0.1 seconds, and each value must reach all nodes within "
+        f"values, at any nodes and times within {BENCHMARK_SECONDS} seconds, and then run for another "
+        f"twenty. They may send each other at most {exercise.budget['messages']:g} messages per value in "
+        "that time, counting responses. A message takes up to 0.1 seconds, and each value must reach all "
+        "nodes within "
         f"{exercise.budget['seconds']:g} seconds. {first_level.text}"
     )
 
@@ -59,7 +60,7 @@ def list_rules(exercise: Exercise) -> list[str]:
     return [
         *rules,
         "Take time from `self.now()` and random numbers from `self.rng`, and share no variables between "
-        "nodes. The first 32 random bits of each node are zero, so small random numbers do collide.",
+        "nodes. The first 32 random bits of each node in a run are zero, so small random numbers do collide.",
     ]
 
 

@@ -77,6 +77,7 @@ def format_mistake(exercise: str, mistake: str) -> str:
         ("majority", "opens a circuit breaker for twelve seconds", "after failures"),
         ("atomic", "stores values as floats", "change half-way"),
         ("atomic", "repeats a failed write with a new version", "time out"),
+        ("atomic", "numbers its rounds anew after a restart", "responses that arrive"),
         ("unique-ids", "names a life by its first millisecond", "crash loop"),
         ("broadcast", "waits in reads just after a restart", "updates spread"),
         ("broadcast", "compares arithmetic digests", "similar values"),
@@ -94,6 +95,21 @@ def test_family_finds_its_kind_of_mistake(tmp_path: Path, exercise: str, mistake
     assert result.run
     repeated = run.simulate(parse_settings(str(path), settings_to_args(result.run)), record=False)
     assert repeated.verdict.holds is False
+
+
+def test_budget_is_checked_under_uneven_load(tmp_path: Path) -> None:
+    (path := tmp_path / "mine.py").write_text(
+        format_mistake("efficient-broadcast", "waits for a second value")
+    )
+    planned = [
+        trial for trial in trials.exercise_trials("efficient-broadcast", str(path)) if trial.measures_cost
+    ]
+
+    even, *_, last = trials.iter_trial_results(planned, processes=1)
+
+    assert (even.grade, last.grade) == (TrialGrade.RIGHT, TrialGrade.WRONG)
+    assert last.cost
+    assert last.cost["seconds"] > 3
 
 
 @pytest.mark.long

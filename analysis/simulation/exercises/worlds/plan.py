@@ -21,6 +21,7 @@ class FixedStage(Enum):
     SMALLEST_WORLDS = auto()
     OTHER_SMALL_WORLDS = auto()
     BENCHMARK = auto()
+    UNEVEN_LOADS = auto()
 
 
 @dataclass(frozen=True)
@@ -96,6 +97,9 @@ def plan_worlds(name: str, file: str, extra_runs: int = 0) -> list[WorldFamily |
     duplicated = family(
         "duplicates that arrive after a restart", restarts.draw_late_duplicate_world, applies=has_quorums
     )
+    outdated = family(
+        "responses that arrive after a restart", restarts.draw_late_response_world, applies=has_quorums
+    )
     restarting = family("many restarts between updates", restarts.draw_restarting_world, applies=is_local)
     crash_loop = family("a node in a crash loop", restarts.draw_crash_loop_world, applies=is_local)
     outages = family("outages of up to ten minutes", extremes.draw_long_outage, applies=exercise.converges)
@@ -126,6 +130,7 @@ def plan_worlds(name: str, file: str, extra_runs: int = 0) -> list[WorldFamily |
         *stable((4, 5), weight=0.3, least=20),
         *duplicated((2, 3), least=60),
         *interrupted((3,), weight=1),
+        *outdated((3, 3, 2, 5), least=80),
         *stalled((5, 4), 8, weight=0.6),
         *faulty(every_size[2:], 24, weight=0.5),
         *recovery((3, 2, 3), weight=0.6),
@@ -137,6 +142,7 @@ def plan_worlds(name: str, file: str, extra_runs: int = 0) -> list[WorldFamily |
         *waiting((2,) if exercise.converges else (3,), weight=3, least=12, most=2 * waits),
         *healing((2, 2, 3), weight=1.5, most=40),
         *crowded((3, exercise.max_nodes, 2, 5), weight=1, least=8),
+        FixedStage.UNEVEN_LOADS,
         FixedStage.OTHER_SMALL_WORLDS,
         *stable(every_size, weight=1, least=20),
         *faulty((3, 2, 3), 16, weight=2),

@@ -68,6 +68,40 @@ def draw_interrupted_world(name: str, file: str, sizes: Sequence[int], seed: int
     return with_script(settings, script)
 
 
+def draw_late_response_world(name: str, file: str, sizes: Sequence[int], seed: int) -> Settings:
+    """Draw a run in which the responses to one phase of an operation arrive after its node has restarted,
+    just while that node waits in the same phase of its next operation.
+
+    The other nodes complete updates while the node is down, so a solution that takes the old responses for
+    new ones acts on outdated facts.
+    """
+    drawer = WorldDrawer(name, file, sizes, seed, "late responses")
+    rng, nodes = drawer.rng, drawer.nodes
+    home, *others = rng.sample(nodes, len(nodes))
+    is_read, phase = drawer.chance(0.5), rng.choice((0, 0, 1))
+    first, second = 10, 600
+    # A message takes two steps. The phases of a solution that polls for responses take longer.
+    offset = phase * rng.choice((4, 4, 5, 10))
+    factor = (second - first + rng.randint(2, 12)) // 2
+    faults: list[Fault] = [CrashFault(home, first + offset + 4, second - 5)]
+    for node in others:
+        faults.append(SlowLinkFault(node, home, first + offset + 1, first + offset + 4, factor))
+        faults.append(SlowLinkFault(home, node, second + offset - 1, second + offset + 2, 20))
+    steps = [drawer.draw_step(home, is_read=is_read, at=first)]
+    steps += [drawer.draw_step(rng.choice(others), is_read=False, at=300) for _ in range(rng.randint(1, 2))]
+    steps.append(drawer.draw_step(home, is_read=is_read, at=second))
+    steps += drawer.draw_probes(others, 0)
+    settings = replace(
+        drawer.settings,
+        steps=2000,
+        delay=parse_delay("2"),
+        pause=parse_delay("0"),
+        patience=130.0,
+        faults=tuple(faults),
+    )
+    return with_script(settings, [steps])
+
+
 def draw_late_duplicate_world(name: str, file: str, sizes: Sequence[int], seed: int) -> Settings:
     """Draw a run in which all nodes restart after a few updates, and then receive duplicates of them.
 
