@@ -50,7 +50,10 @@ def list_rules(exercise: Exercise) -> list[str]:
             "seconds. The clocks of the nodes can differ by any amount."
         )
     if exercise.converges:
-        rules.append("Every fault ends: in the end, all nodes are up and can reach each other.")
+        rules.append(
+            "Every fault ends. All nodes are then up and can reach each other, and a message rarely takes "
+            "more than 0.1 seconds."
+        )
     if {Need.MAJORITY, Need.MAJORITY_WITH_N1} & set(map(Need, exercise.needs.values())):
         rules.append(
             "The network is stable at the start of a run, and again once no message has been lost or delayed "

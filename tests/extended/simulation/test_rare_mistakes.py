@@ -83,6 +83,8 @@ def format_mistake(exercise: str, mistake: str) -> str:
         ("broadcast", "compares arithmetic digests", "similar values"),
         ("counter", "remembers the last 256 additions", "series of updates"),
         ("log", "remembers values for a minute", "long waits"),
+        ("log", "acknowledges before it has caught up", "far behind"),
+        ("leader", "remembers its term but not its vote", "rival updates"),
     ],
 )
 def test_family_finds_its_kind_of_mistake(tmp_path: Path, exercise: str, mistake: str, family: str) -> None:

@@ -177,6 +177,36 @@ def draw_backlog_world(name: str, file: str, sizes: Sequence[int], seed: int) ->
     return with_script(replace(settings, steps=end, faults=tuple(faults)), script)
 
 
+def draw_lagging_world(name: str, file: str, sizes: Sequence[int], seed: int) -> Settings:
+    """Draw a run in which an update needs nodes that are far behind, and its own node then goes away.
+
+    No read comes in between, because it could repair those nodes. This exposes a node that acknowledges
+    before it has caught up. Each seed takes the next length from `list_backlogs`.
+    """
+    drawer = WorldDrawer(name, file, sizes, seed, "lagging")
+    rng, nodes, backlogs = drawer.rng, drawer.nodes, list_backlogs(name)
+    length = backlogs[(seed - 1) % len(backlogs)]
+    home = nodes[0] if drawer.exercise.has_sequencer else rng.choice(nodes)
+    behind = drawer.draw_minority(spared=[home])
+    ahead = drawer.draw_minority(spared=[home, *behind])
+    switch = 200 + length * 30
+    # The last update gets no time, or enough time for a solution that notices the switch only later.
+    update = switch + rng.choice((1, RECOVERY_STEPS))
+    end = update + rng.choice((30, 300))
+    faults = drawer.cut_off(behind, 0, switch) + drawer.cut_off(ahead, switch, end)
+    faults += drawer.take_away([home], end, None)
+    steps = [*drawer.draw_series(home, length), *drawer.draw_series(home, 1, at=update)]
+    steps += drawer.draw_probes([node for node in nodes if node != home], end + 1)
+    settings = replace(
+        drawer.settings,
+        steps=end + 4 * RESPONSE_STEPS,
+        delay=parse_delay("1:2"),
+        pause=parse_delay("0"),
+        faults=tuple(faults),
+    )
+    return with_script(settings, [steps])
+
+
 def draw_echoing_world(name: str, file: str, sizes: Sequence[int], seed: int) -> Settings:
     """Draw a run in which old messages keep arriving during a long mix of operations.
 

@@ -100,6 +100,11 @@ def plan_worlds(name: str, file: str, extra_runs: int = 0) -> list[WorldFamily |
     outdated = family(
         "responses that arrive after a restart", restarts.draw_late_response_world, applies=has_quorums
     )
+    rivals = family(
+        "restarts between two rival updates",
+        restarts.draw_rival_world,
+        applies=has_quorums and exercise.max_clients > 1,
+    )
     restarting = family("many restarts between updates", restarts.draw_restarting_world, applies=is_local)
     crash_loop = family("a node in a crash loop", restarts.draw_crash_loop_world, applies=is_local)
     outages = family("outages of up to ten minutes", extremes.draw_long_outage, applies=exercise.converges)
@@ -110,6 +115,7 @@ def plan_worlds(name: str, file: str, extra_runs: int = 0) -> list[WorldFamily |
     backlog = family(
         "long series of updates", extremes.draw_backlog_world, applies=not is_local or exercise.converges
     )
+    lagging = family("majorities that are far behind", extremes.draw_lagging_world, applies=has_quorums)
     echoing = family("long runs among old messages", extremes.draw_echoing_world, applies=has_quorums)
     hot_node = family("a long run at one node", extremes.draw_hot_node_world)
     long_runs = family("long runs", extremes.draw_long_run)
@@ -131,6 +137,7 @@ def plan_worlds(name: str, file: str, extra_runs: int = 0) -> list[WorldFamily |
         *duplicated((2, 3), least=60),
         *interrupted((3,), weight=1),
         *outdated((3, 3, 2, 5), least=80),
+        *rivals((3, 3, 2, 5), least=120),
         *stalled((5, 4), 8, weight=0.6),
         *faulty(every_size[2:], 24, weight=0.5),
         *recovery((3, 2, 3), weight=0.6),
@@ -153,6 +160,8 @@ def plan_worlds(name: str, file: str, extra_runs: int = 0) -> list[WorldFamily |
         *in_flight(every_size, weight=15),
         *distant(every_size[2:], least=240),
         *recovery((3, 5, 4, 3, 7), weight=1.5),
+        *lagging((3,), least=backlogs // 3),
+        *lagging((5, 4), least=4),
         *echoing((3,), weight=1, least=4),
         *hot_node((2,), least=2 if is_local and not exercise.converges else 1),
         *faulty((4, 5), 16, weight=1.5),

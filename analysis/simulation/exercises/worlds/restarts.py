@@ -102,6 +102,38 @@ def draw_late_response_world(name: str, file: str, sizes: Sequence[int], seed: i
     return with_script(settings, [steps])
 
 
+def draw_rival_world(name: str, file: str, sizes: Sequence[int], seed: int) -> Settings:
+    """Draw a run in which two updates start together, and nodes restart after they have served one of them.
+
+    The requests of one phase of the other update arrive just after the restart, before even a short timeout.
+    This exposes a promise, such as a vote or a lock, that a node keeps only in memory.
+    """
+    drawer = WorldDrawer(name, file, sizes, seed, "rivals")
+    rng, nodes = drawer.rng, drawer.nodes
+    winner, rival = rng.sample(nodes, 2)
+    start = 300
+    # A message takes two steps, so a phase takes four.
+    phase, restart = start + 4 * rng.choice((0, 1, 1, 1, 2)), start + rng.choice((7, 9, 9, 11, 13, 17))
+    factor = max(restart + 3 - phase, 4) // 2 + 1
+    bystanders = [node for node in nodes if node not in (winner, rival)]
+    faults: list[Fault] = [
+        SlowLinkFault(rival, node, phase - 1, phase + 2, factor) for node in (winner, *bystanders)
+    ]
+    faults += drawer.cut_off([rival], phase + 1, restart) if drawer.chance(0.15) else []
+    if drawer.chance(0.5):  # The rival learns nothing from the other update.
+        faults.append(SlowLinkFault(winner, rival, phase - 1, phase + 2, 15))
+    restarted = rng.choice((bystanders or [winner], [winner, *bystanders]))
+    faults += [CrashFault(node, restart, restart + 1) for node in restarted]
+    script = [[drawer.draw_step(node, is_read=False, at=start)] for node in (winner, rival)]
+    if drawer.chance(0.5):
+        script[0].insert(0, drawer.draw_step(rng.choice(nodes), is_read=False))
+    script[1] += drawer.draw_probes(nodes, 0)
+    settings = replace(
+        drawer.settings, steps=2000, delay=parse_delay("2"), pause=parse_delay("0"), faults=tuple(faults)
+    )
+    return with_script(settings, script)
+
+
 def draw_late_duplicate_world(name: str, file: str, sizes: Sequence[int], seed: int) -> Settings:
     """Draw a run in which all nodes restart after a few updates, and then receive duplicates of them.
 
