@@ -99,10 +99,9 @@ def test_family_finds_its_kind_of_mistake(tmp_path: Path, exercise: str, mistake
     assert repeated.verdict.holds is False
 
 
-def test_budget_is_checked_under_uneven_load(tmp_path: Path) -> None:
-    (path := tmp_path / "mine.py").write_text(
-        format_mistake("efficient-broadcast", "waits for a second value")
-    )
+@pytest.mark.parametrize("mistake", ["waits for a second value", "polls slowly when idle"])
+def test_budget_is_checked_under_uneven_load(tmp_path: Path, mistake: str) -> None:
+    (path := tmp_path / "mine.py").write_text(format_mistake("efficient-broadcast", mistake))
     planned = [
         trial for trial in trials.exercise_trials("efficient-broadcast", str(path)) if trial.measures_cost
     ]
