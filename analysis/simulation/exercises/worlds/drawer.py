@@ -6,9 +6,7 @@ from dataclasses import replace
 from itertools import count
 
 from analysis.simulation.exercises import load_exercises
-from analysis.simulation.exercises.availability import (
-    RESPONSE_STEPS,
-)
+from analysis.simulation.exercises.availability import RESPONSE_STEPS
 from analysis.simulation.faults import (
     ClockSkewFault,
     CrashFault,
@@ -24,7 +22,7 @@ CLIENT_DELAY_STEPS = 0.1
 """Delay between clients and nodes. A longer one would only lengthen operations, which hides violations."""
 SETTLE_STEPS = 20 * STEPS_PER_SECOND
 """Time that the nodes of a converging exercise get to converge."""
-FIRST_RUN_VALUE = 300
+FIRST_SERIES_VALUE = 300
 """The first of the consecutive values of long series. It exceeds those of single updates."""
 
 
@@ -53,7 +51,7 @@ class WorldDrawer:
             patience=float(RESPONSE_STEPS),
         )
         self._amounts: Sequence[int] = (1, 1, 2, 3, 50, 1000)
-        self._run_values = count(FIRST_RUN_VALUE if self.exercise.has_distinct_values else 1)
+        self._series_values = count(FIRST_SERIES_VALUE if self.exercise.has_distinct_values else 1)
         self._values = self.rng.sample(range(self.rng.choice((64, 200))), 64)
         if self.chance(0.3) and 0 in self._values:
             self._values.remove(0)
@@ -69,7 +67,7 @@ class WorldDrawer:
         if is_read and "read" in self.exercise.needs:
             return ScriptStep(node, "read", 0, at)
         if self.exercise.has_distinct_values:
-            value = self._values.pop() if self._values else next(self._run_values)
+            value = self._values.pop() if self._values else next(self._series_values)
             return ScriptStep(node, self.exercise.update, value, at)
         return ScriptStep(node, self.exercise.update, self.rng.choice(self._amounts), at)
 
@@ -77,7 +75,7 @@ class WorldDrawer:
         """Return many operations of one kind at one node. Consecutive values keep the script short."""
         if is_read and "read" in self.exercise.needs:
             return [ScriptStep(node, "read", 0, at)] * length
-        return [ScriptStep(node, self.exercise.update, next(self._run_values), at) for _ in range(length)]
+        return [ScriptStep(node, self.exercise.update, next(self._series_values), at) for _ in range(length)]
 
     def draw_probes(self, nodes: Sequence[str], at: int) -> list[ScriptStep]:
         """Return a read at each node in random order, or an update if the exercise has no reads."""
@@ -191,7 +189,7 @@ class WorldDrawer:
         rest = tuple(node for node in self.nodes if node not in lost)
         return [PartitionFault((rest, tuple(sorted(lost))), at, until)] if lost and rest else []
 
-    def take_away(self, lost: Sequence[str], at: float, until: float | None) -> list[Fault]:
+    def crash_or_cut_off(self, lost: Sequence[str], at: float, until: float | None) -> list[Fault]:
         """Either crash some nodes or cut them off."""
         if self.chance(0.6):
             return self.cut_off(lost, at, until)

@@ -26,9 +26,9 @@ OUTAGE_STEPS = tuple(seconds * STEPS_PER_SECOND for seconds in (600, 15, 45, 130
 """Lengths of the partitions and crashes that a converging exercise must outlast."""
 WAIT_SECONDS = (12, 25, 40, 70, 140, 330, 700, 1900)
 """Lengths of silences and delays. They exceed the usual expiry times, up to half an hour."""
-BACKLOGS = (6, 12, 22, 35, 70, 140, 280, 560, 1100)
+BACKLOG_LENGTHS = (6, 12, 22, 35, 70, 140, 280, 560, 1100)
 """Lengths of series of updates. They exceed the usual sizes of windows, batches and counters."""
-RARELY = 1e-9
+NEGLIGIBLE_SHARE = 1e-9
 """A share of late messages that delays only duplicates, since any share above zero delays many of those."""
 
 
@@ -88,7 +88,9 @@ def draw_waiting_world(name: str, file: str, sizes: Sequence[int], seed: int) ->
     times = (0, 120, 240) if kind else (0, 120)
     steps = [drawer.draw_step(rng.choice((home, home, other)), is_read=False, at=at) for at in times]
     if kind == 1 and exercise.faults:
-        settings = replace(settings, duplicate=0.9, late=RARELY, lateness=float(end), stable_from=float(end))
+        settings = replace(
+            settings, duplicate=0.9, late=NEGLIGIBLE_SHARE, lateness=float(end), stable_from=float(end)
+        )
         # Some solutions discard old entries only when they add one.
         steps += [drawer.draw_step(home, is_read=False, at=end * 3 // 5)] if drawer.chance(0.5) else []
     elif kind == 2 and exercise.faults:
@@ -112,25 +114,25 @@ def draw_healing_world(name: str, file: str, sizes: Sequence[int], seed: int) ->
     rng = drawer.rng
     home, other = rng.sample(drawer.nodes, 2)
     steps = rng.randrange(60 * STEPS_PER_SECOND, 180 * STEPS_PER_SECOND)
-    faults = drawer.take_away([other], rng.choice((0, 300)), None)
+    faults = drawer.crash_or_cut_off([other], rng.choice((0, 300)), None)
     step = drawer.draw_step(home, is_read=False, at=rng.choice((400, 400, steps - 1)))
     return with_script(replace(drawer.settings, steps=steps, faults=tuple(faults)), [[step]])
 
 
-def list_backlogs(name: str) -> list[int]:
+def list_backlog_lengths(name: str) -> list[int]:
     """Return the lengths of the series of updates in `draw_backlog_world`."""
-    return [length for length in BACKLOGS if length + 40 <= load_exercises()[name].long_run]
+    return [length for length in BACKLOG_LENGTHS if length + 40 <= load_exercises()[name].long_run]
 
 
 def draw_backlog_world(name: str, file: str, sizes: Sequence[int], seed: int) -> Settings:
     """Draw a run in which a long series of updates at one node overtakes something.
 
-    Three consecutive seeds share a length from `list_backlogs`. The series overtakes duplicates of earlier
-    messages, or nodes that are down or cut off, or an update whose messages are held back.
+    Three consecutive seeds share a length from `list_backlog_lengths`. The series overtakes duplicates of
+    earlier messages, or nodes that are down or cut off, or an update whose messages are held back.
     """
     drawer = WorldDrawer(name, file, sizes, seed, "backlog")
     rng, exercise, nodes = drawer.rng, drawer.exercise, drawer.nodes
-    backlogs, (level, kind) = list_backlogs(name), divmod(seed - 1, 3)
+    backlogs, (level, kind) = list_backlog_lengths(name), divmod(seed - 1, 3)
     length = backlogs[level % len(backlogs)]
     home = rng.choice((nodes[0], rng.choice(nodes)))
     other = rng.choice([node for node in nodes if node != home])
@@ -150,14 +152,20 @@ def draw_backlog_world(name: str, file: str, sizes: Sequence[int], seed: int) ->
         settings = replace(settings, late=0.3, late_one_way=True, lateness=float(end), answered=False)
     elif kind == 0:
         end *= 2
-        settings = replace(settings, duplicate=0.9, late=RARELY, lateness=float(end), stable_from=float(end))
+        settings = replace(
+            settings, duplicate=0.9, late=NEGLIGIBLE_SHARE, lateness=float(end), stable_from=float(end)
+        )
     elif kind == 1 and exercise.converges:
-        faults = drawer.take_away([other], 140, end) if drawer.chance(0.5) else drawer.cut_off([home], 0, end)
+        faults = (
+            drawer.crash_or_cut_off([other], 140, end)
+            if drawer.chance(0.5)
+            else drawer.cut_off([home], 0, end)
+        )
     elif kind == 1:  # Afterwards, the nodes that fell behind are needed for a majority.
         sequencer = ["n1"] * exercise.has_sequencer
         behind = drawer.draw_minority(spared=[home, *sequencer])
         lost = drawer.draw_minority(spared=[*behind, *rng.choice(([], sequencer))])
-        faults = drawer.cut_off(behind, 140, end) + drawer.take_away(lost, end, None)
+        faults = drawer.cut_off(behind, 140, end) + drawer.crash_or_cut_off(lost, end, None)
         running = [node for node in nodes if node not in lost]
     elif exercise.converges:
         sender, to = rng.sample((home, other), 2)
@@ -181,10 +189,10 @@ def draw_lagging_world(name: str, file: str, sizes: Sequence[int], seed: int) ->
     """Draw a run in which an update needs nodes that are far behind, and its own node then goes away.
 
     No read comes in between, because it could repair those nodes. This exposes a node that acknowledges
-    before it has caught up. Each seed takes the next length from `list_backlogs`.
+    before it has caught up. Each seed takes the next length from `list_backlog_lengths`.
     """
     drawer = WorldDrawer(name, file, sizes, seed, "lagging")
-    rng, nodes, backlogs = drawer.rng, drawer.nodes, list_backlogs(name)
+    rng, nodes, backlogs = drawer.rng, drawer.nodes, list_backlog_lengths(name)
     length = backlogs[(seed - 1) % len(backlogs)]
     home = nodes[0] if drawer.exercise.has_sequencer else rng.choice(nodes)
     behind = drawer.draw_minority(spared=[home])
@@ -194,7 +202,7 @@ def draw_lagging_world(name: str, file: str, sizes: Sequence[int], seed: int) ->
     update = switch + rng.choice((1, RECOVERY_STEPS))
     end = update + rng.choice((30, 300))
     faults = drawer.cut_off(behind, 0, switch) + drawer.cut_off(ahead, switch, end)
-    faults += drawer.take_away([home], end, None)
+    faults += drawer.crash_or_cut_off([home], end, None)
     steps = [*drawer.draw_series(home, length), *drawer.draw_series(home, 1, at=update)]
     steps += drawer.draw_probes([node for node in nodes if node != home], end + 1)
     settings = replace(
@@ -207,7 +215,7 @@ def draw_lagging_world(name: str, file: str, sizes: Sequence[int], seed: int) ->
     return with_script(settings, [steps])
 
 
-def draw_echoing_world(name: str, file: str, sizes: Sequence[int], seed: int) -> Settings:
+def draw_wraparound_world(name: str, file: str, sizes: Sequence[int], seed: int) -> Settings:
     """Draw a run in which old messages keep arriving during a long mix of operations.
 
     This exposes request numbers and versions that wrap around, and so match a message from long ago.
@@ -227,7 +235,7 @@ def draw_echoing_world(name: str, file: str, sizes: Sequence[int], seed: int) ->
         delay=parse_delay(rng.choice(("1:3", "1:10"))),
         pause=parse_delay("0"),
         duplicate=0.9,
-        late=RARELY,
+        late=NEGLIGIBLE_SHARE,
         lateness=operations * 5.0,
     )
     return with_script(settings, [steps[:operations]])

@@ -116,10 +116,10 @@ def plan_worlds(name: str, file: str, extra_runs: int = 0) -> list[WorldFamily |
         "long series of updates", extremes.draw_backlog_world, applies=not is_local or exercise.converges
     )
     lagging = family("majorities that are far behind", extremes.draw_lagging_world, applies=has_quorums)
-    echoing = family("long runs among old messages", extremes.draw_echoing_world, applies=has_quorums)
+    wraparound = family("long runs among old messages", extremes.draw_wraparound_world, applies=has_quorums)
     hot_node = family("a long run at one node", extremes.draw_hot_node_world)
     long_runs = family("long runs", extremes.draw_long_run)
-    waits, backlogs = 3 * len(extremes.WAIT_SECONDS), 3 * len(extremes.list_backlogs(name))
+    waits, backlogs = 3 * len(extremes.WAIT_SECONDS), 3 * len(extremes.list_backlog_lengths(name))
 
     return [
         FixedStage.SMALLEST_WORLDS,
@@ -162,7 +162,7 @@ def plan_worlds(name: str, file: str, extra_runs: int = 0) -> list[WorldFamily |
         *distant(every_size[2:], least=240),
         *recovery((3, 5, 4, 3, 7), weight=1.5),
         *lagging((5, 4), least=4),
-        *echoing((3,), weight=1, least=4),
+        *wraparound((3,), weight=1, least=4),
         *hot_node((2,), least=2 if is_local and not exercise.converges else 1),
         *faulty((4, 5), 16, weight=1.5),
         *stalled((5,), 14, weight=2),

@@ -4,9 +4,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from analysis.simulation.delays import parse_delay
-from analysis.simulation.exercises.availability import (
-    RESPONSE_STEPS,
-)
+from analysis.simulation.exercises.availability import RESPONSE_STEPS
 from analysis.simulation.exercises.worlds.drawer import CLIENT_DELAY_STEPS, WorldDrawer, with_script
 from analysis.simulation.faults import (
     ClockSkewFault,
@@ -239,7 +237,7 @@ def draw_timeout_world(name: str, file: str, sizes: Sequence[int], seed: int) ->
 def draw_spreading_world(name: str, file: str, sizes: Sequence[int], seed: int) -> Settings:
     """Draw a run of a converging exercise in which faults hit each update while it spreads.
 
-    The time to converge starts with the last update or fault, so that a solution gets no more than its due.
+    The time to converge starts with the last update or fault, so a solution gets exactly twenty seconds.
     """
     drawer = WorldDrawer(name, file, sizes, seed, "spreading")
     rng, nodes = drawer.rng, drawer.nodes

@@ -88,7 +88,9 @@ def draw_recovery_world(name: str, file: str, sizes: Sequence[int], seed: int) -
         if drawer.chance(0.15):
             faults += [PauseFault(node, at, until) for node in missing]
         else:  # The fault may start during the first attempt.
-            faults += drawer.take_away(missing, rng.choice((at, at, start + rng.randint(5, 15))), until)
+            faults += drawer.crash_or_cut_off(
+                missing, rng.choice((at, at, start + rng.randint(5, 15))), until
+            )
         if drawer.chance(0.15):
             moment = rng.choice((until - 1, start + rng.randint(6, 15)))
             faults.append(CrashFault(home, moment, moment + 1))
@@ -96,7 +98,7 @@ def draw_recovery_world(name: str, file: str, sizes: Sequence[int], seed: int) -
         lost = drawer.draw_minority(spared=spared) if drawer.chance(0.6) else []
         stable = until + RECOVERY_STEPS
         at = stable + RESPONSE_STEPS + 100
-        faults += drawer.take_away(lost, until, at)
+        faults += drawer.crash_or_cut_off(lost, until, at)
         running = [node for node in nodes if node not in lost]
         for node in (home, home, rng.choice(running), rng.choice(running)):
             script[0].append(drawer.draw_step(node, is_read=drawer.chance(0.5), at=stable))

@@ -73,7 +73,7 @@ def draw_late_response_world(name: str, file: str, sizes: Sequence[int], seed: i
     just while that node waits in the same phase of its next operation.
 
     The other nodes complete updates while the node is down, so a solution that takes the old responses for
-    new ones acts on outdated facts.
+    new ones acts on outdated facts. This affects only responses that travel as one-way messages.
     """
     drawer = WorldDrawer(name, file, sizes, seed, "late responses")
     rng, nodes = drawer.rng, drawer.nodes

@@ -37,9 +37,7 @@ def draw_distant_world(name: str, file: str, sizes: Sequence[int], seed: int) ->
         steps += [drawer.draw_step(rng.choice(side), is_read=False) for side in rng.choice(([], [far]))]
         steps.append(drawer.draw_step(rng.choice(near), is_read=False))
         steps += drawer.draw_probes(rng.choice((far, far, near)), 0)
-    if len(nodes) > 2 and drawer.chance(
-        0.3
-    ):  # A node of the near side takes its copy of the last write away.
+    if len(nodes) > 2 and drawer.chance(0.3):  # A near node crashes with its copy of the last write.
         victim, at = rng.choice(near), RESPONSE_STEPS
         steps.append(drawer.draw_step(rng.choice(near), is_read=False, at=at))
         faults.append(CrashFault(victim, at + rng.choice((1, 2, 14, 26))))
