@@ -45,9 +45,10 @@ def list_rules(exercise: Exercise) -> list[str]:
         ]
     else:
         rules.append(
-            "Messages can be reordered or delayed for any time, but none is lost or duplicated, and no "
-            "request to a running node times out. The wait for a late message does not count toward the ten "
-            "seconds. The clocks of the nodes can differ by any amount."
+            "Messages can be reordered or delayed for any time, but none is lost or duplicated. No request "
+            "to a running node exceeds the default timeout, unless its handler sleeps or waits for a crashed "
+            "node. The wait for a late message does not count toward the ten seconds. The clocks of the "
+            "nodes can differ by any amount."
         )
     if exercise.converges:
         rules.append(

@@ -99,6 +99,33 @@ def test_family_finds_its_kind_of_mistake(tmp_path: Path, exercise: str, mistake
     assert repeated.verdict.holds is False
 
 
+CHAIN_REPLICATION = """
+from dataclasses import dataclass
+from analysis.simulation import Register, endpoint
+
+@dataclass(frozen=True)
+class Store:
+    value: int
+
+class Mine(Register):
+    def read(self):
+        return self.storage.get("value")
+
+    async def write(self, value):
+        await self.ask("n1", Store(value))
+
+    @endpoint(Store)
+    async def store(self, message, sender):
+        self.storage["value"] = message.value
+        if (successor := f"n{int(self.id[1:]) + 1}") in self.nodes:
+            await self.ask(successor, message)
+"""
+
+
+def test_nested_requests_do_not_time_out_without_faults() -> None:
+    assert grade_source("copies", CHAIN_REPLICATION)[-1].grade is TrialGrade.RIGHT
+
+
 @pytest.mark.parametrize("mistake", ["waits for a second value", "polls slowly when idle"])
 def test_budget_is_checked_under_uneven_load(tmp_path: Path, mistake: str) -> None:
     (path := tmp_path / "mine.py").write_text(format_mistake("efficient-broadcast", mistake))

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from itertools import count
 
+from analysis.simulation.delays import parse_delay
 from analysis.simulation.exercises import load_exercises
 from analysis.simulation.exercises.availability import RESPONSE_STEPS
 from analysis.simulation.faults import (
@@ -35,6 +36,16 @@ def base_settings(name: str, file: str, nodes: int) -> Settings:
 def with_script(settings: Settings, clients: Sequence[Sequence[ScriptStep]]) -> Settings:
     script = format_script(clients)
     return replace(settings, script=script, clients=script.count("/") + 1)
+
+
+def limit_request_delays(settings: Settings) -> Settings:
+    """Shorten the delays of a world whose task promises that requests to running nodes do not time out.
+
+    A message then takes at most six steps, so a request that passes through all nodes in turn is in time.
+    """
+    if max(settings.delay.first, settings.delay.second) > 3:
+        settings = replace(settings, delay=parse_delay("1:3"))
+    return replace(settings, lateness=4.0) if settings.late and not settings.late_one_way else settings
 
 
 class WorldDrawer:
@@ -116,8 +127,8 @@ class WorldDrawer:
 
     def draw_message_faults(self, settings: Settings) -> Settings:
         rng = self.rng
-        if not self.exercise.faults:  # No request may time out.
-            return replace(settings, late=rng.choice((0.0, 0.2, 0.5)), lateness=10.0, answered=True)
+        if not self.exercise.faults:  # `limit_request_delays` sets the lateness.
+            return replace(settings, late=rng.choice((0.0, 0.2, 0.5)), answered=True)
         is_alike = self.chance(0.2)
         return replace(
             settings,

@@ -9,6 +9,7 @@ from functools import partial
 from analysis.simulation.exercises import load_exercises
 from analysis.simulation.exercises.availability import Need
 from analysis.simulation.exercises.worlds import extremes, races, responses, restarts, sides
+from analysis.simulation.exercises.worlds.drawer import limit_request_delays
 from analysis.simulation.settings import Settings
 
 EVENTS_PER_WEIGHT = 30_000
@@ -41,6 +42,11 @@ class WorldFamily:
     max_runs: int
 
 
+def _draw_world(draw: Callable[..., Settings], name: str, *args: object) -> Settings:
+    settings = draw(name, *args)
+    return settings if load_exercises()[name].faults else limit_request_delays(settings)
+
+
 def plan_worlds(name: str, file: str, extra_runs: int = 0) -> list[WorldFamily | FixedStage]:
     """Return the stages in which a solution is graded.
 
@@ -64,7 +70,8 @@ def plan_worlds(name: str, file: str, extra_runs: int = 0) -> list[WorldFamily |
         ) -> list[WorldFamily]:
             nodes = f"{min(sizes)} to {max(sizes)}" if len(sizes) > 1 else sizes[0]
             events = int(weight * exercise.effort * EVENTS_PER_WEIGHT)
-            text, bound = f"{nodes} nodes, {about.format(*args)}", partial(draw, name, file, sizes, *args)
+            text = f"{nodes} nodes, {about.format(*args)}"
+            bound = partial(_draw_world, draw, name, file, sizes, *args)
             return [WorldFamily(text, bound, events, least, most)] if applies else []
 
         return create
