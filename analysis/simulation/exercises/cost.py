@@ -86,8 +86,8 @@ def list_uneven_workloads(name: str, file: str) -> list[tuple[str, Settings]]:
     # A solution that slows down when it is idle is slowest just after a round, which may be at any time.
     for at in times[::-6]:
         for node in (nodes[0], rng.choice(nodes[1:])):
-            burst = draw(total - 1, nodes, rng.choice((times[:1], times[:1], times[:10], times[-1:])))
-            workloads.append(("one update arrives apart from a burst", [*burst, (node, at)]))
+            others = draw(total - 1, nodes, rng.choice((times[:1], times[:1], times[:10], times[-1:])))
+            workloads.append(("one update arrives apart from a burst", [*others, (node, at)]))
     settings, kind = benchmark_settings(name, file), load_exercises()[name].update
     return [
         (about, _with_updates(replace(settings, seed=seed), kind, arrivals))
