@@ -36,10 +36,6 @@ def status(once: bool, as_json: bool, url: str, token: str | None) -> None:
         if as_json or (sys.stdout.isatty() and not is_overview):  # The other outputs do not show it.
             with suppress(admin_client.EndpointNotFoundError):
                 state["usage"] = admin_client.call(url, "GET", "/lb/usage", token)["replicas"]
-        elif is_overview and not sys.stdout.isatty():
-            state["fleets"] = _fetch_fleets(
-                url, token, [row["service"] for row in state["status"]["services"]]
-            )
         return state
 
     is_service_named = bool(admin_client.parse_service_name(url))
@@ -47,17 +43,6 @@ def status(once: bool, as_json: bool, url: str, token: str | None) -> None:
         live_status.show_once(poll, as_json=as_json, is_service_named=is_service_named)
     else:
         live_status.show_live(poll, admin_client.CommandError, is_service_named=is_service_named)
-
-
-def _fetch_fleets(url: str, token: str | None, names: list[str]) -> dict[str, Any]:
-    """Return the `message` of `/lb/replicas` for each of the named services that still exists."""
-    fleets = {}
-    for name in names:
-        with suppress(admin_client.EndpointNotFoundError):
-            fleets[name] = admin_client.call(
-                admin_client.build_service_url(url, name), "GET", "/lb/replicas", token
-            )
-    return fleets
 
 
 def _fetch_status(url: str, token: str | None) -> Any:

@@ -21,8 +21,7 @@ StatusPoller = Callable[[], dict[str, Any]]
 
 It returns a dict with the `message` of four endpoints: `fleet` from `/lb/replicas`, `deployment` from
 `/lb/deploy`, `scaling` from `/lb/scaling`, and `status` from `/lb/status`. `status` is None if the load
-balancer is too old to have that endpoint. It may also have `usage`, the `replicas` of `/lb/usage`, and
-`fleets`, the `message` of `/lb/replicas` for each service to list, by service name.
+balancer is too old to have that endpoint. It may also have `usage`, the `replicas` of `/lb/usage`.
 """
 
 
@@ -95,18 +94,9 @@ def show_once(poll: StatusPoller, *, as_json: bool, is_service_named: bool = Fal
             Console(stderr=True).print(render_summary(status))
         for line in list_drift(status["services"]) if status else ():
             print(line, file=sys.stderr)
-        terminal.print_tsv(build_replica_rows(_list_replicas(state), {}))
-
-
-def _list_replicas(state: dict[str, Any]) -> list[Any]:
-    """Return the web replicas and workers of each service in the result of a `StatusPoller`."""
-    if not (status := state.get("status")):
-        return [*state["fleet"]["replicas"]]
-    return [
-        replica
-        for name, fleet in state.get("fleets", {status["service"]: state["fleet"]}).items()
-        for replica in (*fleet["replicas"], *list_workers({**status, "service": name}))
-    ]
+        terminal.print_tsv(
+            build_replica_rows([*state["fleet"]["replicas"], *(list_workers(status) if status else ())], {})
+        )
 
 
 def show_live(

@@ -98,11 +98,6 @@ def changed_services(changes: list[str]) -> list[str]:
     return [change.partition(":")[0] for change in changes]
 
 
-def list_status_hostnames(*options: str) -> list[str]:
-    """Return the hostnames that `status` prints into a pipe."""
-    return sorted(row.split("\t")[0] for row in loadbalancer("status", *options).stdout.splitlines())
-
-
 def service_names(lb: LoadBalancer) -> set[str]:
     return {service["service"] for service in lb.call("GET", "/lb/services").json["message"]["services"]}
 
@@ -357,8 +352,6 @@ def test_restarts_keep_applied_config_until_fresh(
 
     with lb:
         lb.wait_for(LogCode.REPLICA_UP, 3)
-        assert list_status_hostnames(*url) == ["api-1", "api-2", "shop-1"]
-        assert list_status_hostnames(*url, "--service", "shop") == ["shop-1"]
         changes = loadbalancer("apply", str(other), *url).stdout.splitlines()
         assert (changed_services(changes), service_names(lb)) == (["shop", "store"], {"api", "store"})
         file.write_text(SERVICES_TOML.replace("replicas = 1", "replica = 1"))
