@@ -100,7 +100,7 @@ VOLATILE_NUMBER = {
 def run_restart_trial(exercise: str, path: Path, source: str, about: str = "restarts") -> TrialResult:
     path.write_text(PREAMBLE + source)
     planned = [trial for trial in trials.exercise_trials(exercise, str(path)) if about in trial.about]
-    [result] = trials.iter_trial_results(planned, processes=1)
+    *_, result = trials.iter_trial_results(planned, processes=1)
     return result
 
 
