@@ -30,13 +30,15 @@ main()
 """
 
 
+# These two programs wait in short steps. Python handles a signal that arrives just before a blocking call
+# only when that call has returned.
 SLOW_IMPORT = """\
-import sys, threading
+import sys, time
 class Finder:
     def find_spec(name, path, target=None):
         if name == "loadbalancer.app":
             print("importing", file=sys.stderr, flush=True)
-            threading.Event().wait(60)
+            for _ in range(600): time.sleep(0.1)
 sys.meta_path.insert(0, Finder)
 from loadbalancer.cli.main import main
 main()
@@ -44,12 +46,12 @@ main()
 
 
 IMPORT_CALLBACK = """\
-import sys, threading, weakref
+import sys, time, weakref
 class Finder:
     def find_spec(name, path, target=None):
         if name == "loadbalancer.app":
             finder = Finder()
-            ended = weakref.ref(finder, lambda _: threading.Event().wait(60))
+            ended = weakref.ref(finder, lambda _: [time.sleep(0.1) for _ in range(600)])
             print("in a callback", file=sys.stderr, flush=True)
             del finder
 sys.meta_path.insert(0, Finder)
