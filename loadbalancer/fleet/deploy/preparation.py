@@ -15,18 +15,14 @@ import structlog
 
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
-from loadbalancer.errors import (
-    BackendError,
-)
+from loadbalancer.errors import BackendError
 from loadbalancer.fleet.jobs import Job, JobKind, JobRequest, JobRunner, JobStatus
 from loadbalancer.fleet.model.api_views import PreDeployState
 from loadbalancer.fleet.model.backend import Backend, resolve_version
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.procfile_reader import resolve_procfile
 from loadbalancer.fleet.state import config_merge
-from loadbalancer.fleet.state.desired import (
-    DesiredFleet,
-)
+from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.fleet.static_files import StaticFilePublisher
 from loadbalancer.log_codes import LogCode
 from loadbalancer.util.waiting import wait_for_first
@@ -98,8 +94,8 @@ class VersionPreparation:
         self.jobs: list[Job] = []
         """The commands that have started."""
         self.responded: asyncio.Future[None] = asyncio.Future()
-        """Resolved when the request that started the deployment may be answered, even though the preparation
-        is still running.
+        """Resolved when the request that started the deployment may get its response, even though the
+        preparation is still running.
         """
         self.cancelled: asyncio.Future[None] = asyncio.Future()
 

@@ -12,13 +12,7 @@ from analysis.simulation.exercises.availability import (
     Need,
 )
 from analysis.simulation.exercises.worlds.drawer import WorldDrawer, with_script
-from analysis.simulation.faults import (
-    ClockSkewFault,
-    CrashFault,
-    Fault,
-    PartitionFault,
-    SlowLinkFault,
-)
+from analysis.simulation.faults import ClockSkewFault, CrashFault, Fault, PartitionFault, SlowLinkFault
 from analysis.simulation.script import ScriptStep
 from analysis.simulation.settings import STEPS_PER_SECOND, Role, Settings
 
@@ -188,7 +182,7 @@ def draw_backlog_world(name: str, file: str, sizes: Sequence[int], seed: int) ->
 def draw_lagging_world(name: str, file: str, sizes: Sequence[int], seed: int) -> Settings:
     """Draw a run in which an update needs nodes that are far behind, and its own node then goes away.
 
-    No read comes in between, because it could repair those nodes. This exposes a node that acknowledges
+    No read precedes that update, because it could repair those nodes. This exposes a node that acknowledges
     before it has caught up. Each seed takes the next length from `list_backlog_lengths`.
     """
     drawer = WorldDrawer(name, file, sizes, seed, "lagging")

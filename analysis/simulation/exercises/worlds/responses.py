@@ -11,10 +11,7 @@ from analysis.simulation.exercises.availability import (
     Need,
 )
 from analysis.simulation.exercises.worlds.drawer import WorldDrawer, with_script
-from analysis.simulation.faults import (
-    CrashFault,
-    PauseFault,
-)
+from analysis.simulation.faults import CrashFault, PauseFault
 from analysis.simulation.script import ScriptStep
 from analysis.simulation.settings import Settings
 

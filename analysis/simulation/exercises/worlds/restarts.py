@@ -6,11 +6,7 @@ from dataclasses import replace
 from analysis.simulation.delays import parse_delay
 from analysis.simulation.exercises import load_exercises
 from analysis.simulation.exercises.worlds.drawer import WorldDrawer, with_script
-from analysis.simulation.faults import (
-    CrashFault,
-    Fault,
-    SlowLinkFault,
-)
+from analysis.simulation.faults import CrashFault, Fault, SlowLinkFault
 from analysis.simulation.script import ScriptStep
 from analysis.simulation.settings import Role, Settings
 
