@@ -17,7 +17,6 @@ from loadbalancer.config.service_spec import WEB
 from loadbalancer.config.services import DEFAULT_SERVICE, ConfigWarning, ServiceSettings
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.resource_usage import ResourceUsage
-from loadbalancer.fleet.state.desired import DeploymentStage
 from loadbalancer.status import summary
 from loadbalancer.status.cron_problems import list_cron_problems
 from loadbalancer.status.diagnosis import Diagnosis
@@ -147,8 +146,8 @@ def _find_warnings(inputs: StatusInputs, rows: Sequence[ServiceSummary]) -> Iter
             yield StatusProblem(
                 Severity.WARN, "the state is not saved", problem, hint, services=(service.name,)
             )
-        if (last := sampler.fleet.store.desired.latest) and last.stage is DeploymentStage.FAILED:
-            yield summary.describe_failed_rollback(service.name, sampler.fleet.name, last)
+        if failed := sampler.fleet.store.desired.failed_rollback:
+            yield summary.describe_failed_rollback(service.name, sampler.fleet.name, failed)
         yield from list_cron_problems(service.name, sampler.fleet.name, row.cron)
         if exposed:
             yield summary.describe_exposure(service.name, exposed)

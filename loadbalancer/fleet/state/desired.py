@@ -260,6 +260,18 @@ class DesiredFleet(StoredState):
         return record if record and record.is_manual_rollback and record.old == self.current else None
 
     @property
+    def failed_rollback(self) -> Deployment | None:
+        """The deployment whose rollback has failed and whose version may still serve, or None. Later
+        deployments that have failed do not count if they returned to that version.
+        """
+        record = self.find_deployment(
+            lambda other: other.stage is DeploymentStage.FAILED or not other.has_failed
+        )
+        if record is None or record.stage is not DeploymentStage.FAILED:
+            return None
+        return record if record is self.latest or record.new == self.current else None
+
+    @property
     def rollback_target(self) -> int | None:
         """The number of the version that `rollback` returns to by default: the most recent earlier version
         that served and that no user rolled back.

@@ -149,3 +149,21 @@ async def test_status_reports_failed_rollback_until_one_succeeds(world: ControlP
     assert await roll_back() == ("failed", [("warn", ["shop"])])
     world.is_bad_image_fixed = True
     assert await roll_back() == ("rolled-back", [])
+
+
+@scenario
+async def test_failed_deployment_does_not_hide_failed_rollback(world: ControlPlaneRig) -> None:
+    async def deploy(image: str) -> list[str]:
+        await world.call("POST", "/shop/deploy", {"image": image, "bake": 0})
+        await world.settle()
+        return [problem["level"] for problem in (await world.call("GET", "/shop/status"))["problems"]]
+
+    world.is_bad_image_fixed = True
+    await world.start(service_table("shop", image="bad"))
+    await deploy("shop:2")
+    world.is_bad_image_fixed = False
+    await world.call("DELETE", "/shop/deploy")
+    await world.settle()
+
+    assert await deploy("bad:3") == ["warn"]
+    assert await deploy("shop:4") == []
