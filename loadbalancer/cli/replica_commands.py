@@ -71,7 +71,7 @@ def scale(wanted: tuple[str, ...], url: str, token: str | None) -> None:
 def _scale_web(url: str, count: int, token: str | None) -> Any:
     """Set the number of web replicas, and return the `message` of `/lb/rep`.
 
-    The request has the count, because the differences that two concurrent commands compute would add up.
+    It sends the target count, because two concurrent increments would both be applied.
     """
     members = admin_client.call(url, "GET", "/lb/rep", token)
     if not (delta := count - members["N"]):

@@ -282,7 +282,7 @@ class ServiceController:
         return None
 
     def log_new_failure(self) -> None:
-        """Log why the service could not apply its configuration, unless that was the last thing logged."""
+        """Log why the service could not apply its configuration, unless it logged the same error last."""
         cause, error = self.diagnose() or (None, "")
         if cause is not None and error != self._logged_error:
             log_config_failure(f"{self.active.name}: {error}", cause)
@@ -311,12 +311,12 @@ class ServiceController:
     def _is_rolled_back(self) -> bool:
         last = self.fleet.store.desired.latest
         is_reversed = last is not None and last.id == self._rollout_id and last.reason is not None
-        return is_reversed or self._protects_version_before_abort
+        return is_reversed or self._keeps_access_control_after_abort
 
     @property
-    def _protects_version_before_abort(self) -> bool:
-        """Whether a removed access control still protects the version that serves because a user aborted the
-        rest of that change. The change counts as applied, so no later `apply` or start deploys it.
+    def _keeps_access_control_after_abort(self) -> bool:
+        """Whether an access control that the file removed is still enforced, because a user aborted that
+        deployment. The change counts as applied, so no later `apply` or start deploys it.
         """
         desired, enforced = self.fleet.store.desired, self.active.access
         if not (is_stricter(enforced, self.active.options) and is_stricter(enforced, self._accepted.options)):

@@ -72,8 +72,8 @@ def diff_fields(old: ServiceSpec, new: ServiceSpec) -> list[str]:
 
 
 def _diff_specs(old: ServiceSpec, new: ServiceSpec) -> Iterator[tuple[str, str]]:
-    """Yield the option of each difference, with `.NAME` for an entry of a collection or else with "". What a
-    Procfile has contributed belongs to the code, and is ignored.
+    """Yield (option, suffix) for each difference. The suffix is `.NAME` for an entry of a collection, and
+    empty otherwise. What a Procfile has contributed belongs to the code, and is ignored.
     """
     old, new = strip_procfile(old), strip_procfile(new)
     for field, option in OPTION_BY_FIELD.items():

@@ -253,8 +253,8 @@ class DesiredFleet(StoredState):
 
     @property
     def aborted_config_change(self) -> Deployment | None:
-        """The configuration change that a user rolled back to the current version, or None. Later changes
-        that have failed do not count, because they left that version in place.
+        """The last configuration change that did not fail, if a user rolled it back and the version before it
+        is still current. Otherwise None.
         """
         record = self.find_deployment(lambda record: record.is_config and not record.has_failed)
         return record if record and record.is_manual_rollback and record.old == self.current else None
@@ -399,8 +399,8 @@ class DesiredFleet(StoredState):
         )
 
     def mark_applied(self, options: ServiceSpec) -> Self:
-        """Record `options` as applied without starting a deployment for them. If a deployment is running,
-        they count as applied only once it succeeds, unless the current version has their changes too.
+        """Record `options` as applied without starting a deployment for them. During a deployment, they
+        count as applied when it succeeds, or at once if the current version already has their changes.
         """
         if options == self.baseline[0]:
             return self
