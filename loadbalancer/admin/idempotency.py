@@ -7,7 +7,9 @@ when the network configuration changes, which happens whenever a container start
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from hashlib import sha256
+from typing import Any
 
 from quart import Quart, request
 from quart.typing import ResponseReturnValue
@@ -100,9 +102,13 @@ def add_idempotency(app: Quart) -> None:
         is_exempt = request.path in ("/lb/session", "/lb/run")
         if not key or not is_mutating(request.method, request.path) or is_exempt:
             return None
+        if request.endpoint is None:  # No route matches, so nothing changes.
+            return None
+        # `app.dispatch_request` would call the view too, but its arguments differ between versions of Quart.
+        view: Callable[..., Awaitable[Any]] = app.ensure_async(app.view_functions[request.endpoint])
         # Hashing bounds the memory that a key uses. Keys are scoped to the service.
         return await cache.run_once(
             sha256(f"{current_service().service.name} {key}".encode()).hexdigest(),
             await fingerprint_request(),
-            app.dispatch_request,
+            partial(view, **request.view_args or {}),
         )
