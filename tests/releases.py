@@ -18,12 +18,17 @@ BEFORE_GLOBAL_STATE = "00453e4"
 FIRST_RELEASE = "6762202"
 """The first release. It has no deployments."""
 
-
 WITH_MIDDLEWARE = "dea37d5"
 """The first release with middleware and HTTP/3."""
 
-WITH_SERVICES = (BEFORE_GLOBAL_STATE, WITH_MIDDLEWARE)
-"""The releases that run several services, oldest first. Append the commit of each new release."""
+WITH_PROCESS_TYPES = "6d56b850"
+"""The first release with process types, cron jobs and static files."""
+
+WITH_IMPORT_ALIASES = (WITH_MIDDLEWARE, WITH_PROCESS_TYPES)
+"""The releases whose internal names stay importable, oldest first. Append the commit of each new release."""
+
+WITH_SERVICES = (BEFORE_GLOBAL_STATE, *WITH_IMPORT_ALIASES)
+"""The releases that run several services, oldest first."""
 
 
 def extract_release(commit: str, folder: Path, paths: tuple[str, ...] = ("loadbalancer", "server")) -> Path:

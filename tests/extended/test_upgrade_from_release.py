@@ -53,7 +53,7 @@ for file in sys.argv[1:]:
     accepted[file] = {one.name: one.settings.model_dump(mode="json") for one in services}
 print(json.dumps(accepted))
 """
-"""Runs under an earlier release, so it uses the module names of that release."""
+"""Runs under an earlier release. It uses the oldest names, which later releases keep as aliases."""
 
 READ_ONLY_REGISTER = """
 from analysis.simulation import Register

@@ -1,4 +1,4 @@
-"""The public Python API (see CONTRIBUTING.md) keeps the names, methods and arguments of the last release."""
+"""The public Python API (see CONTRIBUTING.md) keeps the names, methods and arguments of earlier releases."""
 
 import ast
 import inspect
@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.releases import WITH_MIDDLEWARE, extract_release
+from tests.releases import WITH_IMPORT_ALIASES, extract_release
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -28,7 +28,7 @@ def find_public_names(release: Path) -> Iterator[tuple[str, str]]:
         simulator / "exercises/ladder.toml",
         *simulator.glob("algorithms/*.py"),
         *simulator.glob("exercises/solutions/*.py"),
-        *release.glob("docs/*.md"),
+        *release.glob("docs/**/*.md"),
     ):
         for module, names in IMPORT.findall(path.read_text()):
             yield from ((module, name.split()[0]) for name in names.split(","))
@@ -48,9 +48,10 @@ def assert_same_interface(released: ast.stmt, current: object) -> None:
 
 
 @pytest.mark.filterwarnings("error::DeprecationWarning")
-def test_public_api_is_unchanged(tmp_path: Path) -> None:
+@pytest.mark.parametrize("commit", WITH_IMPORT_ALIASES)
+def test_public_api_is_unchanged(tmp_path: Path, commit: str) -> None:
     paths = ("loadbalancer/routing", "server", "analysis/simulation", "docs")
-    release = extract_release(WITH_MIDDLEWARE, tmp_path, paths)
+    release = extract_release(commit, tmp_path, paths)
     names = set(find_public_names(release))
     assert {("loadbalancer.routing.ring", "Ring"), ("analysis.simulation", "Register")} <= names
     for module, name in sorted(names):
