@@ -3,6 +3,7 @@
 import ast
 import subprocess
 import sys
+from collections.abc import Iterator
 from importlib import import_module
 from pathlib import Path
 
@@ -10,9 +11,7 @@ import pytest
 
 from loadbalancer.errors import UnknownReplicaError
 from loadbalancer.fleet.model.replica_set import ReplicaSet
-from tests.releases import ROOT, WITH_MIDDLEWARE, extract_release
-
-Definition = ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef
+from tests.releases import ROOT, WITH_IMPORT_ALIASES, extract_release
 
 REMOVED = {
     *(f"loadbalancer.fleet.changed_options.{name}" for name in ("noted", "settled", "to_deploy")),
@@ -22,7 +21,7 @@ REMOVED = {
     "loadbalancer.publication.at_once",
     "server.ratings.table.number",
 }
-"""Internal classes and functions of the release that no longer exist under any name."""
+"""Internal classes and functions of a release that no longer exist under any name."""
 
 
 def run_python(program: str) -> str:
@@ -31,18 +30,38 @@ def run_python(program: str) -> str:
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stderr
 
 
+def find_offered_names(parent: ast.AST) -> Iterator[str]:
+    """Yield the classes and functions that a module defines, and the names that it re-exports.
+
+    As for type checkers, `__all__` and `from module import name as name` mark a re-export.
+    """
+    for node in ast.iter_child_nodes(parent):
+        match node:
+            case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():
+                yield node.name
+            case ast.Assign(targets=[ast.Name(id="__all__")]):
+                yield from ast.literal_eval(node.value)
+            case ast.ImportFrom():
+                yield from (alias.name for alias in node.names if alias.asname == alias.name)
+            case ast.If(test=ast.Name(id="TYPE_CHECKING")):
+                pass
+            case ast.If() | ast.Try() | ast.ExceptHandler():
+                yield from find_offered_names(node)
+
+
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
 def test_every_released_name_is_importable(tmp_path: Path) -> None:
-    release = extract_release(WITH_MIDDLEWARE, tmp_path, ("loadbalancer", "server", "analysis"))
     missing = set()
-    for path in release.rglob("*.py"):
-        if path.name == "__main__.py":
-            continue
-        name = ".".join(path.relative_to(release).with_suffix("").parts).removesuffix(".__init__")
-        module = import_module(name)
-        for node in ast.parse(path.read_text()).body:
-            if isinstance(node, Definition) and node.name[0] != "_" and not hasattr(module, node.name):
-                missing.add(f"{name}.{node.name}")
+    for commit in WITH_IMPORT_ALIASES:
+        release = extract_release(commit, tmp_path / commit, ("loadbalancer", "server", "analysis"))
+        for path in release.rglob("*.py"):
+            if path.name == "__main__.py":
+                continue
+            module_name = ".".join(path.relative_to(release).with_suffix("").parts).removesuffix(".__init__")
+            module = import_module(module_name)
+            for name in find_offered_names(ast.parse(path.read_text())):
+                if not name.startswith("_") and not hasattr(module, name):
+                    missing.add(f"{module_name}.{name}")
     assert missing == REMOVED
 
 
