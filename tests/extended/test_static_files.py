@@ -124,6 +124,7 @@ DIFFERENCES: tuple[tuple[str, dict[str, str], int, int], ...] = (
     ("/no-index/", {}, 403, 404),
     ("/no-index", {}, 301, 404),
     ("/docs/../ten", {}, 200, 400),
+    ("/docs/index", {}, 404, 200),
     ("/ten%00", {}, 400, 404),
     ("/ten%zz", {}, 400, 404),
     ("/ten", {"Range": "bytes=0-1,4-5"}, 206, 200),
@@ -196,7 +197,12 @@ def test_responds_like_nginx(lb: LoadBalancer, nginx_port: int) -> None:
 
     cases: list[tuple[str, str, dict[str, str]]] = [
         *((method, target, {}) for method in ("GET", "HEAD") for target in TARGETS),
-        *((method, "/ten", headers) for method in ("GET", "HEAD") for headers in CONDITIONS),
+        *(
+            (method, "/ten", headers)
+            for method in ("GET", "HEAD")
+            for headers in CONDITIONS
+            if method == "GET" or "Range" not in headers
+        ),
         *((method, "/ten", {}) for method in ("POST", "PUT", "DELETE", "OPTIONS")),
         *(("GET", "/app.js", {"Accept-Encoding": value}) for value in ("gzip", "gzip;q=0", "br")),
         *(("GET", "/large", {"Range": f"bytes={value}"}) for value in ("1-", "5000-9000000", "-200000")),
@@ -208,6 +214,13 @@ def test_responds_like_nginx(lb: LoadBalancer, nginx_port: int) -> None:
         assert [observe(port, "GET", target, headers)[0] for port in (nginx_port, lb.port)] == statuses, (
             target
         )
+
+
+def test_connection_stays_usable_after_an_ignored_upgrade(lb: LoadBalancer) -> None:
+    offer = b"GET /ten HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: TLS/1.2\r\n\r\n"
+    with connect(lb) as client:
+        client.sendall(2 * offer + b"GET /ten HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
+        assert read_all(client).count(b"\r\n\r\n0123456789") == 3
 
 
 def test_static_service_is_healthy_without_replicas(lb: LoadBalancer) -> None:

@@ -7,26 +7,38 @@ without suspending the request handler.
 from email.utils import formatdate
 from functools import lru_cache, partial
 from typing import Final
-from urllib.parse import quote_from_bytes
 
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import NoReplicaError, NoRouteError
 from loadbalancer.proxy.core.file_channel import FileChannel
 from loadbalancer.proxy.core.session import QUEUED, RESPONDING, DownstreamSession
 from loadbalancer.proxy.message.path_normalization import AmbiguousPathError, resolve_file_path
-from loadbalancer.proxy.message.private_paths import PrivatePathError
 from loadbalancer.proxy.message.raw_head import get_header
 from loadbalancer.proxy.message.request import ProxyRequest
 from loadbalancer.proxy.message.response import ResponseChunk, ResponseHead, format_status_line
+from loadbalancer.proxy.middleware.base import MiddlewareContext
+from loadbalancer.proxy.middleware.navigation_vary import NavigationVary
 from loadbalancer.proxy.services.request_recorder import RequestStats
 from loadbalancer.proxy.services.route_table import ProxiedService
 from loadbalancer.proxy.static.conditions import StaticMethodError, evaluate_conditions, find_condition
 from loadbalancer.proxy.static.content_cache import MAX_CACHED_FILE_BYTES, ContentCache
-from loadbalancer.proxy.static.site import URL_SAFE, StaticFile, StaticSite
+from loadbalancer.proxy.static.site import (
+    PAGE_EXTENSION,
+    PRECOMPRESSED_EXTENSIONS,
+    StaticFile,
+    StaticSite,
+    list_originals,
+    quote_path,
+)
 from loadbalancer.proxy.upstream.channel import HandlerSteps
 from loadbalancer.util.clock_and_random import wall_time
 
 _cache: Final = ContentCache()
+
+_NAVIGATION_VARY: Final = NavigationVary()
+
+_NO_STORE_LINE: Final = b"cache-control: no-store\r\n"
+"""Marks an error or a redirect, which must not outlast the deployment that caused it."""
 
 _OK_INFO: Final = ResponseHead(b"HTTP/1.1 200 OK\r\ncontent-length: 1\r\ndate: -\r\n").info
 """The parsed form of every 200 response to a GET."""
@@ -61,7 +73,7 @@ def serve_static(
         return False  # The dispatcher rejects the request.
     spelling = request.target.partition(b"?")[0]
     is_read = _is_read(request)
-    site, status = loader.site, 200
+    site = loader.site
     key = spelling if service.strip_prefix is None else b"%b %b" % (service.strip_prefix.path, spelling)
     file: StaticFile | None = None
     if site is not None and is_read:
@@ -71,41 +83,48 @@ def serve_static(
         if site is None or path is None or not is_read:
             if _has_replicas(service):
                 return False
-            raise _explain_miss(site, path, request)
+            raise _explain_miss(session, service, path)
         file = site.find(path)  # With `:=`, mypyc would still take `file` for None, and reject the result.
         if file is not None:
             site.remember(key, file)
-        elif not path.endswith(b"/") and site.has_index(path):
+        elif _needs_trailing_slash(session, service, site, path):
             _send(session, service, stats, _make_redirect(service, request, path))
             return True
-        if file is None and site.plan.spa and _is_navigation(request.head, path, _has_replicas(service)):
-            file = site.find_spa_index(path)
-        if file is None:
-            if _has_replicas(service):
+        elif not _is_protected_copy(session, service, path):
+            file = _find_page(session, service, stats, site, path)
+            if file is None and _has_replicas(service):
                 return False
-            file, status = site.find_not_found_page(path), 404
-        if file is None:
-            raise _explain_miss(site, path, request)
-    if status == 200 and _is_protected(session, service, file, spelling):
-        raise PrivatePathError(f"'{spelling[:200].decode('latin-1')}' does not exist")
-    if file.encoded:
-        file = file.negotiate(request.outgoing)
-    offset, length = 0, file.size
-    if status == 200 and find_condition(request.outgoing):
-        status, offset, length = evaluate_conditions(request.outgoing, file.etag, file.size)
-    head = _make_head(file, status, offset, length, request.method == b"HEAD")
-    if not length or not head.info.has_body:
-        _send(session, service, stats, ResponseChunk(head, b"", []))
-    elif (contents := _cache.get(file.etag)) is not None:
-        body = contents if length == file.size else contents[offset : offset + length]
-        _send(session, service, stats, ResponseChunk(head, body, []))
-    else:
-        yield from _send_from_disk(session, service, stats, file, head, offset)
+    if file is None or _is_protected(session, service, file.url_path):
+        yield from serve_not_found(session, service, stats)
+    elif (download := _send_file(session, service, stats, file, 200)) is not None:
+        yield from download
     return True
 
 
+def serve_not_found(
+    session: DownstreamSession, service: ProxiedService, stats: RequestStats
+) -> HandlerSteps[None]:
+    """Respond with the site's `404.html`. A private file gets the same response as a missing one.
+
+    Raises:
+        NoRouteError: There is no such page, or it does not apply because the service has replicas.
+    """
+    request, site = session.request, service.static.site
+    path = _get_file_path(service, request.target.partition(b"?")[0])
+    is_served = _is_read(request) and not service.dispatcher.source.snapshot.maintenance
+    if site is None or path is None or not is_served or _has_replicas(service):
+        raise _make_not_found_error(request)
+    page = site.find_not_found_page(path)
+    if page is None:
+        raise _make_not_found_error(request)
+    if (download := _send_file(session, service, stats, page, 404)) is not None:
+        yield from download
+
+
 def _is_read(request: ProxyRequest) -> bool:
-    return (request.method == b"GET" or request.method == b"HEAD") and not request.upgrade
+    if request.upgrade and request.is_websocket:
+        return False
+    return request.method == b"GET" or request.method == b"HEAD"
 
 
 def _get_file_path(service: ProxiedService, spelling: bytes) -> bytes | None:
@@ -118,19 +137,75 @@ def _get_file_path(service: ProxiedService, spelling: bytes) -> bytes | None:
     return path[len(strip_prefix.path) :] if (path + b"/").startswith(strip_prefix.path + b"/") else None
 
 
-def _is_protected(
-    session: DownstreamSession, service: ProxiedService, file: StaticFile, spelling: bytes
-) -> bool:
-    """Return whether the request path, which is public, is another name for a file that is private or that
-    another service's access controls cover.
+def _is_protected(session: DownstreamSession, service: ProxiedService, url_path: bytes) -> bool:
+    """Return whether any name of a file is private, or is covered by another service's access controls.
+
+    The request has passed the controls of its own path, but that may be only one of the file's names.
     """
-    path = file.url_path if service.strip_prefix is None else service.strip_prefix.path + file.url_path
-    if service.private_paths is not None and service.private_paths.covers(path):
-        return True
-    routes = session.context.route_table
-    if routes.only_service is not None or path == spelling:
+    private, routes = service.private_paths, session.context.route_table
+    if private is None and routes.only_service is not None:
         return False
-    return routes.is_protected_elsewhere(service, session.request.info.host, path)
+    request = session.request
+    names = list_originals(url_path if service.strip_prefix is None else service.strip_prefix.path + url_path)
+    if names[-1].endswith(PAGE_EXTENSION):
+        clean_url = names[-1].removesuffix(PAGE_EXTENSION)
+        # A service without static files cannot mean this page: `/api.html` is not part of the API at `/api`.
+        owner = routes.find(request.info.host, clean_url)
+        if owner is None or owner.static.is_active:
+            names.append(clean_url)
+        elif private is not None and private.covers(clean_url):
+            return True
+    for name in names:
+        if name == request.target:
+            continue
+        if private is not None and private.covers(name):
+            return True
+        if routes.only_service is None and routes.is_protected_elsewhere(service, request.info.host, name):
+            return True
+    return False
+
+
+def _is_protected_copy(session: DownstreamSession, service: ProxiedService, path: bytes) -> bool:
+    """Return whether a path without a file would be a compressed copy of a protected file. It gets 404 as
+    well, so that the response does not tell which protected files exist.
+    """
+    return (
+        path.endswith(PRECOMPRESSED_EXTENSIONS)
+        and service.static.may_have(path)
+        and _is_protected(session, service, quote_path(path))
+    )
+
+
+def _needs_trailing_slash(
+    session: DownstreamSession, service: ProxiedService, site: StaticSite, path: bytes
+) -> bool:
+    """Return whether a path names a directory with a public `index.html`, but lacks the trailing slash."""
+    if path.endswith(b"/"):
+        return False
+    index = site.find(path + b"/")
+    return index is not None and not _is_protected(session, service, index.url_path)
+
+
+def _find_page(
+    session: DownstreamSession, service: ProxiedService, stats: RequestStats, site: StaticSite, path: bytes
+) -> StaticFile | None:
+    """Return the page for a path that names no file: `PATH.html`, or the `index.html` of `spa`.
+
+    Replicas keep their own routes, such as `/login` beside a `login.html`, unless `spa` takes the request.
+    """
+    has_replicas = _has_replicas(service)
+    if not has_replicas and (page := site.find_clean_url(path)) is not None:
+        return page
+    index = site.find_spa_index(path)
+    if index is None:
+        return None
+    # Whoever responds from here on, the request's headers have decided it.
+    if stats.middleware_context is None:
+        stats.middleware_context = MiddlewareContext(session.request, session.context.auth_client, (), None)
+    stats.middleware_context.add_response_middleware(_NAVIGATION_VARY)
+    if not _is_navigation(session.request.head, path, has_replicas):
+        return None
+    return site.find_clean_url(path) or index
 
 
 def _has_replicas(service: ProxiedService) -> bool:
@@ -158,8 +233,9 @@ def _is_navigation(head: bytes, path: bytes, has_replicas: bool) -> bool:
     return not has_replicas and accept in (b"", b"*/*") and b"." not in path.rpartition(b"/")[2]
 
 
-def _explain_miss(site: StaticSite | None, path: bytes | None, request: ProxyRequest) -> Exception:
-    """Return the error for a request that gets no file from a service without replicas."""
+def _explain_miss(session: DownstreamSession, service: ProxiedService, path: bytes | None) -> Exception:
+    """Return the error for a request that cannot be looked up, in a service without replicas."""
+    request, site = session.request, service.static.site
     if site is None:
         return NoReplicaError(
             "the static files are not available yet; try again in a moment",
@@ -167,8 +243,14 @@ def _explain_miss(site: StaticSite | None, path: bytes | None, request: ProxyReq
         )
     if path is None:
         return AmbiguousPathError(request.target, "it could resolve to a file outside of the directory")
-    if request.method not in (b"GET", b"HEAD") and site.find(path) is not None:
-        return StaticMethodError(f"a static file does not support the method {request.method.decode()}")
+    if request.method not in (b"GET", b"HEAD"):
+        file = site.find(path) or site.find_clean_url(path)
+        if file is not None and not _is_protected(session, service, file.url_path):
+            return StaticMethodError(f"a static file does not support the method {request.method.decode()}")
+    return _make_not_found_error(request)
+
+
+def _make_not_found_error(request: ProxyRequest) -> Exception:
     shown = request.target.partition(b"?")[0][:200].decode("latin-1")
     return NoRouteError(f"'{shown}' does not exist", code=ErrorCode.NOT_FOUND)
 
@@ -179,8 +261,8 @@ def _make_redirect(service: ProxiedService, request: ProxyRequest, path: bytes) 
     """
     prefix = b"" if service.strip_prefix is None else service.strip_prefix.path
     _, mark, query = request.target.partition(b"?")
-    location = quote_from_bytes(prefix + path + b"/", URL_SAFE).encode() + mark + query
-    lines = b"location: %b\r\ncontent-length: 0\r\ncache-control: no-cache\r\n" % location
+    location = quote_path(prefix + path + b"/") + mark + query
+    lines = b"location: %b\r\ncontent-length: 0\r\n%b" % (location, _NO_STORE_LINE)
     return ResponseChunk(ResponseHead(format_status_line(301) + lines), b"", [])
 
 
@@ -204,10 +286,33 @@ def _make_head(
         lines += b"content-range: bytes %d-%d/%d\r\n" % (offset, offset + length - 1, file.size)
         lines += file.content_lines + file.cache_lines
     elif status == 404:
-        lines += file.content_lines + file.cache_lines.partition(b"\n")[2]  # Only a 2xx has an ETag.
+        lines += file.content_lines + _NO_STORE_LINE
     elif status == 416:
-        lines += b"content-range: bytes */%d\r\n" % file.size
+        lines += b"content-range: bytes */%d\r\n%b" % (file.size, _NO_STORE_LINE)
+    else:
+        lines += _NO_STORE_LINE
     return ResponseHead(format_status_line(status) + lines + date_line, is_head_request)
+
+
+def _send_file(
+    session: DownstreamSession, service: ProxiedService, stats: RequestStats, file: StaticFile, status: int
+) -> HandlerSteps[None] | None:
+    """Send a file from memory and return None, or return the steps that send it from the disk."""
+    request = session.request
+    if file.encoded:
+        file = file.negotiate(request.outgoing)
+    offset, length = 0, file.size
+    if status == 200 and find_condition(request.outgoing):
+        status, offset, length = evaluate_conditions(request.outgoing, file.etag, file.size)
+    head = _make_head(file, status, offset, length, request.method == b"HEAD")
+    if not length or not head.info.has_body:
+        _send(session, service, stats, ResponseChunk(head, b"", []))
+    elif (contents := _cache.get(file.etag)) is not None:
+        body = contents if length == file.size else contents[offset : offset + length]
+        _send(session, service, stats, ResponseChunk(head, body, []))
+    else:
+        return _send_from_disk(session, service, stats, file, head, offset)
+    return None
 
 
 def _send(
@@ -220,6 +325,7 @@ def _send(
             head.outgoing = service.dispatcher.add_https_headers(scheme, head.outgoing)
     if stats.middleware_context is not None:
         stats.middleware_context.is_static = True
+        stats.middleware_context.is_generated = stats.status not in (200, 206, 304)
         stats.middleware_context.process_response(chunk)
     session.send_response(chunk)
     session.stage = RESPONDING

@@ -299,6 +299,13 @@ class ProxyRequest:
         return self.outgoing.split(b" ", 2)[1]
 
     @property
+    def is_websocket(self) -> bool:
+        """Whether the request is a WebSocket handshake. Any other upgrade is only an offer, which a server
+        may ignore (RFC 9110, section 7.8). Apache HttpClient, for one, offers TLS with every GET.
+        """
+        return b"websocket" in split_tokens([self.upgrade])
+
+    @property
     def may_lack_body(self) -> bool:
         """Whether this HTTP/2 or HTTP/3 request probably has no body, although the client has not ended its
         stream yet. That is the case if it has no Content-Length and its method normally has no body.

@@ -30,13 +30,18 @@ class StaticMethodError(BadRequestError):
     headers = (("Allow", "GET, HEAD"),)
 
 
+def get_ranges(head: bytes) -> list[bytes]:
+    """Return the values of a request's `Range` headers, which only apply to GET (section 14.2)."""
+    return get_header_values(head, b"range") if head.startswith(b"GET ") else []
+
+
 def evaluate_conditions(head: bytes, etag: bytes, size: int) -> tuple[int, int, int]:
     """Return (status, offset, length) of the response to a GET or HEAD request for a file."""
     if (values := get_header_values(head, b"if-match")) and not _matches(values, etag, etag):
         return 412, 0, 0
     if _matches(get_header_values(head, b"if-none-match"), etag, b"W/" + etag):
         return 304, 0, 0
-    ranges = get_header_values(head, b"range")
+    ranges = get_ranges(head)
     if len(ranges) != 1 or not size or get_header_values(head, b"if-range") not in ([], [etag]):
         return 200, 0, size
     unit, _, spec = ranges[0].partition(b"=")

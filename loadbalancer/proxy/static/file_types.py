@@ -74,8 +74,16 @@ _MEDIA_TYPES: Final = {
 }
 """Media types by extension. `mimetypes` is not used, because its results depend on the machine."""
 
-_find_hex_hash: Final = re.compile(rb"(?:^|[-._])(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{8,}(?=[-._])").search
-_find_short_hash: Final = re.compile(rb"(?:^|[-.])(?=[^.]*[A-Z])([\w-]{8})(?:\.[a-z][a-z0-9]*)+\Z").search
+_CODE_EXTENSIONS: Final = frozenset(b"js mjs cjs css map wasm".split())
+_MEDIA_EXTENSIONS: Final = frozenset(b"avif gif ico jpeg jpg png svg webp eot otf ttf woff woff2".split())
+"""Bundlers also hash images and fonts, but people name most of them, so they need more evidence than code."""
+
+_find_hex_parts: Final = re.compile(rb"(?<![^-._])[0-9a-f]{8,}(?=[-._])").finditer
+_find_hex_runs: Final = re.compile(rb"\d+|[a-f]+").findall
+_find_uuid: Final = re.compile(rb"[0-9a-f]{8}(?:[-_][0-9a-f]{4}){3}[-_][0-9a-f]{12}").search
+_find_short_hash: Final = re.compile(rb"[^-.][-.](?=[^.]*[A-Z])([\w-]{8})(?:\.[a-z][a-z0-9]*)+\Z").search
+_find_pieces: Final = re.compile(rb"[A-Z]?[a-z]+|[A-Z]+(?![a-z])|\d+").findall
+"""Splits a name as a reader would, into words, abbreviations and numbers. A hash falls into many pieces."""
 _is_words: Final = re.compile(rb"(?:[A-Z]?[a-z]{2,}+|[-_])*+(?:[A-Z]++)?\d*+").fullmatch
 
 
@@ -85,13 +93,37 @@ def get_media_type(name: bytes) -> bytes:
 
 
 def has_content_hash(name: bytes) -> bool:
-    """Return whether a file name without a directory appears to contain a hash.
+    """Return whether a file name without a directory plainly contains a hash.
 
-    Django, Rails and webpack use eight or more hexadecimal digits. Vite, Rollup and esbuild put eight letters
-    and digits before the extension. Whatever could be a word or a date, as in `Inter-SemiBold.woff2`, does
-    not count: a missed hash costs a revalidation, whereas a false one leaves browsers with a stale file.
+    Whatever a person could have chosen does not count, such as `IMG_1234.jpg` or `Inter-SemiBold.woff2`. A
+    missed hash costs a revalidation, whereas a false one leaves browsers with a stale file for a year.
     """
-    if _find_hex_hash(name):
-        return True
+    extension = name.rpartition(b".")[2]
+    return _has_hex_hash(name, extension) or _has_short_hash(name, extension)
+
+
+def _has_hex_hash(name: bytes, extension: bytes) -> bool:
+    """Recognize the 8 to 64 hexadecimal digits of webpack, Next.js, Django and Rails."""
+    if _find_uuid(name):  # It identifies a thing, such as a user's picture, and not its contents.
+        return False
+    is_code = extension in _CODE_EXTENSIONS
+    min_digits = 8 if is_code or extension in _MEDIA_EXTENSIONS else 12
+    # Words and dates, such as `facade01` and `01dec2024`, rarely alternate between letters and digits.
+    min_runs = 3 if is_code else 4
+    for part in _find_hex_parts(name):
+        is_long_enough = len(part[0]) >= (min_digits if part.start() else 16)
+        if is_long_enough and len(_find_hex_runs(part[0])) >= min_runs:
+            return True
+    return False
+
+
+def _has_short_hash(name: bytes, extension: bytes) -> bool:
+    """Recognize the eight characters that Vite, Rollup and esbuild put between the name and the extension."""
     found = _find_short_hash(name)
-    return found is not None and not _is_words(found[1])
+    if found is None or _is_words(found[1]):
+        return False
+    pieces = len(_find_pieces(found[1]))
+    if extension in _CODE_EXTENSIONS:
+        return pieces >= 4
+    # Product numbers, such as `QE55Q80T`, have no lowercase letters.
+    return extension in _MEDIA_EXTENSIONS and pieces >= 5 and not found[1].isupper()

@@ -5,13 +5,16 @@ from typing import Final
 from urllib.parse import quote_from_bytes
 
 from loadbalancer.artifacts.static_store import StaticManifest
-from loadbalancer.artifacts.static_tree import is_hidden
-from loadbalancer.proxy.message.raw_head import get_header, get_header_values, parse_qualities
+from loadbalancer.proxy.message.raw_head import get_header_values, parse_qualities
+from loadbalancer.proxy.static.conditions import get_ranges
 from loadbalancer.proxy.static.file_types import get_media_type, has_content_hash
 from loadbalancer.routing.static_plan import StaticPlan
 
 INDEX: Final = b"/index.html"
 NOT_FOUND_PAGE: Final = b"/404.html"
+
+PAGE_EXTENSION: Final = b".html"
+"""The extension that a clean URL leaves out: `/about` is a name of `/about.html`."""
 
 REVALIDATE: Final = b"no-cache"
 """The `Cache-Control` of a file that a deployment or rollback may change."""
@@ -21,11 +24,32 @@ IMMUTABLE: Final = b"max-age=31536000, immutable"
 PRECOMPRESSED: Final = ((b"br", b".br"), (b"zstd", b".zst"), (b"gzip", b".gz"))
 """The content codings of precompressed files with their extensions, in order of preference."""
 
+PRECOMPRESSED_EXTENSIONS: Final = tuple([extension for _, extension in PRECOMPRESSED])
+
 URL_SAFE: Final = "/!$&'()*+,=:@"
 """The reserved characters that need no percent-encoding in a path."""
 
 MAX_CACHED_LOOKUPS: Final = 4096
 MAX_CACHED_PATH_BYTES: Final = 256
+
+
+def quote_path(path: bytes) -> bytes:
+    return quote_from_bytes(path, URL_SAFE).encode()
+
+
+def list_originals(path: bytes) -> list[bytes]:
+    """Return a path, followed by the paths of the files that it may be a compressed copy of. The last one
+    has no such extension.
+
+    Those files need not exist, because a build may keep only the compressed file, or compress it twice.
+    """
+    if not path.endswith(PRECOMPRESSED_EXTENSIONS):
+        return [path]
+    end = len(path)
+    while path.endswith(PRECOMPRESSED_EXTENSIONS, 0, end):
+        end = path.rindex(b".", 0, end)
+    # The steps in between are left out, because a client could make them arbitrarily many.
+    return [path, path.rpartition(b".")[0], path[:end]]
 
 
 class StaticFile:
@@ -56,16 +80,14 @@ class StaticFile:
         self.encoded: dict[bytes, StaticFile] = {}
         """The precompressed representations by content coding, in order of preference."""
         self.url_path = b""
-        """The file's own percent-encoded path, such as `/docs/index.html` for `/docs/`. For a precompressed
-        file, it is the path of the original.
-        """
+        """The file's own percent-encoded path, such as `/docs/index.html` for `/docs/`."""
 
     def negotiate(self, request_head: bytes) -> "StaticFile":
         """Return the representation that a request's `Accept-Encoding` ranks highest. A range always refers
         to the uncompressed file.
         """
         accept = b",".join(get_header_values(request_head, b"accept-encoding"))
-        if not accept or get_header(request_head, b"range"):
+        if not accept or get_ranges(request_head):
             return self
         qualities = parse_qualities(accept)
         best, best_quality = self, 0.0
@@ -111,24 +133,30 @@ class StaticSite:
                 self.lookup_cache.clear()
             self.lookup_cache[spelling] = file
 
-    def has_index(self, path: bytes) -> bool:
-        """Return whether a path without a trailing slash is a directory that has an `index.html`."""
-        return path + INDEX in self._current
+    def find_clean_url(self, path: bytes) -> StaticFile | None:
+        """Return the page that a path names without its extension, or None."""
+        return None if path.endswith(b"/") else self._find_named(path + PAGE_EXTENSION)
 
     def find_spa_index(self, path: bytes) -> StaticFile | None:
         """Return the `index.html` that a navigation to an unknown path gets, or None."""
-        if not self.plan.spa or path.startswith(self._asset_prefixes):
+        prefix = self._find_prefix(path)
+        if not self.plan.spa or prefix is None or path.startswith(self._asset_prefixes):
             return None
-        return None if any(map(is_hidden, path.split(b"/"))) else self._find_in_mount(path, INDEX)
+        # Programs probe `/.env` and `/.well-known/x`, and take a 200 for the file. Further down, a dot is
+        # part of an ordinary route, as in `/tag/.net`.
+        if path.startswith(prefix + b"/."):
+            return None
+        return self._get(self._current, prefix + INDEX)
 
     def find_not_found_page(self, path: bytes) -> StaticFile | None:
         """Return the `404.html` for a path, or None."""
-        return self._find_in_mount(path, NOT_FOUND_PAGE)
+        prefix = self._find_prefix(path)
+        return None if prefix is None else self._get(self._current, prefix + NOT_FOUND_PAGE)
 
-    def _find_in_mount(self, path: bytes, name: bytes) -> StaticFile | None:
+    def _find_prefix(self, path: bytes) -> bytes | None:
         for prefix in self._prefixes:
             if (path + b"/").startswith(prefix + b"/"):
-                return self._get(self._current, prefix + name)
+                return prefix
         return None
 
     def _find_named(self, path: bytes) -> StaticFile | None:
@@ -152,9 +180,7 @@ class StaticSite:
         cache_lines = b"cache-control: %b\r\n%b" % (caching, b"vary: Accept-Encoding\r\n" if encoded else b"")
         type_line = b"content-type: %b\r\n" % get_media_type(path.rpartition(b"/")[2])
         file = StaticFile(self._objects, value, cache_lines, type_line)
-        original, dot, extension = path.rpartition(b".")
-        is_precompressed = original in manifest and dot + extension in dict(PRECOMPRESSED).values()
-        file.url_path = quote_from_bytes(original if is_precompressed else path, URL_SAFE).encode()
+        file.url_path = quote_path(path)
         for coding, name in encoded:
             content_lines = b"%bcontent-encoding: %b\r\n" % (type_line, coding)
             file.encoded[coding] = StaticFile(self._objects, manifest[name], cache_lines, content_lines)

@@ -53,6 +53,15 @@ async def test_404_is_tried_once_on_the_other_version(lane: str, status: int, ex
         client.disconnect()
 
 
+async def test_optional_upgrade_is_tried_on_the_other_version() -> None:
+    async with proxy_rig(2) as rig:
+        client = await send_in_rollout(rig, GET[:-2] + b"Connection: Upgrade\r\nUpgrade: TLS/1.2\r\n\r\n")
+        await respond(rig, response(404, b"first"))
+        assert client.written == b""
+        await respond(rig, response(200, b"other"))
+        assert client.written.endswith(b"\r\n\r\nother")
+
+
 @pytest.mark.parametrize("sent", [b"", response(200, b"other")[:-2]], ids=["nothing", "part"])
 async def test_client_gets_the_404_if_the_other_version_breaks(sent: bytes) -> None:
     async with proxy_rig(2) as rig:

@@ -247,7 +247,7 @@ async def test_private_file_is_not_served_under_another_path(tmp_path: Path, pre
     route = ServiceRoute("", prefix or "/")
     async with static_rig(tmp_path, files, private=private, address=route, strip_path=bool(prefix)) as site:
         for _ in ("looked up", "cached"):
-            expected = {"/a.txt.gz": 404, "/docs/": 404, "/admin.gz": b"an archive", "/": b"home"}
+            expected = {"/a.txt.gz": 404, "/docs/": 404, "/admin.gz": 404, "/": b"home"}
             assert {target: await site.fetch(prefix + target) for target in expected} == expected
         assert (await site.get(f"{prefix}/nothing")).body == b"missing"
 
@@ -399,7 +399,13 @@ def test_a_served_path_is_one_that_access_controls_check() -> None:
             False,
         ),
         ("README-ENGLISH1.md icon-1024x768.png my-App-Icon.png jquery-3.7.1.min.js deadbeef.css", False),
-        ("chunk-5JF2LQ7W.js", True),
+        (
+            "chunk-5JF2LQ7W.js react-CHdo91hT.svg 4bd1b696-c023c6e3521b1417.js e4af272ccee01ff0-s.p.woff2",
+            True,
+        ),
+        ("IMG_1234.jpg CV_Smith.pdf AGB_2026.pdf FAQ-2026.pdf iPhone15.png facade01.jpg", False),
+        ("scan-IMG_1234.jpg my-iPhone15.png photo-facade01.jpg tv-QE55Q80T.jpg report-Q3FY26v2.pdf", False),
+        ("menu-01dec2024.png fix-IE11Only.js 550e8400-e29b-41d4-a716-4a6b5c4d0e0f.jpg", False),
     ],
 )
 def test_recognizes_hashed_names(names: str, expected: bool) -> None:
