@@ -37,7 +37,7 @@ from loadbalancer.proxy.core.session import (
     ClientDisconnectedError,
     DownstreamSession,
 )
-from loadbalancer.proxy.core.static_handler import serve_static, wait_for_static_files
+from loadbalancer.proxy.core.static_handler import serve_not_found, serve_static, wait_for_static_files
 from loadbalancer.proxy.core.tunnel import run_tunnel
 from loadbalancer.proxy.dispatch.retry import can_retry
 from loadbalancer.proxy.dispatch.retry_state import RetryState
@@ -102,11 +102,18 @@ def handle_request(session: DownstreamSession, request: ProxyRequest) -> Handler
         chain = service.middleware
         if chain is not None and not (yield from _run_request_middleware(session, service, chain, stats)):
             return
+        has_tried_static = service.static.is_active
+        if (
+            has_tried_static
+            and service.private_paths is not None
+            and service.private_paths.covers(request.target)
+        ):
+            yield from serve_not_found(session, service, stats)
+            return
         retry_state = service.prepare_request(request)
         if request.local_response is not None:
             _send_local_response(session, stats, request.local_response)
             return
-        has_tried_static = service.static.is_active
         if has_tried_static:
             if service.static.is_loading or context.route_table is not route_table:
                 if (yield from _serve_static_after_wait(session, service, route_table, chain, stats)):

@@ -30,7 +30,7 @@ def is_skew_protected(request: ProxyRequest) -> bool:
     return (
         request.method in (b"GET", b"HEAD")
         and (body is None or (body.trailers is not None and not body.received_bytes))
-        and not request.upgrade
+        and not request.is_websocket
         and not request.info.has_connection_auth
     )
 

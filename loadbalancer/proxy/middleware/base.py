@@ -106,6 +106,10 @@ class MiddlewareContext:
         """Add headers to the upstream request, to replace those that `strip_headers` removed."""
         self._insert_lines(format_headers(headers))
 
+    def add_response_middleware(self, middleware: "ResponseMiddleware") -> None:
+        """Apply `middleware` to this request's response, after the service's own middleware."""
+        self._response_middleware = (*self._response_middleware, middleware)
+
     def restore_headers(self) -> None:
         """Undo the header changes that middleware has made to the request, so that a different middleware
         chain can process it.
