@@ -38,7 +38,12 @@ from loadbalancer.proxy.http2.frames import (
     strip_padding,
 )
 from loadbalancer.proxy.http2.header_blocks import HeaderBlock, HeaderBlockAssembler
-from loadbalancer.proxy.http2.header_fields import MalformedFieldsError, filter_trailers
+from loadbalancer.proxy.http2.header_fields import (
+    ZERO_TABLE_SIZE_UPDATE,
+    MalformedFieldsError,
+    filter_trailers,
+)
+from loadbalancer.proxy.http2.hpack import MAX_TABLE_BYTES
 from loadbalancer.proxy.http2.send_queue import SendQueue
 from loadbalancer.proxy.http2.stream import RECEIVED, SENT, Http2Stream
 from loadbalancer.proxy.http2.stream_table import StreamTable
@@ -361,9 +366,14 @@ class Http2ConnectionState(ABC):
         self.output.control_frames.append(encode_frame(FrameType.SETTINGS, ACK, 0))
 
     def _apply_setting(self, name: int, value: int) -> None:
-        """Validate and apply one entry of the peer's SETTINGS frame. The settings for server push and for the
-        HPACK table size have no effect.
+        """Validate and apply one entry of the peer's SETTINGS frame. The setting for server push has no
+        effect.
         """
+        if name == Http2Setting.HEADER_TABLE_SIZE and value < MAX_TABLE_BYTES:
+            # The next header block must confirm a lower limit, even though the encoder never uses the table
+            # (RFC 7541, section 4.2). Any block may repeat the update, so all of them carry it, and it does
+            # not matter which stream sends first.
+            self.output.header_block_prefix = ZERO_TABLE_SIZE_UPDATE
         if name in (Http2Setting.ENABLE_PUSH, Http2Setting.ENABLE_CONNECT_PROTOCOL) and value > 1:
             raise make_protocol_error("a boolean setting is neither 0 nor 1")
         if name == Http2Setting.MAX_FRAME_SIZE and not MAX_FRAME_BYTES <= value < 1 << 24:

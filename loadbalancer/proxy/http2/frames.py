@@ -60,6 +60,7 @@ class Http2Setting(IntEnum):
     8441, section 3).
     """
 
+    HEADER_TABLE_SIZE = 0x1
     ENABLE_PUSH = 0x2
     MAX_CONCURRENT_STREAMS = 0x3
     INITIAL_WINDOW_SIZE = 0x4

@@ -39,6 +39,10 @@ CONNECTION_SPECIFIC_FIELDS: Final = HOP_BY_HOP - {b"te", b"http2-settings"}
 """Fields that HTTP/2 forbids (section 8.2.2)."""
 
 
+ZERO_TABLE_SIZE_UPDATE: Final = b"\x20"
+"""The HPACK instruction that sets the size of the encoder's dynamic table to 0 (RFC 7541, section 6.3)."""
+
+
 class MalformedFieldsError(Exception):
     """A header block is malformed (RFC 9113, section 8.1.1)."""
 

@@ -28,6 +28,8 @@ class SendQueue:
         """Streams that have frames to send."""
         self.initial_window = DEFAULT_WINDOW_BYTES
         """The send window of a new stream."""
+        self.header_block_prefix = b""
+        """The HPACK instructions that start each header block, including those that are already queued."""
         self._blocked: dict[int, Http2Stream] = {}
         """Streams that are blocked by the connection's flow-control window."""
         self._window = DEFAULT_WINDOW_BYTES
@@ -54,7 +56,7 @@ class SendQueue:
         ready = self.ready
         while ready and size < limit:
             stream = ready.pop(_next(iter(ready)))
-            sent = stream.emit_frames(frames, self._window)
+            sent = stream.emit_frames(frames, self._window, self.header_block_prefix)
             self._window -= sent
             size += sent + FRAME_HEADER_BYTES
             progressed.append(stream)

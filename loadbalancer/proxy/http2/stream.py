@@ -153,8 +153,9 @@ class Http2Stream:
         """Whether the outgoing message has been sent completely."""
         return self._has_ended and not self._heads and not self.queued_bytes
 
-    def emit_frames(self, frames: list[bytes], connection_window: int) -> int:
-        """Append the queued heads, at most one DATA frame and any trailers to `frames`.
+    def emit_frames(self, frames: list[bytes], connection_window: int, header_block_prefix: bytes) -> int:
+        """Append the queued heads, at most one DATA frame and any trailers to `frames`. Each header block
+        starts with `header_block_prefix`.
 
         Returns:
             The number of body bytes emitted, which is at most `connection_window`.
@@ -162,6 +163,8 @@ class Http2Stream:
         ends_with_body = self._has_ended and not self._trailers
         if self._heads:
             heads, self._heads = self._heads, []
+            if header_block_prefix:
+                heads = [header_block_prefix + head for head in heads]
             ends_stream = ends_with_body and not self.queued_bytes
             while len(heads) > 1:
                 frames.append(encode_header_frames(self.stream_id, heads.pop(0), ends_stream=False))
@@ -179,7 +182,8 @@ class Http2Stream:
         elif ends_with_body and not self.queued_bytes:
             frames.append(pack_frame_header(DATA, END_STREAM, self.stream_id))
         if self._trailers and not self.queued_bytes:
-            frames.append(encode_header_frames(self.stream_id, self._trailers, ends_stream=True))
+            block = header_block_prefix + self._trailers
+            frames.append(encode_header_frames(self.stream_id, block, ends_stream=True))
         return size
 
     def _take_body(self, frames: list[bytes], size: int) -> None:
