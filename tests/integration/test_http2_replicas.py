@@ -77,6 +77,15 @@ def test_grpc_is_classified_by_grpc_status(lb: LoadBalancer, kind: str) -> None:
     assert counted() == before + 1
 
 
+@pytest.mark.parametrize("mode", ["no-table", "goaway"])
+def test_strict_replica_comes_up_and_serves(mode: str) -> None:
+    command = ("--command", replica_command("http2_strict"), "--env", f"MODE={mode}")
+    with LoadBalancer("--upstream-protocol", "h2c", *command, replicas=1) as lb:
+        with ThreadPoolExecutor(16) as clients:
+            replies = list(clients.map(lambda method: lb.call(method, "/"), ["GET", "POST"] * 50))
+        assert {(reply.status, reply.body) for reply in replies} == {(200, b"served")}
+
+
 # Health checks
 
 
@@ -124,7 +133,7 @@ async def test_health_check_outcomes(answer: str, service: str, outcome: type) -
                         case "refuse":
                             connection.reset_stream(1, h2.errors.ErrorCodes.REFUSED_STREAM)
                         case "leave":
-                            connection.close_connection()
+                            connection.close_connection(last_stream_id=0)
                         case status:
                             connection.send_headers(1, [(":status", status)], end_stream=True)
             writer.write(connection.data_to_send())

@@ -52,6 +52,9 @@ METHOD_NOT_ALLOWED = 405
 servers accept only POST.
 """
 
+FRAME_HEADER_BYTES = 9
+GOAWAY_FRAME_TYPE = 0x7
+
 
 @dataclass(slots=True)
 class _ProbeResponse:
@@ -119,6 +122,8 @@ async def _send_request(host: str, port: int, config: HeartbeatConfig, service: 
     try:
         connection = h2.connection.H2Connection(h2.config.H2Configuration(header_encoding="latin-1"))
         connection.initiate_connection()
+        # The request leaves before the replica's SETTINGS arrive, and only this size fits every limit.
+        connection.encoder.header_table_size = 0
         host_header = config.host or authority(host, port)
         scheme = config.origin.scheme if config.origin else "http"
         common_headers = [(":scheme", scheme), (":authority", host_header), ("user-agent", USER_AGENT)]
@@ -135,10 +140,10 @@ async def _send_request(host: str, port: int, config: HeartbeatConfig, service: 
         response = _ProbeResponse()
         while True:
             writer.write(connection.data_to_send())
-            data = await reader.read(65536)
-            if not data:
-                raise ConnectionResetError("the replica closed the connection")
-            if _handle_events(connection.receive_data(data), response, head_only=not service):
+            frame = await _read_frame(reader, connection.max_inbound_frame_size)
+            if _is_graceful_goaway(frame):
+                continue  # The response still follows, but h2 would reject every frame after a GOAWAY.
+            if _handle_events(connection.receive_data(frame), response, head_only=not service):
                 connection.close_connection()  # The rest of the response is not needed.
                 writer.write(connection.data_to_send())
                 return response
@@ -147,6 +152,30 @@ async def _send_request(host: str, port: int, config: HeartbeatConfig, service: 
             writer.transport.abort()  # An orderly TLS shutdown would wait for the server.
         else:
             writer.close()
+
+
+async def _read_frame(reader: asyncio.StreamReader, max_payload_bytes: int) -> bytes:
+    """Read one frame with its header (RFC 9113, section 4.1). Raises the same errors as `_send_request`."""
+    try:
+        header = await reader.readexactly(FRAME_HEADER_BYTES)
+        size = int.from_bytes(header[:3])
+        if size > max_payload_bytes:
+            raise h2.exceptions.FrameTooLargeError
+        return header + await reader.readexactly(size)
+    except asyncio.IncompleteReadError:
+        raise ConnectionResetError("the replica closed the connection") from None
+
+
+def _is_graceful_goaway(frame: bytes) -> bool:
+    """Return whether a frame is a GOAWAY that reports no error and lets the heartbeat's stream finish (RFC
+    9113, section 6.8).
+    """
+    payload = frame[FRAME_HEADER_BYTES:]
+    if frame[3] != GOAWAY_FRAME_TYPE or len(payload) < 8:
+        return False
+    last_stream_id = int.from_bytes(payload[:4]) & 0x7FFF_FFFF
+    error_code = int.from_bytes(payload[4:8])
+    return last_stream_id >= 1 and error_code == h2.errors.ErrorCodes.NO_ERROR
 
 
 def _classify_reset(code: int, config: HeartbeatConfig) -> HeartbeatOutcome:

@@ -80,6 +80,8 @@ class Http2ClientState(Http2ConnectionState):
         """Maximum number of concurrent streams that the replica allows."""
         self.supports_websockets = False
         """Whether the replica supports extended CONNECT (RFC 8441)."""
+        self.is_single_use = False
+        """Whether the replica's GOAWAY has limited the connection to its first request."""
         self._methods: dict[int, bytes] = {}
         """The request method of each stream that is still waiting for its final response head."""
         self._name = name
@@ -141,6 +143,7 @@ class Http2ClientState(Http2ConnectionState):
         """
         if self.state is OPEN:
             self.state = DRAINING
+        self.is_single_use = last_stream_id == 1
         for stream in [stream for stream in self.streams.open.values() if stream.stream_id > last_stream_id]:
             self._methods.pop(stream.stream_id, None)
             self._on_stream_reset(stream, Http2ErrorCode.REFUSED_STREAM)

@@ -67,6 +67,8 @@ class Http2Pool(UpstreamConnector[Http2UpstreamConnection, Http2UpstreamStream])
         self._connections: list[Http2UpstreamConnection] = []
         """The open connections on which the replica's SETTINGS have arrived."""
         self._connecting = False
+        self._expects_single_use = False
+        """Whether the last request ended on a connection that the replica limited to one request."""
         self._waiters: deque[asyncio.Future[Http2UpstreamStream]] = deque()
         self._closed = False
 
@@ -96,6 +98,7 @@ class Http2Pool(UpstreamConnector[Http2UpstreamConnection, Http2UpstreamStream])
 
     def release(self, connection: Http2UpstreamConnection) -> None:
         """Assign streams to the waiting requests, now that a stream on `connection` has been freed."""
+        self._expects_single_use = connection.client_state.is_single_use
         connection.idle_since = self._clock.now
         self._assign_streams()
 
@@ -114,8 +117,10 @@ class Http2Pool(UpstreamConnector[Http2UpstreamConnection, Http2UpstreamStream])
         connection.abort()  # This only happens when the server is shutting down.
 
     def _reserve_stream(self) -> Http2UpstreamStream | None:
+        # A replica that serves one request per connection would refuse the others, and their retries too.
+        may_share = not self._expects_single_use or len(self._connections) >= MAX_CONNECTIONS
         for connection in self._connections:
-            if connection.available_streams > 0:
+            if connection.available_streams > 0 and (may_share or not connection.active_streams):
                 return connection.reserve()
         return None
 
