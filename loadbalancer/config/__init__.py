@@ -7,10 +7,14 @@ The modules, in reading order:
 - `settings`: `Settings`, which combines the two, and the names of their flags and variables.
 - `defaults`: the defaults and names that the client commands share with the server.
 - `option_types`: validated types for option values.
+- `option_traits`: the traits with which a declaration says how its option is treated.
+- `access_rules`: the traits of access controls, which say how two values combine.
+- `access_controls`: extracts, combines and compares the access controls of a service.
 - `services`: the complete configuration: global options, services and their routes.
 - `admin_paths`: recognizes the paths of the admin API.
 - `service_spec`: `ServiceSpec` and `ServiceVersion`, which describe what a replica runs.
 - `replica_options`: the options from which a `ServiceSpec` is built.
+- `version_options`: the options that a `ServiceSpec` stores as they were given.
 - `process_options`: the options of a process type.
 - `static_options`: the options for static files.
 - `upstream_options`: the options of a service whose servers run elsewhere.

@@ -1,5 +1,6 @@
 """The keys of a `[cron.NAME]` table, which runs a command on a schedule."""
 
+from collections.abc import Mapping
 from typing import Annotated
 
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field
@@ -22,3 +23,7 @@ class CronOptions(BaseModel):
     def as_spec(self, name: str) -> CronSpec:
         """Build the description of this job that a version stores."""
         return CronSpec(name=name, **dict(self))
+
+
+def build_cron_specs(tables: Mapping[str, CronOptions]) -> tuple[CronSpec, ...]:
+    return tuple(options.as_spec(name) for name, options in sorted(tables.items()))

@@ -1,11 +1,15 @@
 """The options of `serve` that apply to the whole load balancer."""
 
 import os
-from typing import Literal
+from typing import Annotated, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
 from loadbalancer.config.defaults import DEFAULT_HOST, DEFAULT_PORT
+from loadbalancer.config.option_traits import (
+    HoldsPath,
+    NeedsOption,
+)
 from loadbalancer.config.option_types import (
     AcmeHosts,
     AdminToken,
@@ -33,10 +37,10 @@ class GlobalOptions(BaseModel):
 
     host: str = Field(DEFAULT_HOST, min_length=1, description="address to listen on")
     port: PortNumber = Field(DEFAULT_PORT, description="port to listen on")
-    tls_cert: PemFiles = Field(
+    tls_cert: Annotated[PemFiles, NeedsOption("tls_key")] = Field(
         (), description="PEM file with a certificate chain for HTTPS; SIGHUP reloads it"
     )
-    tls_key: PemFiles = Field(
+    tls_key: Annotated[PemFiles, NeedsOption("tls_cert")] = Field(
         (),
         description="PEM file with the private key for each --tls-cert, in the same order; SIGHUP reloads it",
     )
@@ -49,13 +53,13 @@ class GlobalOptions(BaseModel):
     http3: bool = Field(
         False, description="also serve HTTP/3 on the same port over UDP; requires HTTPS and the http3 extra"
     )
-    http3_port: int = Field(
+    http3_port: Annotated[int, NeedsOption("http3")] = Field(
         0,
         ge=0,
         le=65535,
         description="HTTP/3 port to advertise in Alt-Svc, if the published port differs; 0 uses --port",
     )
-    http3_no_early_data: bool = Field(
+    http3_no_early_data: Annotated[bool, NeedsOption("http3")] = Field(
         False, description="disable 0-RTT, so that HTTP/3 requests always wait for the handshake"
     )
     acme_email: Email = Field(
@@ -71,11 +75,13 @@ class GlobalOptions(BaseModel):
         "https://acme-v02.api.letsencrypt.org/directory",
         description="URL of the CA's ACME directory (default: Let's Encrypt)",
     )
-    acme_profile: str = Field(
+    acme_profile: Annotated[str, NeedsOption("acme_email")] = Field(
         "", description="ACME certificate profile; IP addresses use shortlived automatically"
     )
-    acme_root: str = Field("", description="PEM file with the root certificate for verifying the ACME server")
-    acme_folder: str = Field(
+    acme_root: Annotated[str, HoldsPath("file"), NeedsOption("acme_email")] = Field(
+        "", description="PEM file with the root certificate for verifying the ACME server"
+    )
+    acme_folder: Annotated[str, HoldsPath("directory")] = Field(
         "", description="directory for storing certificates; default: the user's state directory"
     )
     backend: Literal["auto", "docker", "swarm", "process"] = Field(
@@ -110,7 +116,7 @@ class GlobalOptions(BaseModel):
     trusted_proxies: Networks = Field(
         (), description="address or network (CIDR) of a proxy whose forwarding headers are trusted"
     )
-    proxy_protocol: bool = Field(
+    proxy_protocol: Annotated[bool, NeedsOption("trusted_proxies")] = Field(
         False, description="require HAProxy's PROXY header, version 1 or 2, from trusted proxies"
     )
     via: str = Field(
@@ -162,7 +168,7 @@ class GlobalOptions(BaseModel):
         None, description="URL that receives replica and deployment events as JSON"
     )
     access_log: bool = Field(False, description="log every request to standard output")
-    access_log_file: str = Field(
+    access_log_file: Annotated[str, HoldsPath("file")] = Field(
         "", description="log every request to this file; SIGUSR1 reopens it after log rotation"
     )
     access_log_format: Literal["auto", "json", "combined"] = Field(

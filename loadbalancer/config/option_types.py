@@ -4,27 +4,21 @@ import re
 import shlex
 from collections.abc import Callable
 from ipaddress import ip_address, ip_network
-from typing import Annotated, Any, get_args
+from typing import Annotated, Any
 
 from pydantic import AfterValidator, BeforeValidator, Field, SecretStr
 from yarl import URL
 
 from loadbalancer.config.command_line import ASSIGNMENT_PROBLEM, is_assignment
 from loadbalancer.config.defaults import format_listen_url as format_listen_url
+from loadbalancer.config.option_traits import (
+    HoldsCommand,
+    HoldsPath,
+    MayHoldSecret,
+)
 from loadbalancer.net.hostnames import is_ip_address, normalize_hostname
 
 HASH_ON_PATTERN = re.compile(r"request-id|client-ip|path|(header|cookie|query):[!#$%&'*+.^_`|~0-9A-Za-z-]+")
-
-
-class SecretMarker:
-    """Marks a type as secret, as in `Annotated[str, SecretMarker]`. `SecretStr` needs no marker."""
-
-
-def contains_secret(annotation: Any) -> bool:
-    """Return whether a type annotation uses `SecretStr` or `SecretMarker` at any depth. Values of such types
-    must never appear in messages.
-    """
-    return annotation in (SecretStr, SecretMarker) or any(map(contains_secret, get_args(annotation)))
 
 
 def _check_load_factor(value: float) -> float:
@@ -237,7 +231,7 @@ LoadFactor = Annotated[float, AfterValidator(_check_load_factor)]
 HashOn = Annotated[str, AfterValidator(_check_hash_on)]
 OptionalPrefix = Annotated[str, AfterValidator(lambda value: value and _check_prefix(value))]
 UrlPath = Annotated[str, AfterValidator(_check_path)]
-CommandLine = Annotated[str, AfterValidator(_check_command)]
+CommandLine = Annotated[str, AfterValidator(_check_command), HoldsCommand(), MayHoldSecret()]
 StrictCommandLine = Annotated[CommandLine, AfterValidator(_reject_assignment)]
 """A command that must start with a program. `command` and `before` need not, because releases have passed any
 first word to an image's `ENTRYPOINT`.
@@ -255,7 +249,9 @@ Prefixes = Annotated[tuple[Annotated[str, AfterValidator(_check_prefix)], ...], 
 AcmeHosts = Annotated[
     tuple[Annotated[str, AfterValidator(_check_acme_host)], ...], BeforeValidator(split_lines)
 ]
-PemFiles = Annotated[tuple[str, ...], BeforeValidator(split_lines), AfterValidator(_drop_empty)]
+PemFiles = Annotated[
+    tuple[str, ...], BeforeValidator(split_lines), AfterValidator(_drop_empty), HoldsPath("file")
+]
 HttpsUrl = Annotated[str, AfterValidator(_check_https_url)]
 Email = Annotated[str, AfterValidator(_check_email)]
 Networks = Annotated[tuple[Annotated[str, AfterValidator(_check_network)], ...], BeforeValidator(split_lines)]

@@ -1,16 +1,18 @@
 """The options of a `[process.NAME]` table, which describes one process type of a service."""
 
+from collections.abc import Mapping
 from typing import Annotated, Any
 
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 
 from loadbalancer.config import validators
+from loadbalancer.config.option_traits import (
+    NEEDS_CONTAINERS,
+    NeedsOption,
+)
 from loadbalancer.config.option_types import Seconds, SecondsOrZero, StrictCommandLine
-from loadbalancer.config.replica_options import EnvVariables, FilePaths
+from loadbalancer.config.replica_options import EnvFiles, EnvVariables
 from loadbalancer.config.service_spec import ProcessSpec, UpdateOrder
-
-PROCESS_LIMITS = ("memory", "cpus", "pids_limit")
-"""The options of a process type that require containers."""
 
 
 class ProcessOptions(BaseModel):
@@ -21,15 +23,15 @@ class ProcessOptions(BaseModel):
     command: StrictCommandLine | None = None
     replicas: int = Field(1, ge=0)
     env: EnvVariables = ()
-    env_file: FilePaths = ()
-    memory: Annotated[str, AfterValidator(validators.check_memory)] | None = None
-    cpus: float | None = Field(None, ge=0, le=1_000_000, allow_inf_nan=False)
-    pids_limit: int | None = Field(None, ge=0, lt=validators.INT64_LIMIT)
+    env_file: EnvFiles = ()
+    memory: Annotated[Annotated[str, AfterValidator(validators.check_memory)] | None, NEEDS_CONTAINERS] = None
+    cpus: Annotated[float | None, NEEDS_CONTAINERS] = Field(None, ge=0, le=1_000_000, allow_inf_nan=False)
+    pids_limit: Annotated[int | None, NEEDS_CONTAINERS] = Field(None, ge=0, lt=validators.INT64_LIMIT)
     start_timeout: Seconds | None = None
     stop_timeout: SecondsOrZero | None = None
     health_command: StrictCommandLine | None = None
-    health_interval: Seconds = 10.0
-    health_timeout: Seconds = 10.0
+    health_interval: Annotated[Seconds, NeedsOption("health_command")] = 10.0
+    health_timeout: Annotated[Seconds, NeedsOption("health_command")] = 10.0
     update_order: UpdateOrder = "start-first"
 
     def as_spec(self, name: str) -> ProcessSpec:
@@ -39,3 +41,7 @@ class ProcessOptions(BaseModel):
         if self.memory is not None:
             fields["memory"] = validators.parse_memory(self.memory)
         return ProcessSpec(name=name, **fields)
+
+
+def build_process_specs(tables: Mapping[str, ProcessOptions]) -> tuple[ProcessSpec, ...]:
+    return tuple(options.as_spec(name) for name, options in tables.items())

@@ -10,19 +10,17 @@ from pydantic import AfterValidator, BaseModel, BeforeValidator, Field
 
 from loadbalancer.config import validators
 from loadbalancer.config.env_file import parse_env_file
-from loadbalancer.config.option_types import CommandLine, PortNumber, SecretMarker, split_lines
-from loadbalancer.config.service_spec import PullPolicy, ServiceSpec
-from loadbalancer.config.text_file import read_text
-
-CONTAINER_OPTIONS = (
-    *("image", "pull", "replica_port"),
-    *("volume", "tmpfs", "read_only", "memory", "cpus", "pids_limit"),
-    *("user", "label", "log_opt", "network"),
+from loadbalancer.config.option_traits import (
+    IGNORED_WITHOUT_CONTAINERS,
+    NEEDS_CONTAINERS,
+    NEEDS_SWARM,
+    HoldsPath,
+    NeedsBackend,
+    SecretMarker,
+    Versioned,
 )
-"""The field names of the options that apply only when replicas are containers."""
-
-SWARM_OPTIONS = ("placement", "swarm_secret", "swarm_config")
-"""Options that apply only to the Swarm backend."""
+from loadbalancer.config.option_types import CommandLine, PortNumber, split_lines
+from loadbalancer.config.text_file import read_text
 
 
 def _normalize_pairs(value: Any) -> Any:
@@ -35,8 +33,27 @@ def _normalize_pairs(value: Any) -> Any:
     return tuple(f"{name}={item}" for name, item in value.items())
 
 
+def _resolve_variables(variables: tuple[str, ...]) -> tuple[tuple[str, str], ...]:
+    return validators.resolve_environment(variables, {})
+
+
+def _make_folder_absolute(folder: str) -> str:
+    return folder and os.path.abspath(os.path.expanduser(folder))
+
+
+def _make_volumes_absolute(volumes: tuple[str, ...]) -> tuple[str, ...]:
+    """Make the source path of each bind mount absolute if it starts with a dot. The Docker Engine does not
+    share the load balancer's working directory.
+    """
+    parts = (volume.partition(":") for volume in volumes)
+    return tuple(
+        f"{os.path.abspath(source) if source.startswith('.') else source}{colon}{rest}"
+        for source, colon, rest in parts
+    )
+
+
 EnvVariables = Annotated[
-    tuple[Annotated[str, SecretMarker, AfterValidator(validators.check_variable)], ...],
+    tuple[Annotated[str, SecretMarker(), AfterValidator(validators.check_variable)], ...],
     BeforeValidator(_normalize_pairs),
 ]
 Labels = Annotated[
@@ -45,7 +62,7 @@ Labels = Annotated[
 LogOptions = Annotated[
     tuple[Annotated[str, AfterValidator(validators.check_log_option)], ...], BeforeValidator(_normalize_pairs)
 ]
-FilePaths = Annotated[tuple[str, ...], BeforeValidator(split_lines)]
+EnvFiles = Annotated[tuple[str, ...], BeforeValidator(split_lines), HoldsPath("file", read_into="env")]
 Volumes = Annotated[
     tuple[Annotated[str, AfterValidator(validators.check_volume)], ...], BeforeValidator(split_lines)
 ]
@@ -66,69 +83,75 @@ SwarmReferences = Annotated[
 class ReplicaOptions(BaseModel):
     """Options that say how to run a replica. Their names and syntax follow `docker run`."""
 
-    image: Annotated[str, AfterValidator(validators.check_image)] = Field(
-        "loadbalancer-server:latest", description="docker: image that replicas run"
+    image: Annotated[str, AfterValidator(validators.check_image), Versioned(), IGNORED_WITHOUT_CONTAINERS] = (
+        Field("loadbalancer-server:latest", description="docker: image that replicas run")
     )
-    pull: PullPolicy = Field("missing", description="docker: when to pull the image")
-    command: CommandLine | None = Field(
+    command: Annotated[CommandLine | None, Versioned()] = Field(
         None,
         description="command that replicas run; "
         "default: the image's command, or `python -m server` for processes",
     )
-    folder: str = Field(
+    folder: Annotated[
+        str,
+        Versioned(convert=_make_folder_absolute),
+        HoldsPath("directory"),
+        NeedsBackend(("process",), "applies only to processes; for containers, use deploy --build"),
+    ] = Field(
         "", description="process: directory to deploy as the first version; replicas run in a copy of it"
     )
-    replica_port: PortNumber = Field(5000, description="docker: port on which replicas listen")
-    env: EnvVariables = Field(
+    replica_port: Annotated[PortNumber, Versioned("port"), IGNORED_WITHOUT_CONTAINERS] = Field(
+        5000, description="docker: port on which replicas listen"
+    )
+    env: Annotated[EnvVariables, Versioned(convert=_resolve_variables, has_pairs=True)] = Field(
         (), description="environment variable for replicas: NAME=VALUE, or NAME to pass on the current value"
     )
-    env_file: FilePaths = Field(
+    env_file: EnvFiles = Field(
         (), description="file of environment variables for replicas, in the syntax of Compose's env_file"
     )
-    volume: Volumes = Field((), description="docker: volume or bind mount, as SOURCE:TARGET[:ro]")
-    tmpfs: Tmpfs = Field((), description="docker: tmpfs mount, as PATH[:OPTIONS]")
-    read_only: bool = Field(False, description="docker: make the replicas' root file system read-only")
-    memory: Annotated[str, AfterValidator(validators.check_memory)] = Field(
-        "0", description="docker: memory limit per replica, such as 512m; 0 means unlimited"
+    volume: Annotated[
+        Volumes,
+        Versioned("volumes", _make_volumes_absolute),
+        HoldsPath("directory", base="docker-host"),
+        NEEDS_CONTAINERS,
+    ] = Field((), description="docker: volume or bind mount, as SOURCE:TARGET[:ro]")
+    tmpfs: Annotated[Tmpfs, Versioned(), NEEDS_CONTAINERS] = Field(
+        (), description="docker: tmpfs mount, as PATH[:OPTIONS]"
     )
-    cpus: float = Field(
-        0.0,
-        ge=0,
-        le=1_000_000,
-        allow_inf_nan=False,
-        description="docker: CPU limit per replica, such as 0.5; 0 means unlimited",
-    )
-    pids_limit: int = Field(
-        0,
-        ge=0,
-        lt=validators.INT64_LIMIT,
-        description="docker: process and thread limit per replica; 0 uses the engine's default",
-    )
-    user: Annotated[str, AfterValidator(validators.check_user)] | None = Field(
-        None, description="docker: user to run replicas as, USER[:GROUP]; default: the image's user"
-    )
-    label: Labels = Field((), description="docker: container label, as NAME=VALUE")
-    log_opt: LogOptions = Field(
+    memory: Annotated[
+        str,
+        AfterValidator(validators.check_memory),
+        Versioned(convert=validators.parse_memory),
+        NEEDS_CONTAINERS,
+    ] = Field("0", description="docker: memory limit per replica, such as 512m; 0 means unlimited")
+    user: Annotated[
+        Annotated[str, AfterValidator(validators.check_user)] | None, Versioned(), NEEDS_CONTAINERS
+    ] = Field(None, description="docker: user to run replicas as, USER[:GROUP]; default: the image's user")
+    label: Annotated[
+        Labels, Versioned("labels", validators.parse_labels, has_pairs=True), NEEDS_CONTAINERS
+    ] = Field((), description="docker: container label, as NAME=VALUE")
+    log_opt: Annotated[
+        LogOptions, Versioned("log_options", validators.parse_labels, has_pairs=True), NEEDS_CONTAINERS
+    ] = Field(
         (),
         description="docker: log driver option, such as max-size=50m; "
         "default: max-size=10m and max-file=3, unless "
         "the engine sets its own",
     )
-    network: NetworkNames = Field(
+    network: Annotated[NetworkNames, Versioned("networks"), IGNORED_WITHOUT_CONTAINERS] = Field(
         (),
         description="docker: network for replicas to join; requests use the first; "
         "default: the load balancer's "
         "network, or a new one",
     )
-    placement: Placements = Field(
+    placement: Annotated[Placements, Versioned(), NEEDS_SWARM] = Field(
         (),
         description="swarm: placement constraint or preference, such as node.role==worker or "
         "spread=node.labels.zone",
     )
-    swarm_secret: SwarmReferences = Field(
+    swarm_secret: Annotated[SwarmReferences, Versioned("secrets"), NEEDS_SWARM] = Field(
         (), description="swarm: secret to mount in replicas, as NAME[:FILE]"
     )
-    swarm_config: SwarmReferences = Field(
+    swarm_config: Annotated[SwarmReferences, Versioned("configs"), NEEDS_SWARM] = Field(
         (), description="swarm: config to mount in replicas, as NAME[:FILE]"
     )
 
@@ -157,42 +180,3 @@ class ReplicaOptions(BaseModel):
             if not validators.is_valid_text(value):
                 raise ValueError(f"the value of {name} {validators.INVALID_TEXT_MESSAGE}")
         return tuple(f"{name}={value}" for name, value in pairs.items())
-
-    def as_spec(self, *, containers: bool) -> ServiceSpec:
-        """Build a `ServiceSpec` from these options.
-
-        Args:
-            containers: Whether replicas are containers. If not, the container options are omitted.
-        """
-        env = validators.resolve_environment(self.env, {})
-        if not containers:
-            folder = self.folder and os.path.abspath(os.path.expanduser(self.folder))
-            return ServiceSpec(command=self.command or "", folder=folder, env=env)
-        return ServiceSpec(
-            image=self.image,
-            pull=self.pull,
-            command=self.command or "",
-            port=self.replica_port,
-            env=env,
-            volumes=tuple(map(_make_volume_absolute, self.volume)),
-            tmpfs=self.tmpfs,
-            read_only=self.read_only,
-            memory=validators.parse_memory(self.memory),
-            cpus=self.cpus,
-            pids_limit=self.pids_limit,
-            user=self.user or "",
-            labels=validators.parse_labels(self.label),
-            log_options=validators.parse_labels(self.log_opt),
-            networks=self.network,
-            placement=self.placement,
-            secrets=self.swarm_secret,
-            configs=self.swarm_config,
-        )
-
-
-def _make_volume_absolute(volume: str) -> str:
-    """Make the source path of a bind mount absolute if it starts with a dot. The Docker Engine does not share
-    the load balancer's working directory.
-    """
-    source, colon, rest = volume.partition(":")
-    return f"{os.path.abspath(source)}{colon}{rest}" if source.startswith(".") else volume

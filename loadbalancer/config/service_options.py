@@ -4,9 +4,20 @@ from typing import Annotated, Literal
 
 from pydantic import AfterValidator, ConfigDict, Field
 
-from loadbalancer.config.cron_options import CronOptions
+from loadbalancer.config.access_rules import (
+    DenyList,
+    HiddenEndpoint,
+)
+from loadbalancer.config.cron_options import CronOptions, build_cron_specs
 from loadbalancer.config.defaults import DEFAULT_REPLICAS, DEFAULT_RING
 from loadbalancer.config.middleware_options import MiddlewareOptions
+from loadbalancer.config.option_traits import (
+    FileOnly,
+    HoldsPath,
+    NeedsBackend,
+    NeedsReplicas,
+    Versioned,
+)
 from loadbalancer.config.option_types import (
     CommandLine,
     HashOn,
@@ -21,16 +32,17 @@ from loadbalancer.config.option_types import (
     UrlPath,
     Weights,
 )
-from loadbalancer.config.process_options import ProcessOptions
+from loadbalancer.config.process_options import ProcessOptions, build_process_specs
 from loadbalancer.config.procfile import check_procfile_path
 from loadbalancer.config.replica_options import ReplicaOptions
 from loadbalancer.config.service_spec import UpdateOrder
 from loadbalancer.config.static_options import StaticOptions
 from loadbalancer.config.upstream_options import UpstreamOptions
+from loadbalancer.config.version_options import VersionOptions
 from loadbalancer.routing.own_ring import OwnRing
 
 
-class ServiceOptions(MiddlewareOptions, UpstreamOptions, StaticOptions, ReplicaOptions):
+class ServiceOptions(MiddlewareOptions, UpstreamOptions, StaticOptions, VersionOptions, ReplicaOptions):
     """The options of one service, including those of its replicas and its middleware."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)
@@ -41,18 +53,18 @@ class ServiceOptions(MiddlewareOptions, UpstreamOptions, StaticOptions, ReplicaO
         le=63_072_000,
         description="max-age of the Strict-Transport-Security header, in seconds; 0 omits the header",
     )
-    replicas: int = Field(
+    replicas: Annotated[int, NeedsReplicas()] = Field(
         DEFAULT_REPLICAS, ge=0, description="number of replicas (N); failed replicas are replaced"
     )
     max_replicas: int = Field(100, ge=1, le=1000, description="maximum number of replicas")
-    target_concurrency: float = Field(
+    target_concurrency: Annotated[float, NeedsReplicas()] = Field(
         0.0,
         ge=0,
         le=1_000_000,
         allow_inf_nan=False,
         description="autoscaling target, in requests in flight per replica; 0 disables autoscaling",
     )
-    min_replicas: int = Field(
+    min_replicas: Annotated[int, NeedsReplicas()] = Field(
         1,
         ge=0,
         le=1000,
@@ -69,29 +81,29 @@ class ServiceOptions(MiddlewareOptions, UpstreamOptions, StaticOptions, ReplicaO
     wake_timeout: Seconds = Field(
         30.0, description="maximum seconds that a request waits for a service to scale up from zero"
     )
-    upstream_protocol: Literal["http1", "h2c"] = Field(
+    upstream_protocol: Annotated[Literal["http1", "h2c"], Versioned()] = Field(
         "http1",
         description="protocol for requests to replicas: HTTP/1.1, or HTTP/2 without TLS (h2c), as for gRPC",
     )
-    heartbeat_path: UrlPath = Field(
+    heartbeat_path: Annotated[UrlPath, Versioned()] = Field(
         "/heartbeat", description="path of the heartbeat, a periodic GET that checks each replica's health"
     )
-    heartbeat_host: str = Field(
+    heartbeat_host: Annotated[str, Versioned()] = Field(
         "",
         pattern=r"^[A-Za-z0-9.:\[\]_-]*$",
         description="Host header of the heartbeat; default: the replica's address",
     )
-    heartbeat_status: StatusRange = Field(
+    heartbeat_status: Annotated[StatusRange, Versioned()] = Field(
         "<500",
         description="status codes of a successful heartbeat: 200, 200-299 or <500; 503 means not ready",
     )
-    heartbeat_grpc: str = Field(
+    heartbeat_grpc: Annotated[str, Versioned()] = Field(
         "",
         max_length=100,
         pattern=r"^[!-~]*$",
         description="h2c: service to check with grpc.health.v1 as the heartbeat; / checks the whole server",
     )
-    members_path: OptionalPrefix = Field(
+    members_path: Annotated[OptionalPrefix, HiddenEndpoint(), NeedsReplicas()] = Field(
         "", description="path at which each replica receives the member list; default: disabled"
     )
     heartbeat_interval: Seconds = Field(1.0, description="seconds between heartbeats to a replica")
@@ -102,28 +114,40 @@ class ServiceOptions(MiddlewareOptions, UpstreamOptions, StaticOptions, ReplicaO
     start_timeout: Seconds = Field(
         30.0, description="maximum seconds from a replica's start to its first successful heartbeat"
     )
-    build_command: StrictCommandLine | None = Field(
-        None, description="process: command to run once in each new folder, such as `uv sync`"
-    )
-    release_command: StrictCommandLine | None = Field(
+    build_command: Annotated[
+        StrictCommandLine | None,
+        NeedsReplicas(),
+        NeedsBackend(("process",), "applies only to processes; for containers, use the Dockerfile"),
+    ] = Field(None, description="process: command to run once in each new folder, such as `uv sync`")
+    release_command: Annotated[StrictCommandLine | None, NeedsReplicas()] = Field(
         None, description="command to run once for each new version before it starts, such as a migration"
     )
-    before: CommandLine | None = Field(
+    before: Annotated[CommandLine | None, NeedsReplicas()] = Field(
         None,
         description="command to run once before a fleet's first replicas start, such as a migration",
     )
     before_timeout: Seconds = Field(
         600.0, description="seconds after which a build, release or --before command is terminated"
     )
-    update_order: UpdateOrder = Field(
+    update_order: Annotated[UpdateOrder, Versioned(), NeedsReplicas()] = Field(
         "start-first", description="whether a replica's replacement starts before or after it has stopped"
     )
-    web: bool = Field(True, description="whether the service has a web process and a route")
-    process: dict[str, ProcessOptions] = Field({}, description="the process types other than web, by name")
-    procfile: Annotated[str, AfterValidator(check_procfile_path)] = Field(
-        "", description="Procfile in each version's folder or image, which provides the commands"
+    web: Annotated[bool, Versioned("has_web"), NeedsReplicas(), FileOnly()] = Field(
+        True, description="whether the service has a web process and a route"
     )
-    cron: dict[str, CronOptions] = Field({}, description="the commands that run on a schedule, by name")
+    process: Annotated[
+        dict[str, ProcessOptions], Versioned("processes", build_process_specs), NeedsReplicas(), FileOnly()
+    ] = Field({}, description="the process types other than web, by name")
+    procfile: Annotated[
+        str,
+        AfterValidator(check_procfile_path),
+        Versioned(),
+        NeedsReplicas(),
+        HoldsPath("file", base="version"),
+    ] = Field("", description="Procfile in each version's folder or image, which provides the commands")
+    cron: Annotated[
+        dict[str, CronOptions], Versioned(convert=build_cron_specs), NeedsReplicas(), FileOnly()
+    ] = Field({}, description="the commands that run on a schedule, by name")
     keep_versions: int = Field(
         10, ge=1, le=100, description="number of versions to keep for rollbacks, including the current one"
     )
@@ -140,7 +164,10 @@ class ServiceOptions(MiddlewareOptions, UpstreamOptions, StaticOptions, ReplicaO
     weights: Weights = Field(
         "", description="for weighted-round-robin: HOSTNAME=WEIGHT,…; unlisted replicas have weight 1"
     )
-    ring: Literal["classic", "classic-modified", "classic-sha256", "default"] | OwnRing = Field(
+    ring: Annotated[
+        Literal["classic", "classic-modified", "classic-sha256", "default"] | OwnRing,
+        HoldsPath("file", read_into="ring"),
+    ] = Field(
         DEFAULT_RING,
         description="for consistent-hash: classic, classic-modified, classic-sha256, "
         "default, or FILE.py with "
@@ -162,7 +189,9 @@ class ServiceOptions(MiddlewareOptions, UpstreamOptions, StaticOptions, ReplicaO
         "while it is in rotation; "
         "header:NAME uses the session ID that replicas return in that header",
     )
-    private: Prefixes = Field((), description="path prefix to hide from clients, who get 404")
+    private: Annotated[Prefixes, DenyList(holds_entries=True, hides_paths=True)] = Field(
+        (), description="path prefix to hide from clients, who get 404"
+    )
     connect_timeout: Seconds = Field(3.0, description="maximum seconds to connect to a replica")
     response_timeout: Seconds = Field(
         60.0, description="maximum seconds to wait for a replica to start or continue its response"

@@ -14,13 +14,10 @@ from typing import Literal
 from pydantic import BaseModel, ConfigDict, Field
 
 from loadbalancer.config.upstream_options import make_origin
+from loadbalancer.config.validators import NameValuePairs as NameValuePairs
+from loadbalancer.config.version_options import PullPolicy as PullPolicy
+from loadbalancer.config.version_options import VersionOptions
 from loadbalancer.routing.origin import Origin
-
-PullPolicy = Literal["never", "missing", "always"]
-"""When to pull an image, as in `docker run --pull`."""
-
-NameValuePairs = tuple[tuple[str, str], ...]
-"""Name-value pairs in their original order."""
 
 UpdateOrder = Literal["start-first", "stop-first"]
 """Whether a replica's new instance starts before or after its old one has stopped, as in a Compose file."""
@@ -76,7 +73,7 @@ class CronSpec(BaseModel):
     """Seconds after which the command is stopped, or 0 for no limit."""
 
 
-class ServiceSpec(BaseModel):
+class ServiceSpec(VersionOptions):
     """A specification of how to run a replica. Most fields correspond to options of `docker run`, and an
     empty value selects the default.
     """
@@ -85,7 +82,6 @@ class ServiceSpec(BaseModel):
 
     image: str = ""
     """The image name, or empty if replicas are processes."""
-    pull: PullPolicy = "missing"
     command: str = ""
     """The command line. If empty, a container runs its image's command and a process runs the sample server.
     """
@@ -106,14 +102,8 @@ class ServiceSpec(BaseModel):
     """Volume mounts, each `SOURCE:TARGET` or `SOURCE:TARGET:OPTIONS`."""
     tmpfs: tuple[str, ...] = ()
     """tmpfs mounts, each `PATH` or `PATH:OPTIONS`."""
-    read_only: bool = False
-    """Whether the root file system is read-only."""
     memory: int = 0
     """The memory limit in bytes, or 0 for no limit."""
-    cpus: float = 0.0
-    """The CPU limit in cores, or 0 for no limit."""
-    pids_limit: int = 0
-    """The maximum number of processes and threads, or 0 for no limit."""
     user: str = ""
     """The user name or UID, optionally followed by a colon and a group."""
     labels: NameValuePairs = ()
@@ -185,8 +175,8 @@ class ServiceSpec(BaseModel):
             return self
         overrides = {
             field: value
-            for field in ("command", "memory", "cpus", "pids_limit", "start_timeout", "update_order")
-            if (value := getattr(process, field)) is not None
+            for field, value in process
+            if field in ServiceSpec.model_fields and value is not None
         }
         env = tuple({**dict(self.env), **dict(process.env)}.items())
         return self.model_copy(update={**overrides, "env": env, "processes": (process,)})

@@ -2,25 +2,39 @@
 variables.
 
 The CLI generates a flag for each field, and `config.loader.sources` reads the values from flags, environment
-variables and the configuration file. To add an option, add a field to `GlobalOptions` or `ServiceOptions`.
+variables and the configuration file. The lists of options below are derived from the traits of the
+fields (see `option_traits`).
 """
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 from pydantic.fields import FieldInfo
 
+from loadbalancer.config.cron_options import CronOptions
 from loadbalancer.config.defaults import ENV_PREFIX as ENV_PREFIX
 from loadbalancer.config.defaults import get_state_folder as get_state_folder
 from loadbalancer.config.global_options import IN_IMAGE_VARIABLE as IN_IMAGE_VARIABLE
 from loadbalancer.config.global_options import GlobalOptions
 from loadbalancer.config.middleware_options import MiddlewareOptions
-from loadbalancer.config.option_types import (
+from loadbalancer.config.option_traits import (
+    FileOnly,
+    HoldsPath,
+    MayHoldSecret,
+    NeedsBackend,
+    NeedsOption,
+    NeedsReplicas,
+    Versioned,
+    collect_traits,
     contains_secret,
 )
+from loadbalancer.config.process_options import ProcessOptions
+from loadbalancer.config.replica_options import ReplicaOptions
 from loadbalancer.config.service_options import ServiceOptions
-from loadbalancer.config.service_spec import HEARTBEAT_FIELDS, ServiceSpec
-from loadbalancer.config.upstream_options import UPSTREAM_FIELDS
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.config.static_options import StaticOptions
+from loadbalancer.config.version_options import VersionOptions
 
 SERVICE_ENV_PREFIX = f"{ENV_PREFIX}SERVICE_"
 """The prefix of per-service variables: `LB_SERVICE_API_REPLICAS` sets `replicas` for the service `api`."""
@@ -35,66 +49,76 @@ class Settings(GlobalOptions, ServiceOptions):
 
     def service_spec(self) -> ServiceSpec:
         """Build the spec from which this service's replicas are started."""
-        spec = self.as_spec(containers=self.effective_backend() in ("docker", "swarm"))
-        if self.upstream:
-            spec = ServiceSpec(**{name: getattr(self, name) for name in UPSTREAM_FIELDS})
-        names = (*HEARTBEAT_FIELDS, "upstream_protocol", "update_order")
-        fields = {name: getattr(self, name) for name in names}
-        fields["processes"] = tuple(options.as_spec(name) for name, options in self.process.items())
-        fields["procfile"] = self.procfile
-        fields["cron"] = tuple(options.as_spec(name) for name, options in sorted(self.cron.items()))
-        is_static_only = bool(self.static) and not (spec.image or spec.command or self.procfile)
-        fields["has_web"] = self.web and not is_static_only
-        return spec.model_copy(update=fields | self.dump_static_fields())
+        fields = {}
+        for name, trait in VERSION_OPTIONS.items():
+            value = getattr(self, name)
+            if value is not None and self._has_effect(name):
+                fields[trait.field] = trait.convert(value) if trait.convert else value
+        if self.static and not (fields.get("image") or self.command or self.procfile):
+            fields["has_web"] = False
+        return ServiceSpec(**fields)
+
+    def _has_effect(self, name: str) -> bool:
+        """Return whether the backend and the other options let the option `name` take effect."""
+        if self.upstream and name in OWN_REPLICA_OPTIONS:
+            return False
+        if name in BACKEND_OPTIONS and self.effective_backend() not in BACKEND_OPTIONS[name].backends:
+            return False
+        return name not in DEPENDENT_OPTIONS or bool(getattr(self, DEPENDENT_OPTIONS[name].name))
 
     def dump_for_worker(self) -> dict[str, Any]:
         """Return the non-default options as a JSON-serializable dict for a worker process. Secret options are
         omitted, except for those of the middleware.
         """
-        unneeded = {*SECRET_OPTIONS, "cron", "process"} - MiddlewareOptions.model_fields.keys()
+        unneeded = {*SECRET_OPTIONS, *TABLE_OPTIONS} - MiddlewareOptions.model_fields.keys()
         return self.model_dump(mode="json", exclude=unneeded, exclude_defaults=True)
 
     def dump_service_options(self) -> dict[str, Any]:
         """Return the per-service options as a JSON-serializable dict, for another load balancer that may have
         to start this service's replicas.
 
-        Unset middleware options and `RECENT_OPTIONS` are omitted, because the recipient may be an earlier
-        release that does not know them.
+        Options that have their default are omitted, because the recipient may be an earlier release, which
+        rejects all options if it does not know one.
         """
-        unset = MiddlewareOptions.model_fields.keys() - self.dump_middleware_options().keys()
-        unset |= RECENT_OPTIONS - self.model_dump(include={*RECENT_OPTIONS}, exclude_defaults=True).keys()
-        return self.model_dump(mode="json", exclude={*GLOBAL_OPTIONS, *unset})
+        return self.model_dump(mode="json", exclude={*GLOBAL_OPTIONS}, exclude_defaults=True)
 
-
-RECENT_OPTIONS = frozenset(
-    {
-        "cron",
-        "procfile",
-        "static",
-        "spa",
-        "asset_path",
-        "process",
-        "web",
-        "update_order",
-        "skew_window",
-        "keep_versions",
-        "folder",
-        "build_command",
-        "release_command",
-        *UPSTREAM_FIELDS,
-    }
-)
-"""The per-service options, besides those of the middleware, that a standby of an earlier release rejects."""
 
 GLOBAL_OPTIONS = frozenset(GlobalOptions.model_fields)
-"""The names of the options that apply to the whole load balancer. All other options are per service."""
+"""The names of the options that apply to the whole load balancer. Changing one needs a restart. All other
+options are per service.
+"""
 
 SECRET_OPTIONS = frozenset(
-    name for name, field in Settings.model_fields.items() if contains_secret(field.annotation)
+    name for name, field in Settings.model_fields.items() if contains_secret(field.rebuild_annotation())
 )
 """The field names of the options whose values are secret and must never appear in a message."""
 
-FILE_ONLY_OPTIONS = frozenset({"cron", "process", "web"})
+UNQUOTED_OPTIONS = SECRET_OPTIONS.union(
+    *(collect_traits(model, MayHoldSecret) for model in (Settings, ProcessOptions, CronOptions))
+)
+"""The options whose values no error may quote, including the keys of process types and cron jobs."""
+
+VERSION_OPTIONS = {
+    name: replace(trait, field=trait.field or name)
+    for name, trait in collect_traits(Settings, Versioned).items()
+}
+"""The options that are part of a version. Here, each trait names its `ServiceSpec` field."""
+
+BACKEND_OPTIONS = collect_traits(Settings, NeedsBackend)
+DEPENDENT_OPTIONS = collect_traits(Settings, NeedsOption)
+PATH_OPTIONS = collect_traits(Settings, HoldsPath)
+
+OWN_REPLICA_OPTIONS = frozenset(collect_traits(Settings, NeedsReplicas)).union(
+    ReplicaOptions.model_fields, VersionOptions.model_fields, StaticOptions.model_fields
+)
+"""The options that need replicas, an image or a folder of our own."""
+
+TABLE_OPTIONS = frozenset(
+    name for name, field in Settings.model_fields.items() if isinstance(field.default, dict)
+)
+"""The options that consist of named tables, such as `[process.NAME]`. A table may hold secrets."""
+
+FILE_ONLY_OPTIONS = frozenset(collect_traits(Settings, FileOnly))
 """The options that only the configuration file can set. They have no flag and no variable."""
 
 FLAG_OPTIONS = {name: field for name, field in Settings.model_fields.items() if name not in FILE_ONLY_OPTIONS}

@@ -6,6 +6,11 @@ from typing import Annotated, Any
 from pydantic import AfterValidator, BaseModel, BeforeValidator, Field
 
 from loadbalancer.config.admin_paths import is_admin_target
+from loadbalancer.config.option_traits import (
+    HoldsPath,
+    NeedsOption,
+    Versioned,
+)
 from loadbalancer.config.option_types import Prefixes, split_lines
 from loadbalancer.config.service_spec import NameValuePairs
 
@@ -40,29 +45,32 @@ def _check_mounts(values: tuple[str, ...]) -> tuple[str, ...]:
     return values
 
 
+def _sort_mounts(values: tuple[str, ...]) -> NameValuePairs:
+    return tuple(sorted(map(_split_mount, values)))
+
+
+def _sort_prefixes(paths: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(sorted({path.rstrip("/") for path in paths}))
+
+
 Mounts = Annotated[tuple[str, ...], BeforeValidator(_normalize_mounts), AfterValidator(_check_mounts)]
 
 
 class StaticOptions(BaseModel):
     """Options that say which of a version's files the load balancer serves itself."""
 
-    static: Mounts = Field(
-        (),
-        description="directory of the folder or image to serve as static files, as [/URL-PREFIX=]DIRECTORY",
+    static: Annotated[Mounts, Versioned(convert=_sort_mounts), HoldsPath("directory", base="version")] = (
+        Field(
+            (),
+            description="directory of the folder or image to serve as static files, "
+            "as [/URL-PREFIX=]DIRECTORY",
+        )
     )
-    spa: bool = Field(False, description="with --static: serve index.html for navigations to unknown paths")
-    asset_path: Prefixes = Field(
+    spa: Annotated[bool, Versioned(), NeedsOption("static")] = Field(
+        False, description="with --static: serve index.html for navigations to unknown paths"
+    )
+    asset_path: Annotated[
+        Prefixes, Versioned("asset_paths", _sort_prefixes), NeedsOption("static", is_error=False)
+    ] = Field(
         (), description="with --static: path prefix below which the files of all kept versions are served"
     )
-
-    @property
-    def static_mounts(self) -> NameValuePairs:
-        """The (URL prefix, directory) pairs of `--static`, sorted by prefix."""
-        return tuple(sorted(map(_split_mount, self.static)))
-
-    def dump_static_fields(self) -> dict[str, Any]:
-        """Return the `ServiceSpec` fields that these options set."""
-        if not self.static:
-            return {}
-        asset_paths = tuple(sorted({path.rstrip("/") for path in self.asset_path}))
-        return {"static": self.static_mounts, "spa": self.spa, "asset_paths": asset_paths}

@@ -7,14 +7,17 @@ from typing import Annotated
 from pydantic import AfterValidator, BaseModel, BeforeValidator, Field
 from yarl import URL
 
+from loadbalancer.config.option_traits import (
+    HoldsPath,
+    MayHoldSecret,
+    NeedsOption,
+    Versioned,
+)
 from loadbalancer.config.option_types import split_lines
 from loadbalancer.routing.origin import Origin
 
 PRESERVE_HOST = "preserve"
 """The value of `--upstream-host` that forwards the client's `Host` header, also over HTTPS."""
-
-UPSTREAM_FIELDS = ("upstream", "upstream_host", "upstream_ca")
-"""The options that are stored with each version, under the same names."""
 
 _HOST_PATTERN = re.compile(r"([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}\.?|[0-9a-f.]*:[0-9a-f:.]+")
 
@@ -64,17 +67,20 @@ UpstreamUrls = Annotated[
 class UpstreamOptions(BaseModel):
     """Options that say how to reach servers that the load balancer does not start."""
 
-    upstream: UpstreamUrls = Field(
+    upstream: Annotated[UpstreamUrls, Versioned(), MayHoldSecret()] = Field(
         (), description="URL of a server that runs elsewhere, to use instead of starting replicas"
     )
-    upstream_host: Annotated[str, AfterValidator(_check_host)] = Field(
+    upstream_host: Annotated[str, AfterValidator(_check_host), Versioned(), NeedsOption("upstream")] = Field(
         "",
         description="Host header and TLS name for --upstream, or preserve for the client's Host; "
         "default: the client's over HTTP, the URL's over HTTPS",
     )
-    upstream_ca: str = Field(
+    upstream_ca: Annotated[str, Versioned(), HoldsPath("file"), NeedsOption("upstream")] = Field(
         "", description="PEM file of the CAs to trust for an HTTPS --upstream; default: those of the system"
     )
+
+
+UPSTREAM_FIELDS = tuple(UpstreamOptions.model_fields)
 
 
 @lru_cache(maxsize=4096)

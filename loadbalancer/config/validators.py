@@ -8,7 +8,8 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from posixpath import normpath
 
-from loadbalancer.config.service_spec import NameValuePairs
+NameValuePairs = tuple[tuple[str, str], ...]
+"""Name-value pairs in their original order."""
 
 RESERVED_VARIABLES = frozenset(
     {"PORT", "HOSTNAME", "SERVER_ID", "SERVER_NUMBER", "SERVER_VERSION", "FLEET_TOKEN"}

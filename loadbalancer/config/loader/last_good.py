@@ -21,11 +21,11 @@ from loadbalancer.config.loader.sources import (
     read_config_file,
 )
 from loadbalancer.config.services import Configuration
-from loadbalancer.config.settings import GLOBAL_OPTIONS, get_state_folder
+from loadbalancer.config.settings import GLOBAL_OPTIONS, SECRET_OPTIONS, TABLE_OPTIONS, get_state_folder
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.util import private_files
 
-_OMITTED_KEYS = ("service", "env", "env_file", "process", "cron")
+_OMITTED_KEYS = {"service", *TABLE_OPTIONS, *(SECRET_OPTIONS - GLOBAL_OPTIONS)}
 """The keys whose values are not copied. They may hold secrets, and the desired state has them."""
 
 

@@ -7,11 +7,12 @@ from dataclasses import replace
 
 from yarl import URL
 
+from loadbalancer.config.access_controls import ACCESS_CONTROLS
 from loadbalancer.config.htpasswd import read_htpasswd
 from loadbalancer.config.loader.option_origins import DescribeOrigin, SettingsError
-from loadbalancer.config.middleware_options import ACCESS_CONTROL_OPTIONS, SERVICE_URL_SCHEME
+from loadbalancer.config.middleware_options import SERVICE_URL_SCHEME
 from loadbalancer.config.services import ServiceSettings
-from loadbalancer.config.settings import Settings, to_option_name
+from loadbalancer.config.settings import Settings
 from loadbalancer.error_codes import ErrorCode
 
 
@@ -29,21 +30,11 @@ def resolve_middleware_options(
     Raises:
         SettingsError: The options conflict, or a file that they refer to cannot be read.
     """
-    for name in ACCESS_CONTROL_OPTIONS:
-        if name in provided and not getattr(settings, name):
+    for name, rule in ACCESS_CONTROLS.items():
+        if name in provided and not getattr(settings, name) and not rule.may_be_empty:
             raise SettingsError(
                 f"{origin(name)}: is empty and would not restrict access; give it a value, or remove it",
                 code=ErrorCode.EMPTY_ACCESS_CONTROL,
-            )
-    for name, required in (
-        ("rate_burst", "rate_limit"),
-        ("forward_auth_header", "forward_auth"),
-        ("forward_auth_ignores_path", "forward_auth"),
-    ):
-        if getattr(settings, name) and not getattr(settings, required):
-            raise SettingsError(
-                f"{origin(name)}: has no effect without {to_option_name(required)}",
-                code=ErrorCode.MISSING_OPTION,
             )
     folder = settings.error_pages and os.path.abspath(os.path.expanduser(settings.error_pages))
     if folder and not os.path.isdir(folder):

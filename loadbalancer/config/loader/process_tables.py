@@ -8,7 +8,12 @@ from typing import Any
 from loadbalancer.config.loader.named_tables import DescribeError, TableLocation, iter_tables, validate_table
 from loadbalancer.config.loader.option_origins import DescribeOrigin, SettingsError, normalize_keys
 from loadbalancer.config.loader.service_tables import ROUTE_FIELDS
-from loadbalancer.config.process_options import PROCESS_LIMITS, ProcessOptions
+from loadbalancer.config.option_traits import (
+    NeedsBackend,
+    NeedsOption,
+    collect_traits,
+)
+from loadbalancer.config.process_options import ProcessOptions
 from loadbalancer.config.service_spec import WEB, format_worker_prefix
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
 from loadbalancer.config.settings import Settings
@@ -20,6 +25,9 @@ MAX_PROCESS_TYPES = 20
 
 MAX_WORKER_PREFIX_LENGTH = 43
 """With a hyphen and a number, a worker's hostname must fit the 48 characters that a Swarm leaves for it."""
+
+_BACKEND_KEYS = collect_traits(ProcessOptions, NeedsBackend)
+_DEPENDENT_KEYS = collect_traits(ProcessOptions, NeedsOption)
 
 _RESERVED_NAMES = {WEB: "the service's own options describe it", "release": "use release-command"}
 
@@ -125,16 +133,15 @@ def _check_process(process: ProcessOptions, settings: Settings, location: TableL
             f"{settings.max_replicas}",
             code=ErrorCode.CONFLICTING_OPTIONS,
         )
-    for field in PROCESS_LIMITS if settings.effective_backend() == "process" else ():
-        if getattr(process, field) is not None:
+    for field, backend in _BACKEND_KEYS.items():
+        if getattr(process, field) is not None and settings.effective_backend() not in backend.backends:
             raise SettingsError(
-                f"{location.describe(field)}: requires containers; use --backend docker",
-                code=ErrorCode.UNSUPPORTED_BY_BACKEND,
+                f"{location.describe(field)}: {backend.problem}", code=ErrorCode.UNSUPPORTED_BY_BACKEND
             )
-    for field in () if process.health_command else ("health_interval", "health_timeout"):
-        if field in process.model_fields_set:
+    for field, needed in _DEPENDENT_KEYS.items():
+        if field in process.model_fields_set and not getattr(process, needed.name):
             raise SettingsError(
-                f"{location.describe(field)}: has no effect without health-command",
+                f"{location.describe(field)}: has no effect without {needed.name.replace('_', '-')}",
                 code=ErrorCode.MISSING_OPTION,
             )
 

@@ -32,7 +32,6 @@ from loadbalancer.config.loader.option_origins import (
 from loadbalancer.config.loader.option_origins import SettingsError as SettingsError
 from loadbalancer.config.loader.upstream_checks import resolve_upstream_options
 from loadbalancer.config.middleware_options import MiddlewareOptions
-from loadbalancer.config.replica_options import CONTAINER_OPTIONS, SWARM_OPTIONS
 from loadbalancer.config.services import (
     DEFAULT_SERVICE,
     Configuration,
@@ -41,10 +40,14 @@ from loadbalancer.config.services import (
     find_route_conflict,
 )
 from loadbalancer.config.settings import (
+    BACKEND_OPTIONS,
+    DEPENDENT_OPTIONS,
     FLAG_OPTIONS,
     GLOBAL_OPTIONS,
     IN_IMAGE_VARIABLE,
-    SECRET_OPTIONS,
+    PATH_OPTIONS,
+    TABLE_OPTIONS,
+    UNQUOTED_OPTIONS,
     Settings,
     list_env_names,
     to_option_name,
@@ -52,11 +55,6 @@ from loadbalancer.config.settings import (
 from loadbalancer.config.text_file import MissingFileError, read_toml
 from loadbalancer.config.validators import INVALID_TEXT_MESSAGE, check_mounts, is_valid_text
 from loadbalancer.error_codes import ErrorCode
-
-IGNORED_CONTAINER_OPTIONS = ("image", "replica_port", "network")
-"""Container options that only cause a warning with the process backend, rather than an error. They are often
-set for all load balancers on a machine.
-"""
 
 _URL_CREDENTIALS = re.compile(r"(?<=://).*@|(?<=^['\"])[^/]*:(?!//).*@")
 """Matches the user name and password in the `repr` of a URL, so that error messages can hide them. It also
@@ -125,7 +123,9 @@ def load_global_options(
     copy of the file's top-level options, and is used in place of the file.
     """
     # The saved state has the skipped options, and a file that they name may be what is broken.
-    names = Settings.model_fields.keys() - {*MiddlewareOptions.model_fields, "process", "cron", "upstream_ca"}
+    files = {name for name, path in PATH_OPTIONS.items() if (path.kind, path.base) == ("file", "server")}
+    skipped = {*MiddlewareOptions.model_fields, *TABLE_OPTIONS, *(files - GLOBAL_OPTIONS)}
+    names = Settings.model_fields.keys() - skipped
     known = {name: value for name, value in top_level.items() if name in names}
     settings, _ = _build_settings(
         _collect_sources(options, environ, known, f"the last good copy of {config}"), environ, []
@@ -276,8 +276,10 @@ def _build_settings(
             f"{origin('ring')}: {error}{_format_container_hint(error)}", code=ErrorCode.INVALID_RING
         ) from None
     settings = resolve_upstream_options(settings, origin)
+    _check_dependent_options(settings, origin, notices)
     _check_combinations(settings, origin)
-    _check_service(settings, origin, notices)
+    _check_backend(settings, origin, notices)
+    _check_volumes(settings, origin)
     settings = process_tables.resolve_process_options(
         settings, names, origin, environ, notices, is_named=shared is not None
     )
@@ -295,19 +297,20 @@ def _build_settings(
 
 
 def _find_file_sources(settings: Settings) -> dict[str, FileSource]:
-    """Return a mapping from `basic_auth`, `env` and `ring` to the files from which each is read. Options that
-    use no file are omitted.
-    """
-    references = {
-        "basic_auth": ([settings.basic_auth_file] if settings.basic_auth_file else [], settings.basic_auth),
-        "env": ([*settings.env_file], settings.env),
-        "ring": ([] if isinstance(settings.ring, str) else [settings.ring.path], ()),
-    }
-    return {
-        name: FileSource(tuple(os.path.abspath(os.path.expanduser(path)) for path in paths), inline)
-        for name, (paths, inline) in references.items()
-        if paths
-    }
+    """Return the files from which options are read, by the name of the option that receives the contents."""
+    sources = {}
+    for name, trait in PATH_OPTIONS.items():
+        value = getattr(settings, name)
+        if not (trait.read_into and value):
+            continue
+        if name == "ring":  # The value is a preset's name, or the file that has already been read.
+            paths, inline = () if isinstance(value, str) else (value.path,), ()
+        else:
+            paths, inline = (value,) if isinstance(value, str) else value, getattr(settings, trait.read_into)
+        if paths:
+            absolute = tuple(os.path.abspath(os.path.expanduser(path)) for path in paths)
+            sources[trait.read_into] = FileSource(absolute, inline)
+    return sources
 
 
 def _is_valid_text(value: Any) -> bool:
@@ -336,45 +339,31 @@ def _format_container_hint(error: ValueError) -> str:
     return ""
 
 
-def _check_service(settings: Settings, origin: DescribeOrigin, notices: list[str]) -> None:
-    """Raise `SettingsError` for service options that the backend does not support, and for invalid or
-    conflicting mounts.
+def _check_dependent_options(settings: Settings, origin: DescribeOrigin, notices: list[str]) -> None:
+    """Reject, or add to `notices`, each option that is set without the option that it needs."""
+    for name, needed in DEPENDENT_OPTIONS.items():
+        if _is_set(settings, name) and not getattr(settings, needed.name):
+            message = f"{origin(name)}: has no effect without {to_option_name(needed.name)}"
+            if needed.is_error:
+                raise SettingsError(message, code=ErrorCode.MISSING_OPTION)
+            notices.append(message)
 
-    The `IGNORED_CONTAINER_OPTIONS` only add a warning to `notices`.
-    """
-    if settings.effective_backend() == "process":
-        for name in CONTAINER_OPTIONS:
-            if getattr(settings, name) == Settings.model_fields[name].default:
-                continue
-            if name not in IGNORED_CONTAINER_OPTIONS:
-                raise SettingsError(
-                    f"{origin(name)}: requires containers; use --backend docker",
-                    code=ErrorCode.UNSUPPORTED_BY_BACKEND,
-                )
-            notices.append(
-                f"{origin(name)}: has no effect, because replicas are processes; use --backend docker"
-            )
-    elif settings.folder:
-        raise SettingsError(
-            f"{origin('folder')}: applies only to processes; for containers, use deploy --build",
-            code=ErrorCode.UNSUPPORTED_BY_BACKEND,
-        )
-    elif settings.build_command:
-        raise SettingsError(
-            f"{origin('build_command')}: applies only to processes; for containers, use the Dockerfile",
-            code=ErrorCode.UNSUPPORTED_BY_BACKEND,
-        )
-    if settings.asset_path and not settings.static:
-        notices.append(
-            f"{origin('asset_path')}: has no effect without --static (docs/guides/static-files.md)"
-        )
-    if settings.effective_backend() != "swarm":
-        for name in SWARM_OPTIONS:
-            if getattr(settings, name):
-                raise SettingsError(
-                    f"{origin(name)}: requires a Docker Swarm; use --backend swarm",
-                    code=ErrorCode.UNSUPPORTED_BY_BACKEND,
-                )
+
+def _check_backend(settings: Settings, origin: DescribeOrigin, notices: list[str]) -> None:
+    """Reject, or add to `notices`, each option that the backend does not support."""
+    for name, needed in BACKEND_OPTIONS.items():
+        if _is_set(settings, name) and settings.effective_backend() not in needed.backends:
+            message = f"{origin(name)}: {needed.problem}"
+            if needed.is_error:
+                raise SettingsError(message, code=ErrorCode.UNSUPPORTED_BY_BACKEND)
+            notices.append(message)
+
+
+def _is_set(settings: Settings, name: str) -> bool:
+    return bool(getattr(settings, name) != Settings.model_fields[name].default)
+
+
+def _check_volumes(settings: Settings, origin: DescribeOrigin) -> None:
     try:
         check_mounts(settings.volume, settings.tmpfs)
     except ValueError as error:
@@ -430,13 +419,6 @@ def _check_combinations(settings: Settings, origin: DescribeOrigin) -> None:
             f"{origin('heartbeat_grpc')}: has no effect without --upstream-protocol h2c",
             code=ErrorCode.MISSING_OPTION,
         )
-    if settings.spa and not settings.static:
-        raise SettingsError(f"{origin('spa')}: has no effect without --static", code=ErrorCode.MISSING_OPTION)
-    if settings.proxy_protocol and not settings.trusted_proxies:
-        raise SettingsError(
-            f"{origin('proxy_protocol')}: has no effect without --trusted-proxies",
-            code=ErrorCode.MISSING_OPTION,
-        )
     if settings.standby and settings.effective_backend() == "process":
         raise SettingsError(
             f"{origin('standby')}: requires containers, because replica processes exit with their load "
@@ -452,19 +434,6 @@ def _check_combinations(settings: Settings, origin: DescribeOrigin) -> None:
 
 
 def _check_https(settings: Settings, origin: DescribeOrigin) -> None:
-    for name, required in (
-        ("tls_cert", "tls_key"),
-        ("tls_key", "tls_cert"),
-        ("acme_profile", "acme_email"),
-        ("acme_root", "acme_email"),
-        ("http3_port", "http3"),
-        ("http3_no_early_data", "http3"),
-    ):
-        if getattr(settings, name) and not getattr(settings, required):
-            raise SettingsError(
-                f"{origin(name)}: has no effect without {to_option_name(required)}",
-                code=ErrorCode.MISSING_OPTION,
-            )
     for name in ("acme_host", "acme_folder"):
         if getattr(settings, name) and not (settings.acme_email or settings.tls_local):
             raise SettingsError(
@@ -532,7 +501,7 @@ def _format_first_error(error: ValidationError, origin: DescribeOrigin) -> str:
     reason = _TYPE_ERROR_MESSAGES.get(detail["type"]) or re.sub(
         "^(Value error,|Input|String) ", "", detail["msg"]
     )
-    # An invalid URL or command line may hold a password anywhere.
-    is_secret = name in SECRET_OPTIONS or name in ("upstream", "before") or name.endswith("command")
-    shown = "the given value" if is_secret else _URL_CREDENTIALS.sub("…@", repr(detail["input"]))
+    shown = (
+        "the given value" if name in UNQUOTED_OPTIONS else _URL_CREDENTIALS.sub("…@", repr(detail["input"]))
+    )
     return f"{origin(name)}: {shown} {reason}"

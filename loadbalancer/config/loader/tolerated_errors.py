@@ -6,13 +6,13 @@ rejects them. Any new validation of input that a release has accepted belongs he
 
 from collections.abc import Iterator, Sequence
 
+from loadbalancer.config.access_controls import ACCESS_CONTROLS
 from loadbalancer.config.admin_paths import is_admin_target
 from loadbalancer.config.loader.option_origins import DescribeOrigin, OptionSource
 from loadbalancer.config.services import DEFAULT_SERVICE, MAX_SERVICES, ConfigWarning, ServiceSettings
-from loadbalancer.config.settings import to_env_name
+from loadbalancer.config.settings import DEPENDENT_OPTIONS, to_env_name
 from loadbalancer.error_codes import ErrorCode
 
-_ACCESS_CONTROLS = ("allow", "basic_auth", "basic_auth_file", "forward_auth", "private")
 _PROGRAM_OPTIONS = ("command", "image", "folder", "upstream")
 
 
@@ -59,7 +59,11 @@ def check_service(
     origins = {name: describe(name) for describe, values in reversed(sources) for name in values}
     origin: DescribeOrigin = origins.__getitem__
     settings = service.settings
-    controls = [name for name in _ACCESS_CONTROLS if name in origins]
+    controls = [
+        name
+        for name, rule in ACCESS_CONTROLS.items()
+        if name in origins and rule.protects_content and name not in DEPENDENT_OPTIONS
+    ]
     # With --admin-listen, /add, /rm and /rep are off this port, and `private` may mean paths below them.
     is_lb_only = settings.admin_paths == "lb" or bool(settings.admin_listen)
     for path in settings.private:

@@ -4,21 +4,10 @@ import re
 import ssl
 
 from loadbalancer.config.loader.option_origins import DescribeOrigin, SettingsError
-from loadbalancer.config.replica_options import ReplicaOptions
-from loadbalancer.config.settings import Settings
+from loadbalancer.config.settings import OWN_REPLICA_OPTIONS, Settings
 from loadbalancer.config.text_file import read_text
 from loadbalancer.config.upstream_options import make_origin
 from loadbalancer.error_codes import ErrorCode
-
-OWN_REPLICA_OPTIONS = frozenset(
-    {
-        *ReplicaOptions.model_fields,
-        *("replicas", "min_replicas", "target_concurrency", "members_path", "update_order"),
-        *("before", "build_command", "release_command", "process", "procfile", "web", "cron"),
-        *("static", "spa", "asset_path"),
-    }
-)
-"""The options that need replicas, an image or a folder of our own."""
 
 MAX_CA_BYTES = 32 * 1024
 """The certificates are saved with each version, and a Swarm limits the size of the saved state."""
@@ -30,13 +19,9 @@ def resolve_upstream_options(settings: Settings, origin: DescribeOrigin) -> Sett
     """Return the settings with the certificates of `--upstream-ca` in place of the file's name.
 
     Raises:
-        SettingsError: An option conflicts with `--upstream` or lacks it, or the file is not usable.
+        SettingsError: An option conflicts with `--upstream`, or the file is not usable.
     """
     if not settings.upstream:
-        if name := next((name for name in ("upstream_host", "upstream_ca") if getattr(settings, name)), None):
-            raise SettingsError(
-                f"{origin(name)}: has no effect without --upstream", code=ErrorCode.MISSING_OPTION
-            )
         return settings
     for name in settings.model_dump(include={*OWN_REPLICA_OPTIONS}, exclude_defaults=True):
         raise SettingsError(

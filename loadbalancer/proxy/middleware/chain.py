@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Iterator
 
+from loadbalancer.config.access_controls import restricts_clients
 from loadbalancer.config.middleware_options import parse_rate
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.local_response import LocalResponse
@@ -105,7 +106,7 @@ def _build_response_middleware(service: ServiceSettings) -> Iterator[ResponseMid
     """Yield the response middleware. Compression is last because it depends on the final headers."""
     if service.settings.answer_header:
         yield ResponseHeaderEditor(service.settings.answer_header)
-    if service.settings.forward_auth or service.settings.basic_auth or service.settings.allow:
+    if restricts_clients(vars(service.settings)):
         yield PrivateCacheControl()
     if service.settings.compress:
         yield ResponseCompression()

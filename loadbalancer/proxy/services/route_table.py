@@ -12,8 +12,8 @@ from itertools import zip_longest
 from typing import Final, Self
 from urllib.parse import unquote_to_bytes
 
+from loadbalancer.config.access_controls import ACCESS_CONTROLS, list_requirements
 from loadbalancer.config.admin_paths import is_admin_target
-from loadbalancer.config.middleware_options import ACCESS_CONTROL_OPTIONS
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
 from loadbalancer.config.settings import Settings
 from loadbalancer.errors import LoadBalancerError, NoReplicaError
@@ -47,17 +47,6 @@ from loadbalancer.routing.keys import KeyFinder, KeyRule, key_finder
 _MAX_ROUTED_TARGET_BYTES: Final = 1024
 """For a request that was rejected during parsing, only this many bytes of the target are used to find its
 service. The target may be arbitrarily long.
-"""
-
-_ACCESS_OPTIONS: Final = (
-    *ACCESS_CONTROL_OPTIONS,
-    "skip_auth_preflight",
-    "rate_limit",
-    "private",
-    "members_path",
-)
-"""The access control options. A client must not be able to bypass them by crafting a path that is routed to a
-different service.
 """
 
 
@@ -163,12 +152,8 @@ class ProxiedService:
             accounting,
             strip_prefix,
             middleware or build_middleware_chain(ServiceSettings(name, settings)),
-            tuple([getattr(settings, option) for option in _ACCESS_OPTIONS]),
-            (
-                *[getattr(settings, option) for option in ACCESS_CONTROL_OPTIONS],
-                settings.rate_limit,
-                bool(settings.basic_auth or settings.forward_auth) and not settings.skip_auth_preflight,
-            ),
+            tuple([getattr(settings, option) for option in ACCESS_CONTROLS]),
+            list_requirements(vars(settings)),
             static or SiteLoader(),
         )
 

@@ -6,9 +6,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from loadbalancer.config.htpasswd import LOCKED_ENTRY, check_htpasswd_line, verify_password
-from loadbalancer.control.interim_access_controls import ACCESS_OPTIONS
 from loadbalancer.fleet.member_list_announcer import MemberListClient
-from loadbalancer.proxy.services import route_table
 from tests.integration.middleware_rig import ANN_ENTRY
 from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
 from tests.unit.control.test_access_changes import BOB, EVE, get_active_settings, reload
@@ -112,12 +110,6 @@ async def test_old_members_path_stays_private_until_deployed(
     await world.apply(service_table("shop", image="shop:2", **options))
     await world.settle()
     assert (is_private(world, b"/cluster/state"), is_private(world, b"/peers/list")) == (False, bool(options))
-
-
-def test_access_options_match_those_of_the_route_table() -> None:
-    """The docstring of `ACCESS_OPTIONS` gives the reason for each difference."""
-    differences = {*ACCESS_OPTIONS} ^ {*route_table._ACCESS_OPTIONS}
-    assert differences == {"rate_limit", "basic_auth_file", "forward_auth_ignores_path"}
 
 
 @pytest.mark.parametrize("image", ["nosuch", "bad"])

@@ -12,9 +12,9 @@ from unittest import mock
 
 import pytest
 
+from loadbalancer.config.access_controls import replace_access
 from loadbalancer.config.upstream_options import UPSTREAM_FIELDS
 from loadbalancer.control.desired_state import SERVICE_FIELDS
-from loadbalancer.control.interim_access_controls import ACCESS_OPTIONS
 from loadbalancer.fleet.member_list_announcer import MemberListClient
 from loadbalancer.routing.keys import KeyRule
 from tests.integration.middleware_rig import ANN_ENTRY
@@ -214,7 +214,7 @@ async def test_rejected_options_change_nothing(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"))
     before = await get_components(world)
     # Access controls are left out, because they take effect even when the rest of a change fails.
-    options = {name: value for name, (value, _) in OPTIONS.items() if name not in ACCESS_OPTIONS}
+    options = replace_access({name: value for name, (value, _) in OPTIONS.items()}, {})
     assert (await world.apply(service_table("shop", **{**options, "image": "nosuch"})))["failures"]
     after = await get_components(world)
     for part in ("fleet", "check", "ring", "service"):

@@ -1,0 +1,144 @@
+"""The traits with which an option's declaration says how the rest of the program must treat it.
+
+A trait is an entry of the field's `Annotated` type, as in `Annotated[bool, Versioned(), NEEDS_CONTAINERS]`. A
+type such as `CommandLine` passes its traits on to every option that has this type. Code that treats several
+options alike asks `collect_traits` for them, and keeps no list of its own. `access_rules` has the traits of
+access controls.
+
+One trait follows from where an option is declared: a change to a field of `GlobalOptions` needs a restart.
+"""
+
+from collections.abc import Callable, Iterator
+from dataclasses import KW_ONLY, dataclass
+from typing import Any, Literal, TypeVar, get_args
+
+from pydantic import BaseModel, SecretStr
+from pydantic.fields import FieldInfo
+
+Trait = TypeVar("Trait")
+
+
+@dataclass(frozen=True)
+class Versioned:
+    """The option is part of a version, so a rollback restores its value.
+
+    Args:
+        field: The `ServiceSpec` field that stores the value, if its name is not the option's.
+        convert: Turns the option's value into that of the field, if the two differ.
+        has_pairs: Whether the field holds name-value pairs. A change then replaces only the pairs that it
+            names, and keeps those that `deploy` has set.
+        needs_deployment: Whether a changed value is reason enough for a new version.
+    """
+
+    field: str = ""
+    convert: Callable[[Any], Any] | None = None
+    _: KW_ONLY
+    has_pairs: bool = False
+    needs_deployment: bool = True
+
+
+@dataclass(frozen=True)
+class NeedsBackend:
+    """The option works only with some backends.
+
+    Args:
+        backends: The names of those backends.
+        problem: What the user is told with any other backend.
+        is_error: Whether another backend rejects the option. If not, it only warns.
+    """
+
+    backends: tuple[str, ...]
+    problem: str
+    is_error: bool = True
+
+
+NEEDS_CONTAINERS = NeedsBackend(("docker", "swarm"), "requires containers; use --backend docker")
+NEEDS_SWARM = NeedsBackend(("swarm",), "requires a Docker Swarm; use --backend swarm")
+
+IGNORED_WITHOUT_CONTAINERS = NeedsBackend(
+    ("docker", "swarm"), "has no effect, because replicas are processes; use --backend docker", is_error=False
+)
+"""For a container option that is often set for all load balancers on a machine."""
+
+
+@dataclass(frozen=True)
+class NeedsReplicas:
+    """The option needs replicas or files of our own, so it conflicts with `--upstream`. The fields of
+    `ReplicaOptions`, `VersionOptions` and `StaticOptions` need not say so.
+    """
+
+
+@dataclass(frozen=True)
+class NeedsOption:
+    """The option has no effect unless the option `name` is set too.
+
+    Args:
+        is_error: Whether the option is rejected without the other one. If not, there is only a warning.
+    """
+
+    name: str
+    is_error: bool = True
+
+
+@dataclass(frozen=True)
+class SecretMarker:
+    """The value is secret. It appears in no message and no unit file. `SecretStr` needs no marker."""
+
+
+@dataclass(frozen=True)
+class MayHoldSecret:
+    """A password may be anywhere in the value, as in a URL or a command, so no error quotes it."""
+
+
+@dataclass(frozen=True)
+class HoldsCommand:
+    """The value is a command line, which is split into words and run without a shell."""
+
+
+@dataclass(frozen=True)
+class HoldsPath:
+    """The value is a path, or contains one.
+
+    Args:
+        kind: What the path names.
+        base: Where the path is looked up: on the load balancer's machine, relative to its working directory;
+            among the files of a version; or on the machine that runs the containers.
+        read_into: The option that receives the file's contents when the configuration is loaded, if the
+            desired state remembers the file for it (see `FileSource`).
+    """
+
+    kind: Literal["file", "directory"]
+    _: KW_ONLY
+    base: Literal["server", "version", "docker-host"] = "server"
+    read_into: str = ""
+
+
+@dataclass(frozen=True)
+class FileOnly:
+    """Only the configuration file can set the option. It has no flag and no variable."""
+
+
+def find_trait(field: FieldInfo, kind: type[Trait]) -> Trait | None:
+    """Return an option's trait of the class `kind`, or None if it has none."""
+    entries = (*field.metadata, *_walk_annotation(field.annotation))
+    return next((entry for entry in entries if isinstance(entry, kind)), None)
+
+
+def collect_traits(model: type[BaseModel], kind: type[Trait]) -> dict[str, Trait]:
+    """Return the traits of the class `kind` by field name, for the options of `model` that have one."""
+    found = {name: find_trait(field, kind) for name, field in model.model_fields.items()}
+    return {name: trait for name, trait in found.items() if trait is not None}
+
+
+def contains_secret(annotation: Any) -> bool:
+    """Return whether a type annotation uses `SecretStr` or `SecretMarker` at any depth."""
+    return any(
+        entry is SecretStr or isinstance(entry, SecretMarker) for entry in _walk_annotation(annotation)
+    )
+
+
+def _walk_annotation(annotation: Any) -> Iterator[Any]:
+    """Yield a type and all its parts. pydantic lifts only the outermost `Annotated` into `metadata`."""
+    yield annotation
+    for argument in get_args(annotation):
+        yield from _walk_annotation(argument)
