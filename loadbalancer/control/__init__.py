@@ -3,7 +3,6 @@
 The modules, in reading order:
 
 - `desired_state`: the immutable desired state of all services, and its updates. No I/O.
-- `interim_access_controls`: decides which access controls are active during a change. No I/O.
 - `htpasswd_reload`: reloads the htpasswd files of applied services.
 - `route_cutover`: decides which service owns each route during a change. No I/O.
 - `control_plane`: applies configurations and serves the admin API for one leadership term.

@@ -9,6 +9,7 @@ from typing import Any, Self
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
+from loadbalancer.config.access_controls import replace_access, select_access
 from loadbalancer.config.global_options import GlobalOptions
 from loadbalancer.config.service_options import ServiceOptions
 from loadbalancer.config.services import (
@@ -19,7 +20,6 @@ from loadbalancer.config.services import (
     find_route_conflict,
 )
 from loadbalancer.config.settings import GLOBAL_OPTIONS, Settings, to_option_name
-from loadbalancer.control.interim_access_controls import replace_access, select_access
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError, ConflictError
 from loadbalancer.fleet.state.store import StoredState

@@ -17,9 +17,9 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Any
 
+from loadbalancer.config.access_controls import is_stricter, merge_access
 from loadbalancer.config.services import RouteKey, expand_routes
 from loadbalancer.control.desired_state import DesiredServices, ServiceEntry, index_by_name
-from loadbalancer.control.interim_access_controls import is_stricter, merge_access
 
 
 @dataclass(frozen=True, slots=True)

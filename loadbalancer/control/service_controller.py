@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 
 import structlog
 
+from loadbalancer.config.access_controls import is_stricter, replace_access, select_access
 from loadbalancer.config.global_options import GlobalOptions
 from loadbalancer.config.option_types import parse_weights
 from loadbalancer.config.service_options import ServiceOptions
@@ -17,7 +18,6 @@ from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
 from loadbalancer.config.settings import Settings
 from loadbalancer.control.desired_state import ServiceEntry
 from loadbalancer.control.failure_causes import ConfigFailureCause, log_config_failure
-from loadbalancer.control.interim_access_controls import is_stricter, replace_access, select_access
 from loadbalancer.control.process_context import BalancerProcessContext
 from loadbalancer.control.route_cutover import ServiceProgress
 from loadbalancer.error_codes import ErrorCode

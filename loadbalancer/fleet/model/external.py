@@ -4,8 +4,8 @@ Such a version has one replica for each URL, and an instance is one address of t
 rollouts and routing therefore work as for any other version.
 """
 
-from loadbalancer.config.service_spec import HEARTBEAT_FIELDS, ServiceSpec, ServiceVersion
-from loadbalancer.config.upstream_options import UPSTREAM_FIELDS
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.config.settings import OWN_REPLICA_OPTIONS, VERSION_OPTIONS
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
 
@@ -14,7 +14,7 @@ def drop_own_replicas(version: ServiceVersion) -> ServiceVersion:
     """Return a version with external servers without what it has inherited from an earlier version's own
     replicas, such as deployed files, variables or the workers of a Procfile.
     """
-    names = (*UPSTREAM_FIELDS, *HEARTBEAT_FIELDS, "upstream_protocol")
+    names = [trait.field for name, trait in VERSION_OPTIONS.items() if name not in OWN_REPLICA_OPTIONS]
     spec = ServiceSpec(**{name: getattr(version.spec, name) for name in names})
     return version.model_copy(update={"spec": spec, "image_id": None})
 

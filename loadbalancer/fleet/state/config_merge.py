@@ -11,48 +11,16 @@ from typing import Any
 
 from loadbalancer.config.procfile import strip_procfile
 from loadbalancer.config.service_spec import ProcessSpec, ServiceSpec, ServiceVersion
+from loadbalancer.config.settings import FILE_ONLY_OPTIONS, VERSION_OPTIONS, to_option_name
 
 OPTION_BY_FIELD = {
-    "image": "--image",
-    "command": "--command",
-    "folder": "--folder",
-    "port": "--replica-port",
-    "env": "--env",
-    "volumes": "--volume",
-    "tmpfs": "--tmpfs",
-    "read_only": "--read-only",
-    "memory": "--memory",
-    "cpus": "--cpus",
-    "pids_limit": "--pids-limit",
-    "user": "--user",
-    "labels": "--label",
-    "log_options": "--log-opt",
-    "networks": "--network",
-    "placement": "--placement",
-    "secrets": "--swarm-secret",
-    "configs": "--swarm-config",
-    "heartbeat_path": "--heartbeat-path",
-    "heartbeat_host": "--heartbeat-host",
-    "heartbeat_status": "--heartbeat-status",
-    "heartbeat_grpc": "--heartbeat-grpc",
-    "upstream_protocol": "--upstream-protocol",
-    "upstream": "--upstream",
-    "upstream_host": "--upstream-host",
-    "upstream_ca": "--upstream-ca",
-    "update_order": "--update-order",
-    "static": "--static",
-    "spa": "--spa",
-    "asset_paths": "--asset-path",
-    "has_web": "web",
-    "processes": "process",
-    "procfile": "--procfile",
-    "cron": "cron",
+    trait.field: name if name in FILE_ONLY_OPTIONS else to_option_name(name)
+    for name, trait in VERSION_OPTIONS.items()
+    if trait.needs_deployment
 }
-"""Maps `ServiceSpec` fields to command-line options. `--pull` and `--start-timeout` are omitted because they
-do not affect a running replica. The field `files` is omitted because it has no option.
-"""
+"""Maps each `ServiceSpec` field whose change needs a deployment to its flag, or to its key if it has none."""
 
-KEY_VALUE_FIELDS = ("env", "labels", "log_options")
+KEY_VALUE_FIELDS = tuple(trait.field for trait in VERSION_OPTIONS.values() if trait.has_pairs)
 """Fields that hold name-value pairs, which are merged pair by pair."""
 
 _COLLECTION_FIELDS = (*KEY_VALUE_FIELDS, "processes", "cron")
@@ -214,7 +182,10 @@ def merge_spec(previous: ServiceSpec, current: ServiceSpec, running: ServiceSpec
     }
     if "folder" in changes:
         changes["files"] = ""
-    return running.model_copy(update={**changes, "pull": current.pull})
+    for trait in VERSION_OPTIONS.values():
+        if not trait.needs_deployment:
+            changes[trait.field] = getattr(current, trait.field)
+    return running.model_copy(update=changes)
 
 
 def _merge_field(previous: ServiceSpec, current: ServiceSpec, running: ServiceSpec, field: str) -> Any:

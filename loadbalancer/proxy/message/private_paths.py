@@ -8,6 +8,7 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import Self
 
+from loadbalancer.config.access_rules import get_members_prefix
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import LoadBalancerError
 from loadbalancer.proxy.message.path_normalization import is_plain_path, normalize_path, split_path
@@ -75,10 +76,3 @@ class PrivatePaths:
         if not self.covers(target):
             return None
         return PrivatePathError(f"'{target.partition(b'?')[0].decode('latin-1')}' does not exist")
-
-
-def get_members_prefix(members_path: str) -> str:
-    """Return the path prefix that `--members-path` makes private: the parent path, or the path itself if it
-    has only one segment.
-    """
-    return members_path.rpartition("/")[0] or members_path
