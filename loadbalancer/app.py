@@ -7,7 +7,7 @@ Importing this module takes most of the startup time, so the caller opens the li
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager
 from importlib.util import find_spec
 from pathlib import Path
@@ -309,9 +309,8 @@ async def _build_frontend(
 _SHARED_BACKENDS = ("docker", "swarm")
 """Backends whose replicas can be shared by several load balancers, one of which is the leader."""
 
-_AdminHooks = tuple[ASGIFramework, Callable[[], None]]
-"""The admin API's ASGI application, and the callback to run when the load balancer stops accepting requests.
-"""
+_AdminHooks = tuple[ASGIFramework, Callable[[], Awaitable[None]]]
+"""The admin API's ASGI application, and the first step of a shutdown (`Frontend.on_stopping`)."""
 
 
 @asynccontextmanager
@@ -344,9 +343,14 @@ async def _run_standalone(node: BalancerProcessContext) -> AsyncIterator[_AdminH
     with claim_state(get_state_folder(), own.fleet, own.host, own.port, node.configuration.file) as location:
         await host.open()
         control_plane = ControlPlane(node, make_backend, standby_demand=lambda _: RequestDemand())
+
+        async def begin_shutdown() -> None:
+            control_plane.prepare_stop()
+            await control_plane.stop_background()
+
         try:
             await control_plane.start()
-            yield control_plane.admin, control_plane.prepare_stop
+            yield control_plane.admin, begin_shutdown
         finally:
             try:
                 await control_plane.close()
@@ -395,7 +399,7 @@ async def _run_with_failover(node: BalancerProcessContext) -> AsyncIterator[_Adm
         try:
             await failover.open(allow_standby=settings.standby)
             node.has_started = True
-            yield failover, failover.prepare_stop
+            yield failover, lambda: failover.begin_shutdown(leader_server)
         finally:
             try:
                 await failover.close(leader_server)

@@ -8,9 +8,9 @@ client port does not forward admin requests; a separate proxy server in this pro
 import asyncio
 import socket
 import tempfile
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import structlog
@@ -51,7 +51,7 @@ class Frontend:
         registry: The services to route to.
         recorder: Writes the access log and traces, or None if both are disabled.
         admin: The admin API's ASGI application.
-        on_stopping: Called when the load balancer stops accepting requests.
+        on_stopping: Stops the workers and jobs at shutdown. The ports serve until it returns.
         certificate: Selects the TLS certificate, or None for plain HTTP.
     """
 
@@ -59,8 +59,10 @@ class Frontend:
     registry: ServiceRegistry
     recorder: RequestRecorder | None
     admin: ASGIFramework
-    on_stopping: Callable[[], None]
+    on_stopping: Callable[[], Awaitable[None]]
     certificate: CertificateSelector | None = None
+    _closing: asyncio.Event = field(default_factory=asyncio.Event, init=False)
+    """Set when the ports stop accepting connections."""
 
     async def serve(
         self,
@@ -103,7 +105,7 @@ class Frontend:
 
             async def drain() -> None:
                 # Close together with the client port, so that health checks stop reporting success.
-                await shutdown.requested.wait()
+                await self._closing.wait()
                 await shutdown.run_unless_forced(server.drain(self.settings.drain_timeout))
 
             await server.listen(listener)
@@ -121,8 +123,7 @@ class Frontend:
             connection = HypercornConnection if self.settings.lane == "asgi" else Http1DownstreamConnection
             await server.listen(listener, self.certificate.context if self.certificate else None, connection)
             with self._serve_http3(server, udp):
-                await shutdown.requested.wait()
-                self._notify_stopping()
+                await self._wait_until_closing(shutdown)
                 await shutdown.run_unless_forced(server.drain(self.settings.drain_timeout))
 
     @contextmanager
@@ -160,10 +161,9 @@ class Frontend:
             )
             announcing.start()
             try:
-                await shutdown.requested.wait()
+                await self._wait_until_closing(shutdown)
             finally:
                 await announcing.stop()
-            self._notify_stopping()
             for listener in listeners:
                 listener.close()  # The workers close their own copies when they drain.
             await shutdown.run_unless_forced(supervisor.drain(self.settings.drain_timeout))
@@ -195,9 +195,11 @@ class Frontend:
         """Create the object that records metrics and log entries for requests that match no service."""
         return RequestAccounting(self.registry.metrics, self.recorder)
 
-    def _notify_stopping(self) -> None:
+    async def _wait_until_closing(self, shutdown: ShutdownController) -> None:
+        await shutdown.requested.wait()
         log.info("stopping", code=LogCode.STOPPING)
-        self.on_stopping()
+        await self.on_stopping()
+        self._closing.set()
 
     async def _stop_server(self, server: SupervisedTask, shutdown: ShutdownController) -> None:
         """Give an internal server the drain timeout plus `FORCE_CLOSE_SECONDS` to finish its requests, and

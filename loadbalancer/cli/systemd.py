@@ -112,13 +112,6 @@ class SystemdUnit:
         """Return the text of the unit file."""
         settings = self.configuration.settings
         engine = "" if settings.effective_backend() == "process" else " docker.service"
-        services = [service.settings for service in self.configuration.services]
-        # Client connections drain first, and then the replicas.
-        max_stop_seconds = max(
-            *(2 * service.drain_timeout + service.stop_timeout for service in services),
-            *(process.stop_timeout or 0 for service in services for process in service.process.values()),
-            0,
-        )
         program = f"{_quote(self.python)} -P -m loadbalancer serve"
         return _UNIT_TEMPLATE.format(
             port=settings.port,
@@ -127,7 +120,7 @@ class SystemdUnit:
             folder=self.folder.replace("%", "%%"),
             environment="\n".join(self._render_environment()),
             command=" \\\n    ".join((program, *self._render_arguments())),
-            stop_timeout=math.ceil(max_stop_seconds) + STOP_MARGIN_SECONDS,
+            stop_timeout=math.ceil(compute_stop_seconds(self.configuration)) + STOP_MARGIN_SECONDS,
         )
 
     def _render_environment(self) -> Iterator[str]:
@@ -147,6 +140,16 @@ class SystemdUnit:
             elif provided is not None and name not in SECRET_OPTIONS - {"env"}:
                 for value in provided if isinstance(provided, tuple) else (provided,):
                     yield f"{to_option_name(name)} {_quote(str(value)).replace('$', '$$')}"
+
+
+def compute_stop_seconds(configuration: Configuration) -> float:
+    """Return how long a graceful shutdown can take, which is the sum of its consecutive steps."""
+    services = [service.settings for service in configuration.services]
+    jobs = [service.stop_timeout for service in services]
+    workers = [process.stop_timeout or 0 for service in services for process in service.process.values()]
+    clients = configuration.settings.drain_timeout
+    web_replicas = max(service.drain_timeout + service.stop_timeout for service in services)
+    return max(jobs + workers) + clients + web_replicas
 
 
 def _is_secret(variable: str) -> bool:

@@ -79,6 +79,9 @@ class LeaderTerm(Protocol):
         shutdown.
         """
 
+    async def stop_background(self) -> None:
+        """Stop the workers and jobs, while the web replicas keep serving."""
+
 
 class FailoverManager:
     """Switches this load balancer between the leader and standby roles. It is also the ASGI application for
@@ -199,11 +202,15 @@ class FailoverManager:
         for task in self._tasks:
             task.start()
 
-    def prepare_stop(self) -> None:
-        """Prepare for shutdown. From now on, this load balancer does not try to become the leader."""
+    async def begin_shutdown(self, leader_server: LeaderServer) -> None:
+        """Stop the workers and jobs, unless a standby is going to take them over. From now on, this load
+        balancer does not try to become the leader.
+        """
         self._election.is_candidate = False
-        if self._term is not None:
-            self._term.prepare_stop()
+        if (term := self._term) is not None:
+            term.prepare_stop()
+            if self.admin is not None and not leader_server.has_candidate:
+                await term.stop_background()
 
     async def close(self, leader_server: LeaderServer) -> None:
         """Shut down and release the leader lock. If this load balancer holds the lock and no standby takes
