@@ -340,6 +340,11 @@ class ControlPlane:
         for controller in self._manager.controllers.values():
             controller.prepare_stop()
 
+    async def stop_background(self) -> None:
+        """Stop the workers and jobs while the sites still serve, unless they are to be kept."""
+        if self._node.settings.on_exit != "keep":
+            await self._manager.stop_background()
+
     async def close(self, *, lost_leadership: bool = False) -> None:
         """Stop the services, the traffic samplers and the webhook sender.
 

@@ -178,6 +178,14 @@ class ServiceManager:
             await self.store.update(lambda state: state.without_services({name: False}))
         log.info("service forgotten", code=LogCode.SERVICE_PURGED, service=name)
 
+    async def stop_background(self) -> None:
+        """Stop the reconciliation loop, and the workers and jobs of all services."""
+        await self._loop_task.stop()
+        await self._jobs.join()
+        await self._run_for_each(
+            [*self.controllers], lambda name: self.controllers[name].fleet.stop_background()
+        )
+
     async def close(self, *, keep: bool, lost_leadership: bool) -> None:
         """Stop the reconciliation loop and close all service controllers. See `Fleet.close` for the
         arguments.

@@ -564,6 +564,14 @@ class ReplicaManager:
             self._replica_set.drain(replica, keep=keep and replica.is_member)
         self._replica_set.publish()
 
+    async def stop_workers(self) -> None:
+        """Stop all workers at shutdown, and wait until each is gone or has failed to stop."""
+        async with self._replica_set.lock.write():
+            workers = [*self._replica_set.workers]
+            for worker in workers:
+                self._replica_set.drain(worker)
+        await self._wait_until_removed(workers)
+
     async def close(self, *, lost_leadership: bool) -> list[str]:
         """Wait until all add, remove and restart operations have finished and, unless leadership was lost,
         all replicas are removed. Return an error message for each replica that cannot be stopped.
