@@ -1,4 +1,4 @@
-"""Networking helpers: listening sockets, hostnames and file descriptor limits.
+"""Networking helpers: listening sockets, TLS, hostnames and file descriptor limits.
 
 The modules, in reading order:
 
@@ -6,7 +6,8 @@ The modules, in reading order:
 - `udp`: the UDP socket for HTTP/3.
 - `hostnames`: hostname normalization and certificate name matching.
 - `client_identity`: groups the IP addresses that count as one client.
-- `upstream_tls`: TLS settings for connections to external servers.
+- `tls_transport`: TLS on top of a TCP transport, for clients and upstreams.
+- `upstream_tls`: opens connections to upstreams, and verifies their certificates.
 - `sockets`: sets TCP options that some builds of Python do not define.
 - `fd_limit`: the file descriptor limit and budget.
 """

@@ -1,30 +1,42 @@
-"""TLS settings for connections to external servers. The certificate and its name are always verified."""
+"""Opens connections to upstreams, with or without TLS. A certificate and its name are always verified."""
 
-import errno
+import asyncio
 import ssl
-from collections.abc import Iterator
-from contextlib import contextmanager
 from functools import lru_cache
 from typing import Any
 
+from loadbalancer.net.tls_transport import TlsTransport
 from loadbalancer.routing.origin import Origin
 
+SHUTDOWN_TIMEOUT_SECONDS = 30.0
+"""How long a server has to read the remaining data and to confirm that a TLS connection is closed."""
 
-@contextmanager
-def connecting_to(origin: Origin | None, *, http2: bool = False) -> Iterator[dict[str, Any]]:
-    """Yield the keyword arguments for the `create_connection` call in the block. There are none for a server
-    without TLS.
+
+async def connect(protocol: Any, host: str, port: int, origin: Origin | None, *, http2: bool = False) -> Any:
+    """Connect an asyncio protocol to a server, and return its transport. The caller sets the timeout.
+
+    Args:
+        origin: The TLS settings of an external server, or None for a replica of our own.
+        http2: Whether TLS negotiates HTTP/2 instead of HTTP/1.1.
+
+    Raises:
+        OSError: The connection failed. A failed handshake raises the subclass `ssl.SSLError`.
     """
+    loop = asyncio.get_running_loop()
     if origin is None or not origin.tls_name:
-        yield {}
-        return
+        transport, _ = await loop.create_connection(lambda: protocol, host, port)
+        return transport
+    context = _get_context(origin.ca, http2)
+    tls: Any = TlsTransport(context, protocol, SHUTDOWN_TIMEOUT_SECONDS, origin.tls_name)
+    await loop.create_connection(lambda: tls, host, port)
     try:
-        yield {"ssl": _get_context(origin.ca, http2), "server_hostname": origin.tls_name}
-    except RuntimeError as error:
-        # uvloop raises this if the connection is established and closed again before the call resumes.
-        raise ConnectionResetError(
-            errno.ECONNRESET, "it closed the connection after the handshake"
-        ) from error
+        error = await tls.handshake_ended
+    except asyncio.CancelledError:
+        tls.abort()
+        raise
+    if error is not None:
+        raise error
+    return tls
 
 
 def describe_tls_error(error: ssl.SSLError) -> str:
@@ -41,5 +53,7 @@ def describe_tls_error(error: ssl.SSLError) -> str:
 def _get_context(ca: str, http2: bool) -> ssl.SSLContext:
     context = ssl.create_default_context(cadata=ca or None)
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # `ca` may be an intermediate or the server's own.
+    # Python 3.13 sets this flag. It rejects a CA from a plain `openssl req -x509`, which curl accepts.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     context.set_alpn_protocols(["h2" if http2 else "http/1.1"])
     return context

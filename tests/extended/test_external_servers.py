@@ -3,6 +3,7 @@
 import asyncio
 import json
 import ssl
+import subprocess
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -37,10 +38,13 @@ async def respond(request: web.Request) -> web.StreamResponse:
 
 
 @asynccontextmanager
-async def run_server(*, tls: bool, names: list[str | None] | None = None) -> AsyncIterator[int]:
+async def run_server(
+    *, tls: bool, names: list[str | None] | None = None, context: ssl.SSLContext | None = None
+) -> AsyncIterator[int]:
     """Run a server and yield its port. `names` receives the server name of each TLS handshake."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    CERTIFICATE.configure_cert(context)
+    if context is None:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        CERTIFICATE.configure_cert(context)
     context.sni_callback = lambda _socket, name, _context: None if names is None else names.append(name)
     app = web.Application()
     app.router.add_route("*", "/{path:.*}", respond)
@@ -126,3 +130,29 @@ async def test_unverified_server_fails_its_heartbeat(name: str, ca: str, tls: bo
         outcome = await MultiProtocolProber(HeartbeatConfig("/", WAIT_TIMEOUT)).probe("127.0.0.1", port, spec)
     assert isinstance(outcome, HeartbeatMiss)
     assert Reason.from_source(outcome.reason).code is ReasonCode.TLS_FAILED
+
+
+async def test_ca_without_key_usage_is_accepted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    create_default_context = ssl.create_default_context
+
+    def create_as_python_3_13(cadata: str | None) -> ssl.SSLContext:
+        context = create_default_context(cadata=cadata)
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+        return context
+
+    monkeypatch.setattr(ssl, "create_default_context", create_as_python_3_13)
+    (tmp_path / "extensions").write_text("subjectAltName=DNS:localhost\n")
+    new_key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
+    for arguments in (
+        f"req -x509 {new_key} -keyout ca.key -out ca.pem -subj /CN=ca",
+        f"req {new_key} -keyout key.pem -out request -subj /CN=server",
+        "x509 -req -in request -CA ca.pem -CAkey ca.key -set_serial 2 -extfile extensions -out cert.pem",
+    ):
+        await asyncio.to_thread(subprocess.run, ["openssl", *arguments.split()], cwd=tmp_path, check=True)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "cert.pem", tmp_path / "key.pem")
+    ca = (tmp_path / "ca.pem").read_text()
+    async with run_server(tls=True, context=context) as port:
+        spec = ServiceSpec(upstream=(f"https://localhost:{port}",), upstream_ca=ca, heartbeat_path="/")
+        prober = MultiProtocolProber(HeartbeatConfig("/", WAIT_TIMEOUT))
+        assert await prober.probe("127.0.0.1", port, spec) is None

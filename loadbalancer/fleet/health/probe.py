@@ -23,7 +23,7 @@ from loadbalancer.fleet.health.probe_http1 import HeartbeatProtocol
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.log_codes import LogCode
-from loadbalancer.net.upstream_tls import connecting_to, describe_tls_error
+from loadbalancer.net.upstream_tls import connect, describe_tls_error
 from loadbalancer.routing.origin import Origin
 from loadbalancer.routing.upstream import authority
 
@@ -138,18 +138,14 @@ class HeartbeatProber:
         )
         try:
             async with self.make_timeout():
-                with connecting_to(config.origin) as tls:
-                    await asyncio.get_running_loop().create_connection(lambda: exchange, host, port, **tls)
+                await connect(exchange, host, port, config.origin)
                 await exchange.closed
         except TimeoutError:
             pass  # The response may have arrived in time while this task was waiting to be scheduled.
         except ssl.SSLError as error:
             return make_tls_miss(error)
         except OSError as error:
-            if exchange.response is None:  # Over TLS, the exchange can end before the connect call returns.
-                return (
-                    report_unsent(error) if is_resource_exhaustion(error) else make_refused_miss(host, port)
-                )
+            return report_unsent(error) if is_resource_exhaustion(error) else make_refused_miss(host, port)
         finally:
             exchange.close()
         if (response := exchange.response) is None:

@@ -18,6 +18,7 @@ from loadbalancer.errors import is_resource_exhaustion
 from loadbalancer.log_codes import LogCode
 from loadbalancer.net.fd_limit import FdBudget, peek_next_fd
 from loadbalancer.net.sockets import AcceptedSocket, set_tcp_option
+from loadbalancer.net.tls_transport import TlsTransport
 from loadbalancer.proxy.message.trusted_proxies import TrustedProxies, normalize_ip
 from loadbalancer.proxy.transport.plain_transport import TransportOpener
 from loadbalancer.proxy.transport.plaintext_on_tls import PlaintextRejectionProtocol, is_plaintext_http
@@ -31,7 +32,6 @@ from loadbalancer.proxy.transport.tls_alpn_challenge import (
     get_record_size,
     is_acme_challenge,
 )
-from loadbalancer.proxy.transport.tls_transport import TlsTransport
 from loadbalancer.tls.context import TlsServerContext
 
 MAX_ACCEPTS_PER_ITERATION = 256

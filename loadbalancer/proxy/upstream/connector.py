@@ -11,7 +11,7 @@ from mypy_extensions import mypyc_attr
 
 from loadbalancer.errors import LoadBalancerError, UpstreamConnectTimeoutError, UpstreamRemovedError
 from loadbalancer.net.fd_limit import FdBudget, peek_next_fd
-from loadbalancer.net.upstream_tls import connecting_to
+from loadbalancer.net.upstream_tls import connect
 from loadbalancer.proxy.message.limits import ProxyLimits
 from loadbalancer.proxy.transport.acceptor import UPSTREAM_KEEPALIVE, enable_tcp_keepalive
 from loadbalancer.routing.origin import Origin
@@ -133,28 +133,20 @@ class UpstreamConnector(ABC, Generic[ConnectionT, ChannelT]):
         """
         if peek_next_fd() >= self._fd_limit:
             raise OSError(errno.EMFILE, "the open file limit is almost reached (ulimit -n)")
-        loop = asyncio.get_running_loop()
-        protocols: list[Any] = []  # They implement `asyncio.Protocol` without inheriting from it.
-
-        def make_protocol() -> Any:
-            protocols.append(self._make_protocol())
-            return protocols[-1]
-
+        connection = self._make_protocol()
+        protocol: Any = connection  # It implements `asyncio.Protocol` without inheriting from it.
         try:
             if self._port:
-                with connecting_to(self.origin, http2=self.is_http2) as tls:
-                    _, connection = await loop.create_connection(make_protocol, self._host, self._port, **tls)
+                await connect(protocol, self._host, self._port, self.origin, http2=self.is_http2)
             else:
-                _, connection = await loop.create_unix_connection(make_protocol, self._host)
+                await asyncio.get_running_loop().create_unix_connection(lambda: protocol, self._host)
         except asyncio.CancelledError:
             # uvloop closes the socket without calling `connection_lost`, even after `connection_made`. The
             # cancellation cannot be deferred, because connecting may hang.
-            for protocol in protocols:
-                if protocol in self._connected:
-                    protocol.connection_lost(None)
+            if connection in self._connected:
+                protocol.connection_lost(None)
             raise
-        opened: ConnectionT = connection
-        return opened
+        return connection
 
     def _removed_error(self) -> UpstreamRemovedError:
         return UpstreamRemovedError(f"{self.name} was removed from rotation")

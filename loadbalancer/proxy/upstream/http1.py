@@ -8,8 +8,16 @@ from contextlib import suppress
 from typing import Any, Final
 
 from loadbalancer.errors import UpstreamClosedError, UpstreamError, UpstreamStaleError
+from loadbalancer.net.tls_transport import TlsTransport
 from loadbalancer.proxy.http1.chunked import encode_chunk
-from loadbalancer.proxy.http1.client import AWAITING_HEAD, CLOSED, IDLE, TUNNEL, Http1ClientState
+from loadbalancer.proxy.http1.client import (
+    AWAITING_HEAD,
+    CLOSED,
+    IDLE,
+    READING_BODY,
+    TUNNEL,
+    Http1ClientState,
+)
 from loadbalancer.proxy.message.raw_head import Header
 from loadbalancer.proxy.message.request import ProxyRequest
 from loadbalancer.proxy.message.response import ResponseChunk
@@ -33,6 +41,7 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
         "_driver",
         "_origin",
         "_spare_fd",
+        "_tls",
         "idle_since",
         "is_authenticated",
         "is_reused",
@@ -60,6 +69,7 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
         self._chunked = False
         """Whether the body of the in-flight request is chunked."""
         self._spare_fd: int | None = None
+        self._tls: TlsTransport | None = None
         self._driver: HandlerRunner | None = None
         """The client session that is waiting for the response, or None if no request is in flight."""
 
@@ -67,6 +77,8 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
 
     def connection_made(self, transport: Any) -> None:
         self.transport = BatchedTransport(transport, self._batch)
+        if isinstance(transport, TlsTransport):
+            self._tls = transport
         self.pool.on_connected(self, transport)
 
     def data_received(self, data: bytes) -> None:
@@ -98,7 +110,7 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
 
     def eof_received(self) -> bool:
         self._batch.process_pending(self)
-        if self.parser.state is TUNNEL and self._driver is not None and not self._is_tls:
+        if self.parser.state is TUNNEL and self._driver is not None and self._tls is None:
             self._driver.resume(ResponseChunk(trailers=[]))
             return True
         return False
@@ -194,16 +206,10 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
             self.transport.abort()
 
     def half_close(self) -> None:
-        if self._is_tls:
-            self.transport.close()  # The event loop cannot half-close a TLS connection.
-        elif self.transport.can_write_eof() and not self.transport.is_closing():
+        if self.transport.can_write_eof() and not self.transport.is_closing():
             self.transport.write_eof()
 
     # Internals
-
-    @property
-    def _is_tls(self) -> bool:
-        return self._origin is not None and bool(self._origin.tls_name)
 
     def _apply_connection_headers(self, driver: HandlerRunner, chunk: ResponseChunk) -> ResponseChunk:
         """Record whether the response authenticates the whole connection (NTLM), and return the chunk to
@@ -233,10 +239,12 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
         end of the response or an error.
         """
         if self.parser.state is TUNNEL:
-            tunnel_error = (
-                None if error is None else UpstreamClosedError(f"{self.name} aborted the connection")
+            # Many WebSocket servers omit close_notify. Aborting the client would drop their last frames.
+            if error is None or isinstance(error, ConnectionAbortedError):
+                return ResponseChunk(trailers=[])
+            return ResponseChunk(
+                trailers=[], error=UpstreamClosedError(f"{self.name} aborted the connection")
             )
-            return ResponseChunk(trailers=[], error=tunnel_error)
         early_response = self._read_early_response(driver)
         if early_response is not None:
             return early_response
@@ -261,16 +269,16 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
         the response.
         """
         sock = self.transport.get_extra_info("socket")
-        if sock is not None and not self._is_tls:  # The duplicate would yield encrypted bytes.
+        if sock is not None:
             with suppress(OSError):
                 self._spare_fd = os.dup(sock.fileno())
 
     def _read_early_response(self, driver: HandlerRunner) -> ResponseChunk | None:
-        """Return the response that the replica sent before it closed the connection in the middle of the
-        request body, or None if there is no complete response. It is read from the descriptor that
+        """Return the rest of the response that the replica sent before it closed the connection in the
+        middle of the request body, or None if the response is incomplete. It is read from the descriptor that
         `_duplicate_socket` kept.
         """
-        if self._spare_fd is None or self.parser.state is not AWAITING_HEAD:
+        if self._spare_fd is None or self.parser.state not in (AWAITING_HEAD, READING_BODY):
             return None
         data = bytearray()
         with socket.socket(fileno=self._spare_fd) as sock:
@@ -279,9 +287,10 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
             with suppress(OSError):
                 while len(data) < MAX_EARLY_RESPONSE_BYTES and (part := sock.recv(65536)):
                     data += part
-        if not data:
+        plaintext = bytes(data) if self._tls is None else self._tls.decrypt_unread(bytes(data))
+        if not plaintext:
             return None
-        chunk = self._apply_connection_headers(driver, self.parser.receive(bytes(data)))
+        chunk = self._apply_connection_headers(driver, self.parser.receive(plaintext))
         return chunk if chunk.is_complete or chunk.error is not None else None
 
     def _close_spare_fd(self) -> None:

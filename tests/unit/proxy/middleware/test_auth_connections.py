@@ -1,7 +1,9 @@
 """The HTTP client for authentication services, against a scripted server on loopback."""
 
 import asyncio
+import socket
 import ssl
+import struct
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
@@ -9,7 +11,7 @@ import pytest
 import trustme
 from yarl import URL
 
-from loadbalancer.proxy.middleware import auth_connections
+from loadbalancer.net import upstream_tls
 from loadbalancer.proxy.middleware.auth_connections import (
     MAX_BODY_BYTES,
     MAX_HEAD_BYTES,
@@ -94,5 +96,19 @@ async def test_https_verifies_the_certificate(monkeypatch: pytest.MonkeyPatch) -
             await pool.get("/", HEADERS)
         client_tls = ssl.create_default_context()
         authority.configure_trust(client_tls)
-        monkeypatch.setattr(auth_connections, "_tls_context", lambda: client_tls)
+        monkeypatch.setattr(upstream_tls, "_get_context", lambda _ca, _http2: client_tls)
         assert (await pool.get("/", HEADERS)).status == 200
+
+
+async def test_denial_that_is_cut_short_is_not_passed_on() -> None:
+    async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 401 Unauthorized\r\n\r\nthe first half of the pa")
+        reset_on_close = struct.pack("ii", 1, 0)
+        writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, reset_on_close)
+        writer.transport.abort()
+
+    async with await asyncio.start_server(handle, "127.0.0.1", 0) as server:
+        pool = AuthConnectionPool(URL(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"))
+        with pytest.raises(AuthUnreachableError):
+            await pool.get("/", HEADERS)

@@ -10,8 +10,8 @@ import pytest
 import trustme
 from OpenSSL import SSL
 
-from loadbalancer.proxy.transport import tls_transport
-from loadbalancer.proxy.transport.tls_transport import RECORD_BYTES, TlsTransport
+from loadbalancer.net import tls_transport
+from loadbalancer.net.tls_transport import RECORD_BYTES, TlsTransport
 from tests.unit.fleet.fakes import advance_time, run, scenario
 from tests.unit.proxy.rig import FakeTransport
 

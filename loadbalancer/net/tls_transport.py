@@ -1,11 +1,13 @@
 """TLS between a transport and a protocol, built on the standard library's `ssl`.
 
-uvloop's own TLS layer keeps a buffer of 256 KiB for each connection. This one has no buffers: it passes on
-everything that has arrived at once. OpenSSL gets at most one record's worth of data at a time, because its
-memory buffers never shrink.
+It serves connections from clients and to upstreams. uvloop's own TLS layer keeps a buffer of 256 KiB for each
+connection, and drops what is in it if the peer closes while reading is paused. This one has no buffers: it
+passes on everything that has arrived at once. OpenSSL gets at most one record's worth of data at a time,
+because its memory buffers never shrink.
 """
 
 import asyncio
+import errno
 import ssl
 from contextlib import suppress
 from typing import Any, Final
@@ -15,20 +17,22 @@ RECORD_BYTES: Final = 16 * 1024
 
 MAX_UNSOLICITED_BYTES = 64 * 1024
 """The most that OpenSSL may send by itself after the handshake, for example to refuse a renegotiation.
-Backpressure does not apply to these messages, so a client that never reads could fill the write buffer.
+Backpressure does not apply to these messages, so a peer that never reads could fill the write buffer.
 """
 
 
 class TlsTransport:
-    """The server side of a TLS connection: the protocol of a TCP transport, and the transport of `protocol`.
+    """One side of a TLS connection: the protocol of a TCP transport, and the transport of `protocol`.
 
-    As with asyncio's TLS transport, the connection cannot be half-closed, and only a close_notify alert
-    counts as EOF. A TCP FIN without that alert just closes the connection, because anyone could have sent it.
+    Only a close_notify alert counts as EOF, and it closes the connection. A TCP FIN without that alert could
+    have come from anyone, so the client side reports it to `connection_lost` as a `ConnectionAbortedError`.
+    Only the client side can half-close the connection.
 
     Args:
-        context: The server's TLS context.
+        context: The TLS context of this side.
         protocol: Receives the connection after the handshake.
-        shutdown_timeout: Maximum seconds from `close` until the client has confirmed the shutdown.
+        shutdown_timeout: Maximum seconds from `close` until the peer has confirmed the shutdown.
+        server_name: On the client side, the name for SNI and verification. It is empty on the server side.
     """
 
     __slots__ = (
@@ -37,6 +41,7 @@ class TlsTransport:
         "_error",
         "_has_close_notify",
         "_incoming",
+        "_is_client",
         "_is_closing",
         "_is_established",
         "_is_lost",
@@ -50,14 +55,19 @@ class TlsTransport:
         "handshake_ended",
     )
 
-    def __init__(self, context: ssl.SSLContext, protocol: Any, shutdown_timeout: float) -> None:
-        self.handshake_ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        """Completes when the handshake has succeeded or the connection is lost."""
+    def __init__(
+        self, context: ssl.SSLContext, protocol: Any, shutdown_timeout: float, server_name: str = ""
+    ) -> None:
+        self.handshake_ended: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
+        """Resolves to None after the handshake, or to the error if the connection is lost first."""
+        self._is_client = bool(server_name)
         self._protocol = protocol
         self._shutdown_timeout = shutdown_timeout
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
+        self._tls = context.wrap_bio(
+            self._incoming, self._outgoing, server_side=not server_name, server_hostname=server_name or None
+        )
         # The methods of `SSLObject` only forward to this object, in Python.
         native: Any = getattr(self._tls, "_sslobj", self._tls)
         self._decrypt: Any = native.read
@@ -77,19 +87,21 @@ class TlsTransport:
         self._tcp = transport
         if self._is_closing:
             transport.abort()
+        elif self._is_client:
+            with suppress(ssl.SSLWantReadError):
+                self._tls.do_handshake()
+            self._flush()
 
     def data_received(self, data: bytes) -> None:
         """Continue the handshake, and pass all data that can be decrypted to the protocol."""
         was_established = self._is_established
         parts: list[bytes] = []
-        start = 0
         try:
-            while start < len(data) and not self._has_close_notify:
-                self._incoming.write(data[start : start + RECORD_BYTES])
-                self._read_records(parts)
-                start += RECORD_BYTES
+            self._read_packet(data, parts)
         except ssl.SSLError as error:
             self._is_established = was_established  # The protocol never learns of a connection that fails.
+            if was_established and parts and not self._is_closing:
+                self._protocol.data_received(b"".join(parts))  # The records before the error are authentic.
             self._fail(error)
             return
         if self._outgoing.pending:
@@ -100,7 +112,7 @@ class TlsTransport:
                 return
             self._flush()
         if self._is_established and not was_established:
-            self._end_handshake()
+            self._end_handshake(None)
             self._protocol.connection_made(self)
         if parts and not self._is_closing:
             self._protocol.data_received(parts[0] if len(parts) == 1 else b"".join(parts))
@@ -111,20 +123,30 @@ class TlsTransport:
             self._tcp.close()
 
     def eof_received(self) -> bool:
-        """Let the TCP transport close. It first sends its buffer, which the client may never read."""
+        """Let the TCP transport close. It first sends its buffer, which the peer may never read."""
         if not self._is_closing:
+            if self._is_client and self._is_established:
+                self._error = ConnectionAbortedError(
+                    errno.ECONNABORTED, "end of stream without a TLS close_notify"
+                )
             self._start_shutdown()
         return False
 
     def connection_lost(self, error: Exception | None) -> None:
         self._is_closing = self._is_lost = True
-        self._end_handshake()
         if self._shutdown_timer is not None:
             self._shutdown_timer.cancel()
-        protocol, cause = self._protocol, self._error or error
+        protocol = self._protocol
+        # After close_notify, all data has arrived. Our confirmation may fail, because the peer need not wait.
+        cause = None if self._has_close_notify else self._error or error
         self._protocol = self._error = None  # Both would form reference cycles.
         if self._is_established:
             protocol.connection_lost(cause)
+        else:
+            self._end_handshake(
+                cause
+                or ConnectionResetError(errno.ECONNRESET, "it closed the connection during the TLS handshake")
+            )
 
     def pause_writing(self) -> None:
         if self._is_established:
@@ -156,18 +178,22 @@ class TlsTransport:
             self._fail(error)
 
     def close(self) -> None:
-        """Send close_notify after the data that has been written, and wait for the client's confirmation.
+        """Send close_notify after the data that has been written, and wait for the peer's confirmation.
 
         Further data is read and discarded. If it stayed unread, the kernel would reset the connection, and
-        the client could lose the response.
+        the peer could lose the last data.
         """
         if self._is_closing:
             return
         self._start_shutdown()
-        with suppress(ssl.SSLError):  # The client's alert has usually not arrived yet.
+        self.write_eof()
+        self.resume_reading()
+
+    def write_eof(self) -> None:
+        """Send close_notify after the data that has been written. The peer's data is still delivered."""
+        with suppress(ssl.SSLError):  # The peer's alert has usually not arrived yet.
             self._tls.unwrap()
         self._flush()
-        self.resume_reading()
 
     def abort(self) -> None:
         """Close the connection immediately, without close_notify."""
@@ -179,7 +205,7 @@ class TlsTransport:
         return self._is_closing
 
     def can_write_eof(self) -> bool:
-        return False
+        return self._is_client
 
     def pause_reading(self) -> None:
         if not self._is_closing and not self._tcp.is_closing():
@@ -205,7 +231,22 @@ class TlsTransport:
             return self._tls.context
         return default if self._is_lost else self._tcp.get_extra_info(name, default)
 
+    def decrypt_unread(self, data: bytes) -> bytes:
+        """Return the plaintext of data that the event loop had not yet read when the connection was lost."""
+        parts: list[bytes] = []
+        with suppress(ssl.SSLError):
+            self._read_packet(data, parts)
+        return b"".join(parts)
+
     # Internals
+
+    def _read_packet(self, data: bytes, parts: list[bytes]) -> None:
+        """Give received data to OpenSSL, and append the plaintext to `parts`."""
+        start = 0
+        while start < len(data) and not self._has_close_notify:
+            self._incoming.write(data[start : start + RECORD_BYTES])
+            self._read_records(parts)
+            start += RECORD_BYTES
 
     def _read_records(self, parts: list[bytes]) -> None:
         """Process the data that OpenSSL has been given, and append the plaintext to `parts`."""
@@ -238,8 +279,8 @@ class TlsTransport:
             self._tcp.write(data)
 
     def _fail(self, error: ssl.SSLError) -> None:
-        """Close the connection after a fatal TLS error. A client whose handshake failed gets the alert."""
-        self._error = error
+        """Close the connection after a fatal TLS error. A peer whose handshake failed gets the alert."""
+        self._error = error.with_traceback(None)  # Its frames would form a reference cycle with this object.
         if self._is_established:
             self.abort()
         else:
@@ -247,6 +288,6 @@ class TlsTransport:
             self._flush()
             self._tcp.close()
 
-    def _end_handshake(self) -> None:
+    def _end_handshake(self, error: Exception | None) -> None:
         if not self.handshake_ended.done():
-            self.handshake_ended.set_result(None)
+            self.handshake_ended.set_result(error)
