@@ -33,7 +33,7 @@ from loadbalancer.fleet.health.probe import (
     report_unsent,
 )
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
-from loadbalancer.net.upstream_tls import connecting_to
+from loadbalancer.net.upstream_tls import connect
 from loadbalancer.routing.upstream import authority
 
 WHOLE_SERVER = "/"
@@ -117,8 +117,8 @@ async def _send_request(host: str, port: int, config: HeartbeatConfig, service: 
         OSError: The connection failed or broke.
         ProtocolError: The replica does not speak HTTP/2.
     """
-    with connecting_to(config.origin, http2=True) as tls:
-        reader, writer = await asyncio.open_connection(host, port, **tls)
+    reader = asyncio.StreamReader()
+    writer = await connect(asyncio.StreamReaderProtocol(reader), host, port, config.origin, http2=True)
     try:
         connection = h2.connection.H2Connection(h2.config.H2Configuration(header_encoding="latin-1"))
         connection.initiate_connection()
@@ -149,7 +149,7 @@ async def _send_request(host: str, port: int, config: HeartbeatConfig, service: 
                 return response
     finally:
         if config.origin and config.origin.tls_name:
-            writer.transport.abort()  # An orderly TLS shutdown would wait for the server.
+            writer.abort()  # An orderly TLS shutdown would wait for the server.
         else:
             writer.close()
 

@@ -7,15 +7,13 @@ receives.
 
 import asyncio
 import re
-import ssl
 from collections.abc import Sequence
-from functools import cache
 from typing import NamedTuple
 
 import h11
 from yarl import URL
 
-from loadbalancer.net.upstream_tls import connecting_to
+from loadbalancer.net.upstream_tls import connect
 from loadbalancer.proxy.dispatch.dispatcher import UPSTREAM_IDLE_SECONDS
 from loadbalancer.proxy.message.raw_head import Header
 from loadbalancer.routing.origin import Origin
@@ -70,6 +68,7 @@ class _Connection(asyncio.Protocol):
         self._transport: asyncio.Transport
         self._changed = asyncio.Event()
         self._is_closed = False
+        self._is_broken = False
         self._expiry: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -84,6 +83,7 @@ class _Connection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._is_closed = True
+        self._is_broken = exc is not None
         self._http.receive_data(b"")
         self._changed.set()
 
@@ -129,6 +129,10 @@ class _Connection(asyncio.Protocol):
                 body += event.data
                 if len(body) > MAX_BODY_BYTES:
                     raise AuthResponseTooLargeError("its response body", MAX_BODY_BYTES)
+        # The body of a denial goes to the client. That of an approval is not used.
+        has_framing = any(name.lower() in (b"content-length", b"transfer-encoding") for name, _ in received)
+        if self._is_broken and not has_framing and status >= 300:
+            raise AuthUnreachableError("it closed the connection without a complete response")
         return AuthResponse(status, received, bytes(body))
 
     async def _next_event(self) -> object:
@@ -157,11 +161,6 @@ def _check_head(status: int, headers: Sequence[Header]) -> None:
             raise AuthServiceError(f"its response header {name[:80].decode()} has a control character")
     if sum(len(name) + len(content) for name, content in headers) > MAX_HEAD_BYTES:
         raise AuthResponseTooLargeError("its response head", MAX_HEAD_BYTES)
-
-
-@cache
-def _tls_context() -> ssl.SSLContext:
-    return ssl.create_default_context()
 
 
 class AuthConnectionPool:
@@ -216,11 +215,12 @@ class AuthConnectionPool:
 
     async def _connect(self) -> _Connection:
         host, port = self._origin.raw_host or "", self._origin.port or 0
-        loop = asyncio.get_running_loop()
+        server = self._server
+        if self._origin.scheme == "https":
+            server = Origin(str(self._origin), host, port, self._origin.raw_authority, tls_name=host)
+        connection = _Connection()
         try:
-            with connecting_to(self._server) as tls:
-                tls = {"ssl": _tls_context()} if self._origin.scheme == "https" else tls
-                _, connection = await loop.create_connection(_Connection, host, port, **tls)
+            await connect(connection, host, port, server)
         except OSError as error:
             raise AuthUnreachableError(f"Cannot connect to {host}:{port}: {error}") from None
         return connection
