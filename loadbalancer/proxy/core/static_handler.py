@@ -11,13 +11,13 @@ from typing import Final
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import NoReplicaError, NoRouteError
 from loadbalancer.proxy.core.file_channel import FileChannel
+from loadbalancer.proxy.core.navigation_vary import NavigationVary
 from loadbalancer.proxy.core.session import QUEUED, RESPONDING, DownstreamSession
 from loadbalancer.proxy.message.path_normalization import AmbiguousPathError, resolve_file_path
 from loadbalancer.proxy.message.raw_head import get_header
 from loadbalancer.proxy.message.request import ProxyRequest
 from loadbalancer.proxy.message.response import ResponseChunk, ResponseHead, format_status_line
 from loadbalancer.proxy.middleware.base import MiddlewareContext
-from loadbalancer.proxy.middleware.navigation_vary import NavigationVary
 from loadbalancer.proxy.services.request_recorder import RequestStats
 from loadbalancer.proxy.services.route_table import ProxiedService
 from loadbalancer.proxy.static.conditions import StaticMethodError, evaluate_conditions, find_condition
