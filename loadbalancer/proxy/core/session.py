@@ -19,6 +19,7 @@ from loadbalancer.local_response import LocalResponse
 from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.core.context import ProxyContext
 from loadbalancer.proxy.dispatch.dispatcher import Dispatcher
+from loadbalancer.proxy.dispatch.skew import SkewRetry
 from loadbalancer.proxy.message.grpc import DEADLINE_GRACE_SECONDS, GrpcCall
 from loadbalancer.proxy.message.raw_head import Header
 from loadbalancer.proxy.message.request import ProxyRequest
@@ -105,6 +106,7 @@ class DownstreamSession(HandlerRunner):
         "limits",
         "pinned_upstream",
         "request",
+        "skew_retry",
         "stage",
         "upstream",
     )
@@ -145,6 +147,8 @@ class DownstreamSession(HandlerRunner):
         connection rather than a request, so the client's later requests must use the same upstream
         connection.
         """
+        self.skew_retry: SkewRetry | None = None
+        """The search for a version that has what the request asks for, or None unless it has got a 404."""
         self.is_streaming = False
         """Whether the response is an event stream, which may be idle for long periods."""
         self.has_moved = False
@@ -235,6 +239,8 @@ class DownstreamSession(HandlerRunner):
             UpstreamError: The upstream did not send a valid response.
         """
         for head in chunk.informational:
+            if self.skew_retry is not None:
+                break  # The client may already have those of the first version.
             if self.request.info.version != "1.0" and (head.info.status != 100 or self.is_awaiting_continue):
                 self.expects_continue = self.expects_continue and head.info.status != 100
                 self.send_informational(head.outgoing)
@@ -248,7 +254,7 @@ class DownstreamSession(HandlerRunner):
         """Reset the per-request state after a request has finished."""
         del self.request
         self.stage, self._half_close_deadline = NO_REQUEST, math.inf
-        self.body = self.grpc_call = self.upstream = None
+        self.body = self.grpc_call = self.upstream = self.skew_retry = None
         self.is_streaming = self.expects_continue = self.has_moved = False
 
     def start_request(self, request: ProxyRequest) -> None:

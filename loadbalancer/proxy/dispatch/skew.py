@@ -8,6 +8,7 @@ from collections.abc import Collection
 from typing import Final
 
 from loadbalancer.proxy.message.request import ProxyRequest
+from loadbalancer.proxy.message.response import ResponseChunk
 from loadbalancer.routing.snapshot import Snapshot
 from loadbalancer.routing.upstream import Upstream
 
@@ -60,3 +61,30 @@ def pick_fallback(
     if not candidates:
         return None
     return min(candidates, key=lambda upstream: (upstream.hostname != first.hostname, upstream.in_flight))
+
+
+class SkewRetry:
+    """The attempts of one request on other versions, after `first` has responded with `not_found`."""
+
+    def __init__(self, first: Upstream, not_found: ResponseChunk) -> None:
+        self.first = first
+        self.not_found = not_found
+        self._versions = [first.version]
+        self._tried = [first]
+        self._has_given_up = False
+
+    def pick(self, snapshot: Snapshot) -> Upstream | None:
+        """Return the upstream to try next, or None if the client gets the 404."""
+        if self._has_given_up or len(self._tried) > MAX_FALLBACK_ATTEMPTS:
+            return None
+        return pick_fallback(snapshot, self.first, self._versions, self._tried)
+
+    def record_attempt(self, upstream: Upstream) -> None:
+        self._tried.append(upstream)
+
+    def record_response(self, upstream: Upstream) -> None:
+        """Record that the version of `upstream` has had its turn, so that it is not asked again."""
+        self._versions.append(upstream.version)
+
+    def give_up(self) -> None:
+        self._has_given_up = True

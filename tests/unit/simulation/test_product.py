@@ -31,7 +31,7 @@ from loadbalancer.fleet.reconcile import reconciler
 from loadbalancer.fleet.reconcile.instance_runner import InstanceRunner
 from loadbalancer.fleet.replica_manager import ReplicaManager
 from loadbalancer.fleet.state.store import StateStore
-from loadbalancer.proxy.core import handler
+from loadbalancer.proxy.core import attempt
 from loadbalancer.routing.policies import ConsistentHash
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.snapshot_publisher import SnapshotPublisher
@@ -82,7 +82,7 @@ def leave_dead_replicas_in_rotation(patch: Patch) -> None:
 
 
 def retry_every_request(patch: Patch) -> None:
-    patch.setattr(handler, "can_retry", lambda *_, **__: True)
+    patch.setattr(attempt, "can_retry", lambda *_, **__: True)
 
 
 def leak_old_instances(patch: Patch) -> None:

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from loadbalancer.proxy.core.handler import MAX_BUFFERED_RESPONSE_BYTES
+from loadbalancer.proxy.core.responses import MAX_BUFFERED_RESPONSE_BYTES
 from tests.unit.fleet.fakes import advance_time, scenario
 from tests.unit.proxy.rig import FakeTransport, proxy_rig
 

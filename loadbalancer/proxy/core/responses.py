@@ -1,0 +1,177 @@
+"""Sends responses to the client: those of an upstream, and those that the load balancer generates itself."""
+
+from typing import Final
+
+import structlog
+
+from loadbalancer.errors import (
+    BadRequestError,
+    LoadBalancerError,
+    NoRouteError,
+)
+from loadbalancer.local_response import LocalResponse, response_for_error
+from loadbalancer.log_codes import LogCode
+from loadbalancer.proxy.core.session import (
+    RESPONDING,
+    DownstreamSession,
+)
+from loadbalancer.proxy.core.tunnel import run_tunnel
+from loadbalancer.proxy.dispatch.skew import (
+    MAX_HELD_BYTES,
+)
+from loadbalancer.proxy.message.error_pages import negotiate_error_response
+from loadbalancer.proxy.message.grpc import make_grpc_trailers, to_grpc_response
+from loadbalancer.proxy.message.private_paths import PrivatePathError
+from loadbalancer.proxy.message.response import ResponseChunk, ResponseHead
+from loadbalancer.proxy.services.request_recorder import RequestStats
+from loadbalancer.proxy.upstream.channel import HandlerSteps, UpstreamChannel
+
+MAX_BUFFERED_RESPONSE_BYTES: Final = 64 * 1024
+"""The largest response body that the proxy briefly holds back in order to send it in one piece."""
+
+log = structlog.get_logger("loadbalancer.proxy")
+
+
+def stream_response(
+    session: DownstreamSession,
+    channel: UpstreamChannel,
+    head: ResponseHead,
+    chunk: ResponseChunk,
+    stats: RequestStats,
+) -> HandlerSteps[None]:
+    """Relay a response to the client as it arrives. `chunk` holds the data that arrived with the response
+    head.
+
+    A response of at most `MAX_BUFFERED_RESPONSE_BYTES` is held back briefly, in the hope that it completes.
+    If the replica crashes in the meantime, the client has received nothing yet, so the request can be retried
+    on another replica.
+    """
+    upstream = session.upstream
+    session.is_streaming = head.info.is_streaming
+    # A tunnel or an event stream may stay open for hours, which does not mean that the replica is busy.
+    if upstream is not None and (head.info.status == 101 or session.is_streaming):
+        del upstream.work.held[session]
+    if head.info.status == 101:
+        if stats.middleware_context is not None:
+            stats.middleware_context.process_response(chunk)
+        yield from run_tunnel(session, channel, chunk, stats)
+        return
+    is_buffering = 0 < head.length <= MAX_BUFFERED_RESPONSE_BYTES
+    if is_buffering:
+        session.start_buffering()
+    while chunk.trailers is None:
+        if not is_buffering:
+            send_chunk(session, channel, chunk, stats)
+            chunk = ResponseChunk()
+            session.set_deadline()
+        next_chunk: ResponseChunk | None = yield
+        if next_chunk is None:
+            is_buffering = False  # The brief wait is over.
+            continue
+        # The outcome of a gRPC call is known only from its trailers.
+        if next_chunk.health_status and upstream is not None:
+            upstream.record_answer(next_chunk.health_status)
+        if next_chunk.error is not None:
+            # A response that has started cannot be retried, so the client gets all that has arrived.
+            if next_chunk.body and not is_buffering:
+                send_chunk(session, channel, ResponseChunk(body=next_chunk.body), stats)
+            raise next_chunk.error
+        chunk.body += next_chunk.body
+        chunk.trailers = next_chunk.trailers
+    session.stop_buffering()
+    send_chunk(session, channel, chunk, stats)
+
+
+def hold_response(
+    session: DownstreamSession, channel: UpstreamChannel, head: ResponseHead, chunk: ResponseChunk
+) -> HandlerSteps[ResponseChunk | None]:
+    """Read the rest of a response into `chunk`, release the upstream connection, and return the chunk.
+
+    Return None if the response is too long or an event stream. `chunk` then holds what has arrived so far.
+    """
+    is_complete = chunk.trailers is not None
+    while not is_complete:
+        if head.info.is_streaming or max(head.length, len(chunk.body)) > MAX_HELD_BYTES:
+            return None
+        session.set_deadline()
+        next_chunk: ResponseChunk = yield
+        if next_chunk.error is not None:
+            raise next_chunk.error
+        chunk.body += next_chunk.body
+        chunk.trailers = next_chunk.trailers
+        is_complete = next_chunk.trailers is not None
+    session.channel = None
+    channel.finish(True)
+    return chunk
+
+
+def send_chunk(
+    session: DownstreamSession, channel: UpstreamChannel | None, chunk: ResponseChunk, stats: RequestStats
+) -> None:
+    """Send a response chunk to the client. After the last chunk, release the upstream connection, if any."""
+    is_complete = chunk.trailers is not None
+    if is_complete and channel is not None:
+        session.channel = None
+        channel.finish(session.body is None or session.is_request_complete)
+    if stats.middleware_context is not None:
+        stats.middleware_context.process_response(chunk)
+    session.send_response(chunk)
+    session.stage = RESPONDING
+    stats.sent_bytes += len(chunk.body)
+    stats.is_complete = is_complete
+
+
+def send_local_response(session: DownstreamSession, stats: RequestStats, response: LocalResponse) -> None:
+    """Send a response that the load balancer generated itself."""
+    request = session.request
+    stats.status = response.status
+    if session.grpc_call is not None:
+        response = to_grpc_response(response)
+    response = session.context.route_table.add_https_headers(
+        response, request.identity.scheme, request.info.host, request.target
+    )
+    if stats.middleware_context is not None:
+        response = stats.middleware_context.process_local_response(response)
+    stats.sent_bytes = len(response.body)
+    session.send_local_response(response)
+    session.stage = RESPONDING
+    stats.is_complete = True
+
+
+def send_rejection(session: DownstreamSession, stats: RequestStats, response: LocalResponse) -> None:
+    """Send a rejection or error response. If `response.message` is set, a browser gets an HTML error page
+    instead.
+    """
+    if response.message:
+        pages = None if stats.middleware_context is None else stats.middleware_context.pages
+        response = negotiate_error_response(
+            response, session.request.head, pages, maintenance=stats.is_maintenance
+        )
+    send_local_response(session, stats, response)
+
+
+def handle_error(session: DownstreamSession, stats: RequestStats, error: Exception) -> None:
+    """Report an error to the client with an error response. If another response has already started, abort
+    that response, or end it with error trailers if it is a gRPC response.
+    """
+    request = session.request
+    session.abort_channel()
+    if not isinstance(error, LoadBalancerError):
+        session.context.log_internal_error(error)
+    elif not isinstance(error, (BadRequestError, PrivatePathError, NoRouteError)):
+        # A client's own mistakes are left to the access log, because any client can cause them at will.
+        log.warning(
+            "request failed",
+            code=LogCode.REQUEST_FAILED,
+            reason=str(error),
+            method=request.method.decode(),
+            target=request.target.decode("latin-1"),
+            request_id=request.request_id,
+        )
+    if not session.is_responding and not stats.is_complete:
+        send_rejection(session, stats, response_for_error(error))
+    elif session.grpc_call is not None and request.info.version in ("2", "3") and not stats.is_complete:
+        session.send_response(ResponseChunk(trailers=make_grpc_trailers(response_for_error(error))))
+    else:
+        # Aborting is the only way left to show the client that the response is incomplete.
+        session.abort_response()
