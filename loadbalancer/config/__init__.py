@@ -18,7 +18,7 @@ The modules, in reading order:
 - `process_options`: the options of a process type.
 - `static_options`: the options for static files.
 - `upstream_options`: the options of a service whose servers run elsewhere.
-- `command_line`: describes a command's first word without revealing a secret.
+- `command_line`: finds what a command line expects of a shell.
 - `procfile`: parses a Procfile, and merges it into a `ServiceSpec`.
 - `cron_options`: the options of a cron job.
 - `cron_schedule`: evaluates cron schedules.

@@ -1,7 +1,7 @@
-"""Describes a command's first word without revealing a secret. No I/O.
+"""Finds what a command line expects of a shell, and describes it without revealing a secret. No I/O.
 
-No shell runs a command, so its first word is taken for the program even if it is an assignment such as
-`KEY=value`, or a whole command line in quotes.
+No shell runs a command. Its first word is taken for the program even if it is an assignment such as
+`KEY=value`, or a whole command line in quotes. An operator such as `>` becomes an argument.
 """
 
 import re
@@ -13,6 +13,47 @@ ASSIGNMENT_PROBLEM = (
 
 _ASSIGNMENT = re.compile(r"[A-Za-z_]\w*=")
 _PROGRAM_NAME = re.compile(r"[\w./+~@${}-]*=?")
+
+_QUOTED = re.compile(r"""\\. | '[^']*' | "(?:[^"\\]|\\.)*" | \$\{[^}]*\}""", re.VERBOSE | re.DOTALL)
+_OPERATOR = re.compile(
+    r"""
+    && | \|\| | \$\( | `
+    | &$
+    | >>?(?!=)              # but not the version in django>=5
+    | <(?![=0-9])           # nor the one in django<6
+    | [|;]
+    """,
+    re.VERBOSE,
+)
+_VALUE = re.compile(r"[^|;<>&]*(=|://)")
+"""Matches the start of a word such as `--match=a|b` or a URL, in which a single character is usually data."""
+_OPERATOR_IN_VALUE = re.compile(r"&&|\|\||\$\(|`|^[^;]*(;)$")
+_EXEC_ACTIONS = frozenset({"-exec", "-execdir", "-ok", "-okdir", "--exec", "--exec-batch"})
+"""The arguments of `find` and `fd` that start a command, which a `;` ends."""
+
+
+def find_shell_operator(command: str) -> str:
+    """Return the first unquoted shell operator of a command line, or "" if it has none.
+
+    Characters that are plainly part of an argument do not count, because such commands work without a shell.
+    """
+    is_in_exec = False
+    for word in _QUOTED.sub("_", command).split():
+        if is_in_exec and word == ";":
+            is_in_exec = False
+        elif word in _EXEC_ACTIONS:
+            is_in_exec = True
+        elif match := (_OPERATOR_IN_VALUE if _VALUE.match(word) else _OPERATOR).search(word):
+            return match[match.lastindex or 0]
+    return ""
+
+
+def describe_shell_operator(operator: str) -> str:
+    """Return the end of an error message about a command that contains `operator`."""
+    return (
+        f"contains the shell operator {operator}, but no shell runs it, so the program would get it as "
+        "an argument; write sh -c 'COMMAND', or put quotes around that argument"
+    )
 
 
 def is_assignment(word: str) -> bool:

@@ -18,7 +18,7 @@ class CronOptions(BaseModel):
     schedule: Annotated[str, AfterValidator(check_schedule)]
     timezone: Annotated[str, AfterValidator(check_timezone)] = "UTC"
     command: StrictCommandLine
-    timeout: float = Field(0.0, ge=0, allow_inf_nan=False)
+    timeout: float = Field(default=0.0, ge=0, allow_inf_nan=False)
 
     def as_spec(self, name: str) -> CronSpec:
         """Build the description of this job that a version stores."""

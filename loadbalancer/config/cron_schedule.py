@@ -4,10 +4,11 @@
 even if that time is skipped or repeated. It is imported on demand, because most services have no cron job.
 """
 
+import re
 from collections.abc import Iterator
 from datetime import UTC, datetime
-from functools import lru_cache
-from zoneinfo import ZoneInfo
+from functools import cache, lru_cache
+from zoneinfo import ZoneInfo, available_timezones
 
 _NICKNAMES = {
     "@yearly": "0 0 1 1 *",
@@ -23,6 +24,9 @@ _FORMAT_HINT = (
     'write minute, hour, day of month, month and day of week, such as "0 3 * * *", or one of '
     + ", ".join(_NICKNAMES)
 )
+
+_RANGE_TO_SUNDAY = re.compile(r"\b(mon|tue|wed|thu|fri|sat|[1-6])-(sun|0)\b(?=\S*\s*$)", re.IGNORECASE)
+"""Matches a range in the last field that ends on Sunday, which `cronsim` takes for the week's first day."""
 
 
 def iter_times(schedule: str, timezone: str, after: datetime) -> Iterator[datetime]:
@@ -47,9 +51,10 @@ def _expand(schedule: str) -> str:
 
 
 def check_schedule(schedule: str) -> str:
-    """Return `schedule` if it is a valid cron schedule, or raise `ValueError`."""
+    """Return a valid cron schedule in a form that every release evaluates, or raise `ValueError`."""
     from cronsim import CronSimError
 
+    schedule = _RANGE_TO_SUNDAY.sub(r"\1-7", schedule)
     if len(_expand(schedule).split()) != 5:  # `cronsim` would take a sixth field for seconds.
         raise ValueError(f"is not a cron schedule; {_FORMAT_HINT}")
     try:
@@ -62,9 +67,16 @@ def check_schedule(schedule: str) -> str:
 
 
 def check_timezone(timezone: str) -> str:
-    """Return `timezone` if it names a known time zone, or raise `ValueError`."""
+    """Return the name of a time zone as the system's database spells it, or raise `ValueError`."""
     try:
         ZoneInfo(timezone)
     except (KeyError, ValueError, OSError):
+        if name := _index_timezones().get(timezone.lower()):
+            return name
         raise ValueError('is not a known time zone; write an IANA name such as "Europe/Berlin"') from None
     return timezone
+
+
+@cache
+def _index_timezones() -> dict[str, str]:
+    return {name.lower(): name for name in available_timezones()}

@@ -8,6 +8,9 @@ silent.
 Some files are written for `docker run --env-file`, which takes `pa$word` literally. A `$word` without braces
 is therefore preserved if no such variable is set, whereas Compose removes it. An unset `${NAME}` is empty, as
 in Compose. Both cases produce a warning.
+
+Text after a closing quote is an error, even where Compose drops it or takes it for another variable. Earlier
+releases dropped it, so the parser still returns their values and lets the caller decide.
 """
 
 import re
@@ -20,6 +23,9 @@ _IGNORED = re.compile(r"(?:\s|#[^\n]*)*")
 _NAME = re.compile(r"(?:export[^\S\n]+(?=[^\s=:]))?(?P<name>[^=:\n]*)(?P<sign>[=:]?)[^\S\n]*")
 _QUOTED = {quote: re.compile(rf"{quote}((?:[^{quote}\\]|\\.)*){quote}", re.DOTALL) for quote in "'\""}
 _COMMENT = re.compile(r" #.*")
+_COMPOSE_NAME = re.compile(r"[\w.\[\]-]+")
+_ASSIGNMENT_LINE = re.compile(r"\n(?:export )?[A-Z_][A-Z0-9_]*=[^=\n]")
+"""Matches a line of a value that looks like a variable. The padded last line of Base64 data does not."""
 
 _REFERENCE = r"""
     \$(?:
@@ -46,6 +52,8 @@ class ParsedEnvFile:
         unset_braced: Variables whose value refers to an unset `${NAME}`, which was replaced with an empty
             string.
         unset_bare: Variables whose value refers to an unset `$NAME`, which was kept as text.
+        enclosing: Variables whose quoted value has a line that looks like another variable.
+        errors: A message for each line of which a part was dropped or misread. It never has a value.
     """
 
     values: dict[str, str] = field(default_factory=dict)
@@ -53,6 +61,8 @@ class ParsedEnvFile:
     reserved: list[str] = field(default_factory=list)
     unset_braced: list[str] = field(default_factory=list)
     unset_bare: list[str] = field(default_factory=list)
+    enclosing: list[str] = field(default_factory=list)
+    errors: list[str] = field(default_factory=list)
 
     def list_warnings(self, file: str) -> list[str]:
         """Return warnings about values that parsing changed, references to unset variables, and reserved
@@ -75,6 +85,11 @@ class ParsedEnvFile:
                 f"{file}: {', '.join(self.unset_bare)}: a $NAME refers to an unset variable and is kept as "
                 "text, whereas Docker Compose removes it; write $$ for a literal $, or ${NAME:-} for a "
                 "variable that may be unset"
+            )
+        if self.enclosing:
+            warnings.append(
+                f"{file}: {', '.join(self.enclosing)}: the value includes a line of the form NAME=VALUE; "
+                "if that line is meant to be a variable, close the quote before it"
             )
         if self.reserved:
             port = "; use --replica-port to set a container's port" if "PORT" in self.reserved else ""
@@ -103,7 +118,7 @@ def parse_env_file(text: str, environ: Mapping[str, str]) -> ParsedEnvFile:
         environ: The load balancer's environment, for interpolation and for names that have no value.
 
     Raises:
-        ValueError: A line is invalid. The message has the line number but never the value.
+        ValueError: A line cannot be parsed at all. The message has the line number but never the value.
     """
     parsed = ParsedEnvFile()
     position = _skip(_IGNORED, text, 0)
@@ -111,12 +126,22 @@ def parse_env_file(text: str, environ: Mapping[str, str]) -> ParsedEnvFile:
         line = text.count("\n", 0, position) + 1
         name = head["name"].strip()
         if not is_variable_name(name):
-            raise ValueError(f"line {line}: {name!r} is not a valid variable name; use a name without spaces")
+            shown = repr(name) if head["sign"] else "the text"  # Without a sign, it may be part of a secret.
+            raise ValueError(f"line {line}: {shown} is not a valid variable name; use a name without spaces")
         scope = _Scope({**parsed.values, **environ})
         try:
             value, raw, position = _parse_value(text, head.end(), scope)
         except ValueError as error:
             raise ValueError(f"line {line}: the value of {name} {error}") from None
+        if _is_stray_text(name, has_value=bool(head["sign"])):
+            parsed.errors.append(
+                f"line {line}: is not of the form NAME=VALUE; put quotes around a value that spans "
+                "lines, and none around a name"
+            )
+        elif problem := _find_quote_problem(raw, text[head.end() + len(raw) : position], line):
+            parsed.errors.append(f"line {line}: the value of {name} {problem}")
+        elif _ASSIGNMENT_LINE.search(raw):
+            parsed.enclosing.append(name)
         if name in RESERVED_VARIABLES:
             parsed.reserved.append(name)
         elif head["sign"]:
@@ -132,6 +157,37 @@ def parse_env_file(text: str, environ: Mapping[str, str]) -> ParsedEnvFile:
             parsed.values[name] = environ[name]
         position = _skip(_IGNORED, text, position)
     return parsed
+
+
+def _is_stray_text(name: str, *, has_value: bool) -> bool:
+    """Return whether what stands in the place of a name is rather a piece of some value.
+
+    Unlike Compose, `docker run` accepts names such as `a/b`, so they are fine if they have a value.
+    """
+    if has_value:
+        return any(character in name for character in "\"'{}")
+    return not _COMPOSE_NAME.fullmatch(name)
+
+
+def _find_quote_problem(raw: str, rest: str, line: int) -> str:
+    """Return what is wrong if a value's closing quote is followed by more than a comment, or else "".
+
+    Args:
+        raw: The text of the value, with its quotes.
+        rest: What follows it on its last line.
+        line: The number of its first line.
+    """
+    is_multiline = "\n" in raw
+    # After several lines, a quote with `#` directly behind it more likely opens a value such as "#fff".
+    is_comment = rest.lstrip().startswith("#") and not (is_multiline and rest.startswith("#"))
+    if is_comment or not rest.strip():
+        return ""
+    quote = raw[0]
+    if is_multiline:
+        last_line = line + raw.count("\n")
+        return f"runs up to a {quote} in the middle of line {last_line}; close its quote, or escape that one"
+    other = "'" if quote == '"' else '"'
+    return f"has text after its closing {quote}; put {other} around the whole value"
 
 
 def _skip(pattern: re.Pattern[str], text: str, position: int) -> int:

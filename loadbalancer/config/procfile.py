@@ -16,10 +16,12 @@ from loadbalancer.config.text_file import decode_text
 MAX_PROCFILE_BYTES = 64 * 1024
 MAX_PROCFILE_TYPES = 20
 
+MAX_TYPE_NAME_LENGTH = 40
+PROCESS_NAME_PATTERN = re.compile(rf"[a-z0-9]([a-z0-9_-]{{0,{MAX_TYPE_NAME_LENGTH - 2}}}[a-z0-9])?")
+
 RELEASE = "release"
 
 _LINE = re.compile(r"(?P<name>[^\s:]+)\s*:\s*(?P<command>.*)")
-_TYPE_NAME = re.compile(r"[a-z0-9]([a-z0-9_-]{0,18}[a-z0-9])?")
 
 _SHELL_TOKEN = re.compile(
     r"""\s+ | \\. | '[^']*' | "(?:[^"\\]|\\.)*" | `[^`]*` | \$\{[^}]*\} | && | \|\| | [<>]& | .""", re.VERBOSE
@@ -85,9 +87,10 @@ def parse_procfile(data: bytes) -> dict[str, str]:
         if (match := _LINE.fullmatch(line)) is None or not match["command"]:
             raise ValueError(f"line {number} is not of the form `TYPE: COMMAND`")
         name, command = match["name"].lower(), match["command"]
-        if not _TYPE_NAME.fullmatch(name):
+        if not PROCESS_NAME_PATTERN.fullmatch(name):
             raise ValueError(
-                f"line {number}: a process type has up to 20 letters and digits, or inner '-' and '_'"
+                f"line {number}: a process type has up to {MAX_TYPE_NAME_LENGTH} letters and digits, "
+                "or inner '-' and '_'"
             )
         if name in commands:
             raise ValueError(f"line {number} repeats the process type {name}")
@@ -212,6 +215,19 @@ def strip_procfile(spec: ServiceSpec) -> ServiceSpec:
         process for process in processes if process != ProcessSpec(name=process.name)
     )
     return spec.model_copy(update=changes)
+
+
+def describe_postdeploy(spec: ServiceSpec) -> str:
+    """Return a warning if the Procfile's `postdeploy`, which Scalingo runs once, runs as a worker. Otherwise
+    return an empty string.
+    """
+    process = spec.get_process("postdeploy")
+    if process is None or not process.replicas or process.name not in dict(spec.procfile_commands):
+        return ""
+    return (
+        "the Procfile's postdeploy runs as a worker, and starts again whenever it exits; to run it once for "
+        "each version, rename it to release"
+    )
 
 
 def check_procfile_path(path: str) -> str:

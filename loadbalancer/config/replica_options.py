@@ -155,12 +155,15 @@ class ReplicaOptions(BaseModel):
         (), description="swarm: config to mount in replicas, as NAME[:FILE]"
     )
 
-    def read_environment(self, environ: Mapping[str, str], warnings: list[str]) -> tuple[str, ...]:
+    def read_environment(
+        self, environ: Mapping[str, str], warnings: list[str], errors: list[str] | None = None
+    ) -> tuple[str, ...]:
         """Merge `--env-file` and `--env` into `NAME=VALUE` strings. `--env` takes precedence.
 
         Args:
             environ: The load balancer's environment, which supplies the variables that have no value.
             warnings: Receives warnings about file entries whose effect may surprise the user.
+            errors: Receives the errors that earlier releases accepted. If None, the first one is raised.
 
         Raises:
             ValueError: A file cannot be read, a line is invalid, or a value is not valid text. The message
@@ -173,6 +176,10 @@ class ReplicaOptions(BaseModel):
                 parsed = parse_env_file(text, environ)
             except ValueError as error:
                 raise ValueError(f"{name}: {error}") from None
+            if errors is not None:
+                errors += (f"{name}: {error}" for error in parsed.errors)
+            elif parsed.errors:
+                raise ValueError(f"{name}: {parsed.errors[0]}")
             warnings += parsed.list_warnings(name)
             values |= parsed.values
         pairs = {**values, **dict(validators.resolve_environment(self.env, environ))}

@@ -25,6 +25,9 @@ UpdateOrder = Literal["start-first", "stop-first"]
 WEB = "web"
 """The name of the process type that serves requests. `ServiceSpec` itself describes it."""
 
+MAX_WORKER_PREFIX_LENGTH = 43
+"""With a hyphen and a number, a worker's hostname must fit the 48 characters that a Swarm leaves for it."""
+
 HEALTH_COMMAND_RETRIES = 3
 """The number of consecutive failures of its health command after which a worker is replaced."""
 

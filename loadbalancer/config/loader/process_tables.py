@@ -1,6 +1,5 @@
 """Validates the `[process.NAME]` tables of a service, and decides whether the service has a web process."""
 
-import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from typing import Any
@@ -8,23 +7,20 @@ from typing import Any
 from loadbalancer.config.loader.named_tables import DescribeError, TableLocation, iter_tables, validate_table
 from loadbalancer.config.loader.option_origins import DescribeOrigin, SettingsError, normalize_keys
 from loadbalancer.config.loader.service_tables import ROUTE_FIELDS
+from loadbalancer.config.loader.tolerated_errors import check_env_file
 from loadbalancer.config.option_traits import (
     NeedsBackend,
     NeedsOption,
     collect_traits,
 )
 from loadbalancer.config.process_options import ProcessOptions
-from loadbalancer.config.service_spec import WEB, format_worker_prefix
-from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
+from loadbalancer.config.procfile import MAX_TYPE_NAME_LENGTH, PROCESS_NAME_PATTERN
+from loadbalancer.config.service_spec import MAX_WORKER_PREFIX_LENGTH, WEB, format_worker_prefix
+from loadbalancer.config.services import DEFAULT_SERVICE, ConfigWarning, ServiceSettings
 from loadbalancer.config.settings import Settings
 from loadbalancer.error_codes import ErrorCode
 
-PROCESS_NAME_PATTERN = re.compile(r"[a-z0-9]([a-z0-9_-]{0,18}[a-z0-9])?")
-
 MAX_PROCESS_TYPES = 20
-
-MAX_WORKER_PREFIX_LENGTH = 43
-"""With a hyphen and a number, a worker's hostname must fit the 48 characters that a Swarm leaves for it."""
 
 _BACKEND_KEYS = collect_traits(ProcessOptions, NeedsBackend)
 _DEPENDENT_KEYS = collect_traits(ProcessOptions, NeedsOption)
@@ -56,8 +52,8 @@ def _parse_table(
         raise SettingsError(f"{location.describe()}: the name is reserved; {reason}")
     if not PROCESS_NAME_PATTERN.fullmatch(location.name):
         raise SettingsError(
-            f"{location.describe()}: a name must be at most 20 lowercase letters, digits, hyphens and "
-            "underscores"
+            f"{location.describe()}: a name must be at most {MAX_TYPE_NAME_LENGTH} lowercase letters, "
+            "digits, hyphens and underscores"
         )
     values = normalize_keys(table, location.describe())
     for field in values:
@@ -77,6 +73,7 @@ def resolve_process_options(
     origin: DescribeOrigin,
     environ: Mapping[str, str],
     notices: list[str],
+    warnings: list[ConfigWarning],
     *,
     is_named: bool,
 ) -> Settings:
@@ -84,6 +81,7 @@ def resolve_process_options(
 
     Args:
         provided: The names of all options that were set for the service, including its routes.
+        warnings: Receives the errors in environment files that do not prevent a start.
         is_named: Whether the service has a table of its own, and can therefore have routes.
 
     Raises:
@@ -94,11 +92,13 @@ def resolve_process_options(
         location = TableLocation("process", name, origin("process"))
         _check_process(process, settings, location)
         sources = settings.model_copy(update={"env": process.env, "env_file": process.env_file})
+        errors: list[str] = []
         try:
-            env = sources.read_environment(environ, notices)
+            env = sources.read_environment(environ, notices, errors)
         except ValueError as error:
             key = location.describe("env_file" if process.env_file else "env")
             raise SettingsError(f"{key}: {error}", code=ErrorCode.INVALID_ENVIRONMENT) from None
+        warnings += check_env_file(location.describe("env_file"), errors)
         resolved[name] = process.model_copy(update={"env": env, "env_file": ()})
     has_web = settings.web
     has_other_work = bool(resolved or settings.cron)

@@ -35,6 +35,7 @@ from loadbalancer.config.middleware_options import MiddlewareOptions
 from loadbalancer.config.services import (
     DEFAULT_SERVICE,
     Configuration,
+    ConfigWarning,
     FileSource,
     ServiceSettings,
     find_route_conflict,
@@ -128,7 +129,7 @@ def load_global_options(
     names = Settings.model_fields.keys() - skipped
     known = {name: value for name, value in top_level.items() if name in names}
     settings, _ = _build_settings(
-        _collect_sources(options, environ, known, f"the last good copy of {config}"), environ, []
+        _collect_sources(options, environ, known, f"the last good copy of {config}"), environ, [], []
     )
     reload = partial(_reload, options, config, environ, bool(top_level.keys() - GLOBAL_OPTIONS))
     return Configuration(settings, (ServiceSettings(DEFAULT_SERVICE, settings),), reload, config)
@@ -179,14 +180,16 @@ def _load_in_steps(
     tables = service_tables.collect_service_sources(file.pop("service", {}), location, environ)
     yield
     sources = _collect_sources(options, environ, file, location)
-    settings, files = _build_settings(sources, environ, notices)
+    warnings: list[ConfigWarning] = []
+    settings, files = _build_settings(sources, environ, notices, warnings)
     has_default_service = any(values.keys() - GLOBAL_OPTIONS for _, values in sources)
     reload = partial(_reload, options, config, environ, has_default_service or bool(tables))
     default = ServiceSettings(
         DEFAULT_SERVICE, settings, has_replicas=has_default_service or not tables, files=files
     )
     services = [middleware_checks.add_redirect_hosts(process_tables.drop_unused_route(default))]
-    warnings = [
+    warnings += [
+        *tolerated_errors.check_mistyped_services(tables),
         *tolerated_errors.check_service_count(len(tables), location),
         *tolerated_errors.check_service(default, sources, is_alone=not tables),
     ]
@@ -197,7 +200,7 @@ def _load_in_steps(
         notices.append(f"{option}: creates a service 'default' for all requests that match no other service")
     shared = {name: getattr(settings, name) for name in GLOBAL_OPTIONS}
     for name, service_sources in tables.items():
-        service_settings, files = _build_settings(service_sources, environ, notices, shared)
+        service_settings, files = _build_settings(service_sources, environ, notices, warnings, shared)
         service = replace(service_tables.build_service(name, service_settings, service_sources), files=files)
         service = process_tables.drop_unused_route(service)
         is_alone = len(tables) == 1 and not has_default_service
@@ -231,11 +234,13 @@ def _build_settings(
     sources: Sequence[OptionSource],
     environ: Mapping[str, str],
     notices: list[str],
+    warnings: list[ConfigWarning],
     shared: Mapping[str, Any] | None = None,
 ) -> tuple[Settings, dict[str, FileSource]]:
     """Merge and validate the options of one service. Earlier entries of `sources` take precedence.
 
     `shared` holds the global options for a named service, and is None for the `default` service.
+    `warnings` receives the errors in environment files that do not prevent a start.
 
     Returns:
         The settings, and a mapping from field name to `FileSource` for the options whose values were read
@@ -281,18 +286,20 @@ def _build_settings(
     _check_backend(settings, origin, notices)
     _check_volumes(settings, origin)
     settings = process_tables.resolve_process_options(
-        settings, names, origin, environ, notices, is_named=shared is not None
+        settings, names, origin, environ, notices, warnings, is_named=shared is not None
     )
     files = _find_file_sources(settings)
     settings = middleware_checks.resolve_middleware_options(settings, provided, origin)
+    errors: list[str] = []
     try:
         # Read the files once, now: they may be gone by the time a worker or a replica starts.
-        replica_env = settings.read_environment(environ, notices)
+        replica_env = settings.read_environment(environ, notices, errors)
     except ValueError as error:
         raise SettingsError(
             f"{origin('env_file' if settings.env_file else 'env')}: {error}{_format_container_hint(error)}",
             code=ErrorCode.INVALID_ENVIRONMENT,
         ) from None
+    warnings += tolerated_errors.check_env_file(origin("env_file"), errors)
     return settings.model_copy(update={"env": replica_env, "env_file": ()}), files
 
 

@@ -4,16 +4,34 @@ An upgrade must not keep a load balancer from starting, so `serve` only reports 
 rejects them. Any new validation of input that a release has accepted belongs here.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from difflib import SequenceMatcher
+
+from pydantic import BaseModel
 
 from loadbalancer.config.access_controls import ACCESS_CONTROLS
 from loadbalancer.config.admin_paths import is_admin_target
+from loadbalancer.config.command_line import describe_shell_operator, find_shell_operator
+from loadbalancer.config.cron_options import CronOptions
+from loadbalancer.config.loader.named_tables import TableLocation
 from loadbalancer.config.loader.option_origins import DescribeOrigin, OptionSource
+from loadbalancer.config.option_traits import HoldsCommand, collect_traits
+from loadbalancer.config.process_options import ProcessOptions
 from loadbalancer.config.services import DEFAULT_SERVICE, MAX_SERVICES, ConfigWarning, ServiceSettings
-from loadbalancer.config.settings import DEPENDENT_OPTIONS, to_env_name
+from loadbalancer.config.settings import (
+    DEPENDENT_OPTIONS,
+    GLOBAL_OPTIONS,
+    TABLE_OPTIONS,
+    Settings,
+    to_env_name,
+)
 from loadbalancer.error_codes import ErrorCode
 
 _PROGRAM_OPTIONS = ("command", "image", "folder", "upstream")
+
+_COMMAND_OPTIONS: dict[type[BaseModel], dict[str, HoldsCommand]] = {
+    model: collect_traits(model, HoldsCommand) for model in (Settings, ProcessOptions, CronOptions)
+}
 
 
 def check_service_count(count: int, location: str) -> Iterator[ConfigWarning]:
@@ -45,6 +63,49 @@ def check_job_names(services: Sequence[ServiceSettings]) -> Iterator[ConfigWarni
             )
 
 
+def check_env_file(origin: str, errors: Sequence[str]) -> Iterator[ConfigWarning]:
+    """Yield a warning for each error in the environment files of the option that `origin` describes."""
+    for error in errors:
+        yield ConfigWarning(f"{origin}: {error}", code=ErrorCode.INVALID_ENVIRONMENT)
+
+
+def check_mistyped_services(services: Mapping[str, Sequence[OptionSource]]) -> Iterator[ConfigWarning]:
+    """Yield a warning for each service that exists only because of a header such as
+    `[service.shpo.process.worker]`, and whose name resembles that of a service with options of its own.
+    """
+    keys = {name: {key for _, values in sources for key in values} for name, sources in services.items()}
+    described = [name for name in services if keys[name] - TABLE_OPTIONS]
+    for name, sources in services.items():
+        if not keys[name] or keys[name] - TABLE_OPTIONS:
+            continue
+        if meant := next((other for other in described if _is_similar(name, other)), None):
+            describe, _ = sources[-1]
+            yield ConfigWarning(
+                f"{describe(min(keys[name]))}: creates a service {name} that has nothing else; did you mean "
+                f"{meant}? If not, add [service.{name}] with web = false",
+                code=ErrorCode.UNKNOWN_SERVICE,
+            )
+
+
+def _is_similar(name: str, other: str) -> bool:
+    """Return whether a slip of the finger could turn one name into the other, as with `wbe` and `web`."""
+    return abs(len(name) - len(other)) <= 1 and SequenceMatcher(None, name, other).ratio() > 0.65
+
+
+def _check_commands(
+    options: BaseModel, origin: DescribeOrigin, names: Iterable[str]
+) -> Iterator[ConfigWarning]:
+    """Yield a warning for each command among the options `names` that needs a shell."""
+    for name in names:
+        value = getattr(options, name, None)
+        if name in _COMMAND_OPTIONS[type(options)] and (operator := find_shell_operator(value or "")):
+            yield ConfigWarning(f"{origin(name)}: {describe_shell_operator(operator)}")
+        elif name in TABLE_OPTIONS:
+            for key, table in getattr(options, name).items():
+                location = TableLocation(name, key, origin(name))
+                yield from _check_commands(table, location.describe, type(table).model_fields)
+
+
 def check_service(
     service: ServiceSettings, sources: Sequence[OptionSource], *, is_alone: bool
 ) -> Iterator[ConfigWarning]:
@@ -64,6 +125,7 @@ def check_service(
         for name, rule in ACCESS_CONTROLS.items()
         if name in origins and rule.protects_content and name not in DEPENDENT_OPTIONS
     ]
+    yield from _check_commands(settings, origin, origins)
     # With --admin-listen, /add, /rm and /rep are off this port, and `private` may mean paths below them.
     is_lb_only = settings.admin_paths == "lb" or bool(settings.admin_listen)
     for path in settings.private:
@@ -89,6 +151,7 @@ def check_service(
     if is_alone or any(name in origins for name in _PROGRAM_OPTIONS):
         return
     if service.name == DEFAULT_SERVICE:
+        yield from _check_top_level_tables(origins.keys() - GLOBAL_OPTIONS, origin)
         hint = "top-level options apply only to the service 'default': move it into each [service.NAME]"
     elif not sources[-1][1] and not service.hosts and not service.paths:
         hint = f"there is no table [service.{service.name}]: check the name in the variable"
@@ -97,4 +160,19 @@ def check_service(
     for name in controls:
         yield ConfigWarning(
             f"{origin(name)}: protects no service that has a command or an image; {hint}", is_unprotected=True
+        )
+
+
+def _check_top_level_tables(names: set[str], origin: DescribeOrigin) -> Iterator[ConfigWarning]:
+    """Yield a warning for `[cron.NAME]` or `[process.NAME]` beside named services, unless the other top-level
+    options `names` show that the service `default` is meant.
+    """
+    if names & {"web", "procfile", "static"}:
+        return
+    for kind in sorted(names & TABLE_OPTIONS):
+        yield ConfigWarning(
+            f"{origin(kind)}: creates a service 'default', without the code and the variables of any other "
+            f"service; write [service.NAME.{kind}.…], or, if that is intended, set web = false at "
+            "the top level",
+            code=ErrorCode.MISPLACED_OPTION,
         )

@@ -125,3 +125,16 @@ def test_missing_file_error_mentions_container(
     monkeypatch.setenv("LOADBALANCER_IN_IMAGE", "1")
     with pytest.raises(SettingsError, match=r"(shop\.env|lb\.toml).*No such file or directory.*container"):
         load_settings({}, None if source else Path("./lb.toml"), source)
+
+
+def test_warns_about_a_variable_inside_a_quoted_value() -> None:
+    """Compose accepts this too, so it is no error."""
+    parsed = parse_env_file('A="open\nSIZE=5"\nKEY="MIIB\nQQ==\n"', {})
+    assert (parsed.enclosing, parsed.errors) == (["A"], [])
+    assert any("NAME=VALUE" in warning for warning in parsed.list_warnings("env"))
+
+
+def test_error_does_not_quote_a_line_without_a_name() -> None:
+    with pytest.raises(ValueError, match="line 2") as raised:
+        parse_env_file("PHRASE=correct horse\nbattery secret", {})
+    assert "secret" not in str(raised.value)

@@ -1,0 +1,128 @@
+"""Input that earlier releases silently misread: it loads, with a warning that makes `apply` reject it."""
+
+import json
+import tomllib
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from loadbalancer.config.loader.sources import load_configuration
+from loadbalancer.config.procfile import wrap_in_shell
+from loadbalancer.config.services import Configuration
+from loadbalancer.error_codes import ErrorCode
+from tests.unit.assertions import assert_mentions
+
+SHOP = '[service.shop]\ncommand = "serve"\nhost = "shop.test"\n'
+JOB = 'schedule = "@daily"\ncommand = "work"\n'
+
+
+def load(text: str, options: dict[str, Any] | None = None, **environ: str) -> Configuration:
+    return load_configuration(options or {}, None, environ, table=tomllib.loads(text))
+
+
+@pytest.mark.parametrize(
+    ("command", "operator"),
+    [
+        ("echo s3cret > dump.sql && touch uploaded", ">"),
+        ("dump s3cret>>file", ">>"),
+        ("dump s3cret 2>&1", ">"),
+        ("restore s3cret <dump.sql", "<"),
+        ("dump s3cret|gzip", "|"),
+        ("migrate --key=s3cret&&serve", "&&"),
+        ("migrate s3cret || true", "||"),
+        ("migrate --key=s3cret; serve", ";"),
+        ("work s3cret & serve", "&"),
+        ("dump s3cret --file=db-$(date).sql", "$("),
+        ("dump s3cret `date`", "`"),
+        ("sh -c 'dump s3cret' > file", ">"),
+        ("find s3cret -exec rm {} ; ; sync", ";"),
+    ],
+)
+def test_warns_about_a_shell_operator(command: str, operator: str) -> None:
+    configuration = load("", {"command": command})
+    (warning,) = configuration.warnings
+    assert_mentions(warning.message, "--command", f" {operator},", "sh -c")
+    assert "s3cret" not in warning.message
+    assert configuration.settings.command == command
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "sh -c 'a > b && c'",
+        'sh -c "a \\"x\\" | b $(date)"',
+        "sh -c 'a &&\n b'",
+        "find . -name '*.tmp' -exec rm {} ; -exec echo {} \\;",
+        "grep '|' \">\" \\&",
+        "curl http://host/?a=1&b=2",
+        "pip install django>=5,<6 flask<4",
+        "serve --match=a|b --dsn=Server=x;Database=y;",
+        "gunicorn shop:create_app() --bind :${PORT}",
+        wrap_in_shell("migrate && dump 'a b' > file; serve | tee log"),
+    ],
+)
+def test_accepts_a_command_that_needs_no_further_shell(command: str) -> None:
+    assert load("", {"command": command}).warnings == ()
+
+
+@pytest.mark.parametrize(
+    ("text", "key"),
+    [
+        ("[service.shop]\ncommand = {}", "command in [service.shop]"),
+        (SHOP + "before = {}", "before in"),
+        (SHOP + "build-command = {}", "build-command"),
+        (SHOP + "release-command = {}", "release-command"),
+        (SHOP + "[service.shop.process.mail]\ncommand = {}", "process.mail.command"),
+        (SHOP + '[service.shop.process.mail]\ncommand = "a"\nhealth-command = {}', "mail.health-command"),
+        (SHOP + '[service.shop.cron.dump]\nschedule = "@daily"\ncommand = {}', "cron.dump.command"),
+    ],
+)
+def test_checks_every_command_of_the_file(text: str, key: str) -> None:
+    (warning,) = load(text.format(json.dumps("a > b"))).warnings
+    assert_mentions(warning.message, key)
+
+
+def test_checks_commands_in_variables() -> None:
+    (warning,) = load(SHOP, LB_SERVICE_SHOP_RELEASE_COMMAND="a && b").warnings
+    assert_mentions(warning.message, "LB_SERVICE_SHOP_RELEASE_COMMAND")
+
+
+@pytest.mark.parametrize("table", ["", '[service.shop.process.mail]\ncommand = "work"\n'])
+@pytest.mark.parametrize(
+    "lines",
+    [
+        'A="{"k":"s3cret"}"',
+        "A='it's3cret'",
+        'A="a" B=s3cret',
+        'A="s3cret\nB=1\nC="x"',
+        'A="s3cret\nB="#fff"',
+        'A="C:\\s3cret\\"\nB="x"',
+        '"s3cret": 1,',
+        "s3cret/+",
+    ],
+)
+def test_warns_about_a_misread_env_file(tmp_path: Path, table: str, lines: str) -> None:
+    (file := tmp_path / "env").write_text(f"FIRST=1\n{lines}\nLAST=2\n")
+    (warning,) = load(f"{SHOP}{table}env-file = {json.dumps(str(file))}").warnings
+    assert warning.code is ErrorCode.INVALID_ENVIRONMENT
+    assert_mentions(warning.message, str(file), "line 2")
+    assert "s3cret" not in warning.message
+
+
+@pytest.mark.parametrize("table", [f"[cron.x]\n{JOB}", '[process.x]\ncommand = "work"\n'])
+def test_warns_about_a_top_level_table_beside_a_service(table: str) -> None:
+    (warning,) = load(SHOP + table).warnings
+    assert warning.code is ErrorCode.MISPLACED_OPTION
+    for intended in (table, f"web = false\n{SHOP}{table}", f'command = "serve"\n{SHOP}{table}'):
+        assert load(intended).warnings == ()
+
+
+@pytest.mark.parametrize("name", ["shpo", "shops", "sop", "shoo"])
+@pytest.mark.parametrize("table", [f"cron.x]\n{JOB}", 'process.x]\ncommand = "work"\n'])
+def test_warns_about_a_mistyped_service(name: str, table: str) -> None:
+    (warning,) = load(f"{SHOP}[service.{name}.{table}").warnings
+    assert warning.code is ErrorCode.UNKNOWN_SERVICE
+    assert_mentions(warning.message, name, "shop")
+    assert load(f"{SHOP}[service.{name}]\nweb = false\n[service.{name}.{table}").warnings == ()
+    assert load(f"{SHOP}[service.shop-jobs.{table}").warnings == ()
