@@ -24,6 +24,7 @@ from loadbalancer.admin.common.service_context import current_service
 from loadbalancer.admin.idempotency import KEY_HEADER, fingerprint_request
 from loadbalancer.artifacts.folder_manager import FOLDER_NAME_PATTERN
 from loadbalancer.artifacts.uploads import Digest
+from loadbalancer.config.command_line import describe_shell_operator, find_shell_operator
 from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS, DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
 from loadbalancer.config.option_types import Seconds
 from loadbalancer.config.validators import RESERVED_VARIABLES, check_image, is_valid_text, is_variable_name
@@ -85,6 +86,10 @@ def _check_command(command: str, field: str = "command") -> str:
     if not is_valid_text(command):
         raise PydanticCustomError(
             "command", "{field} must be valid UTF-8 without NUL characters", {"field": field}
+        )
+    if operator := find_shell_operator(command):
+        raise PydanticCustomError(
+            "command", "{field} {problem}", {"field": field, "problem": describe_shell_operator(operator)}
         )
     return command
 

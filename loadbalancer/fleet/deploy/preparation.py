@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection, Sequence
 
 import structlog
 
+from loadbalancer.config.procfile import describe_postdeploy
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
@@ -140,6 +141,9 @@ class VersionPreparation:
             return new
         if self.note:
             log.warning("command skipped", code=LogCode.BEFORE_COMMAND_SKIPPED, reason=self.note)
+        if hint := describe_postdeploy(new.spec):
+            log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=hint)
+            self.note = f"{self.note}; {hint}" if self.note else hint
         prepared = {desired.current, base.number, *desired.served}
         built = {version.spec.files for version in desired.versions if version.number in prepared}
         if requests := plan_commands(options, new, before, built, timeout):

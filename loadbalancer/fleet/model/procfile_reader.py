@@ -10,12 +10,20 @@ from typing import IO, Protocol
 from loadbalancer.artifacts.folder_manager import FolderManager
 from loadbalancer.config.defaults import DEFAULT_SERVICE
 from loadbalancer.config.procfile import MAX_PROCFILE_BYTES, apply_procfile, parse_procfile, strip_procfile
-from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, format_worker_prefix
+from loadbalancer.config.service_spec import (
+    MAX_WORKER_PREFIX_LENGTH,
+    ServiceSpec,
+    ServiceVersion,
+    format_worker_prefix,
+)
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 
 _READ_LIMIT = MAX_PROCFILE_BYTES + 1
 """One more byte than is allowed, so that the parser notices an oversized file."""
+
+_ALWAYS_ALLOWED_TYPE_LENGTH = 20
+"""Earlier releases accepted a type of this length in any service."""
 
 
 class VersionFiles(Protocol):
@@ -68,13 +76,22 @@ async def resolve_procfile(files: VersionFiles, version: ServiceVersion) -> Serv
 
 
 def check_procfile_hostnames(service: str, spec: ServiceSpec, neighbors: Mapping[str, ServiceSpec]) -> None:
-    """Raise `BackendError` if a type of a Procfile gives the replicas of two services the same hostnames.
-    Conflicts between configured names are found when the configuration is loaded.
+    """Raise `BackendError` if a type of a Procfile gives the replicas of two services the same hostnames,
+    or hostnames that are too long. Conflicts between configured names are found when the configuration is
+    loaded.
 
     Args:
         service: The name of the service that is to run `spec`, or an empty string for the unnamed service.
         neighbors: The running specs of the other services, by such a name.
     """
+    for name, _ in spec.procfile_commands:
+        is_too_long = len(format_worker_prefix(service, name)) > MAX_WORKER_PREFIX_LENGTH
+        if is_too_long and len(name) > _ALWAYS_ALLOWED_TYPE_LENGTH:
+            raise BackendError(
+                f"--procfile: the names of the service and of the process type {name} may have at most "
+                f"{MAX_WORKER_PREFIX_LENGTH - 1} characters together; shorten one",
+                code=ErrorCode.INVALID_PROCFILE,
+            )
     own = _list_hostname_prefixes(service, spec)
     for name, other in neighbors.items():
         for prefix, is_from_procfile in _list_hostname_prefixes(name, other).items():
