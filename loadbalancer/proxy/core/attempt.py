@@ -199,9 +199,12 @@ def _get_pool(
     session: DownstreamSession, service: ProxiedService, upstream: Upstream
 ) -> Http1Pool | Http2Pool:
     """Return the connection pool of `upstream`, and record whether the request is a gRPC call there."""
-    pool = session.context.pools.get(upstream) or session.context.get_pool(service, upstream)
-    session.grpc_call = GrpcCall.from_request(session.request) if pool.is_http2 else None
-    return pool
+    http1_pool = session.context.pools.get(upstream)
+    if http1_pool is not None:
+        session.grpc_call = None
+        return http1_pool
+    session.grpc_call = GrpcCall.from_request(session.request) if upstream.http2 else None
+    return session.context.get_pool(service, upstream)
 
 
 def _take_open_channel(
