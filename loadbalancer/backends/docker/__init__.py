@@ -18,6 +18,7 @@ The modules, in reading order:
 - `registry_auth`: registry credentials from `docker login`.
 - `network`: finds or creates the replica network.
 - `compose_volume_names`: resolves volume names in a Compose project.
+- `anonymous_volumes`: passes a replica's anonymous volumes to its next container.
 - `own_container`: the load balancer's own container.
 - `compose_labels`: the labels that Docker Compose sets.
 - `container_watcher`: detects container exits and their causes.

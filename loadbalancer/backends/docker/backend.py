@@ -18,6 +18,7 @@ from aiodocker.containers import DockerContainer
 from aiodocker.exceptions import DockerError
 
 from loadbalancer.backends.docker import client, compose_labels, legacy_state, network
+from loadbalancer.backends.docker.anonymous_volumes import AnonymousVolumes, find_anonymous_mounts
 from loadbalancer.backends.docker.api_errors import explain_api_error
 from loadbalancer.backends.docker.client import (
     CALL_TIMEOUT_SECONDS,
@@ -60,6 +61,7 @@ from loadbalancer.backends.docker.image_files import copy_from_image
 from loadbalancer.backends.docker.image_loader import ImageLoader
 from loadbalancer.backends.docker.images import (
     describe_removed_image,
+    read_image_config,
     remove_uploaded_images,
     resolve_image,
     retain_images,
@@ -149,6 +151,7 @@ class DockerBackend(Backend):
         self._is_legacy_state_removed = False
         self._watcher: ContainerWatcher
         self._volumes: ComposeVolumeResolver
+        self._anonymous_volumes: AnonymousVolumes
         self._job_cleanups = JobGroup()
         """Tasks that stop the containers of jobs that are left over from an earlier run."""
         self._start_cleanup = FailedStartCleanup(self._remove_failed_start)
@@ -184,6 +187,7 @@ class DockerBackend(Backend):
         project = get_labels(own_details).get(compose_labels.LABEL_PROJECT, "") if own_details else ""
         legacy_state = await self._state_store.read_legacy() if project else ""
         self._volumes = ComposeVolumeResolver(self._docker, self._fleet, project, legacy_state)
+        self._anonymous_volumes = AnonymousVolumes(self._docker, self._fleet)
 
     async def close(self) -> None:
         """Wait until leftover containers have been removed, remove the fleet's own network if it is unused,
@@ -266,7 +270,9 @@ class DockerBackend(Backend):
             instance.set_has_hostname(name == spec.hostname)
             role = rank_container(name, spec.hostname, self._fleet)
             instances.append((role, instance))
-        return [instance for _, instance in sorted(instances, key=lambda entry: entry[0])]
+        found = [instance for _, instance in sorted(instances, key=lambda entry: entry[0])]
+        await self._record_volumes(found, containers)
+        return found
 
     async def read_resources(self, instances: Sequence[Instance]) -> dict[Instance, ResourceReading]:
         return await read_container_resources(self._docker, instances)
@@ -277,6 +283,7 @@ class DockerBackend(Backend):
     async def start(self, instance: Instance) -> None:
         """Create and start a container, and look up its address."""
         spec, version, start_id = instance.spec, instance.version, new_token(6)
+        is_alone = instance.has_hostname
         if spec.is_job:
             await self._job_cleanups.join()  # Two migrations must not run concurrently.
         create_task = asyncio.ensure_future(self._create_container(instance, start_id))
@@ -290,7 +297,9 @@ class DockerBackend(Backend):
             ):
                 # A cancelled call may still create a container.
                 container = await asyncio.shield(create_task)
-                aliases = build_aliases(spec, self._service)
+                if is_alone and not spec.is_job:  # Otherwise the other instance's volumes still count.
+                    await self._anonymous_volumes.record(instance, await container.show())
+                aliases = build_aliases(spec, version.spec, self._service)
                 for extra_network in version.spec.networks[1:]:
                     await network.connect_container(self._docker, extra_network, container.id, aliases)
                 if (attachment := instance.attachment) is not None:
@@ -323,6 +332,10 @@ class DockerBackend(Backend):
         """
         hostname = instance.spec.hostname
         async with engine_call(f"rename {hostname}"):
+            if instance.anonymous_volumes and (
+                details := await self._inspect(self._docker.containers.container(instance.id))
+            ):
+                await self._anonymous_volumes.record(instance, details)
             for name in candidate_names(hostname, self._fleet):
                 holder = await self._inspect(self._docker.containers.container(name))
                 if holder is not None and holder["Id"] == instance.id:
@@ -339,7 +352,7 @@ class DockerBackend(Backend):
 
     async def stop(self, instance: Instance, grace: float) -> None:
         """Stop and remove a container. It gets the image's stop signal first, and is killed if it still runs
-        after `grace` seconds.
+        after `grace` seconds. The anonymous volumes of a replica are kept, and those of a job are not.
         """
         if instance.exited.done():
             await asyncio.wait({instance.log_tail}, timeout=LOG_TAIL_TIMEOUT_SECONDS)
@@ -356,7 +369,7 @@ class DockerBackend(Backend):
                         and (await container.show())["State"]["ExitCode"] == exit_reasons.SIGKILL_EXIT_CODE
                     ):
                         instance.log_stop_timeout(grace)
-        await remove_container(self._docker, instance.id)
+        await remove_container(self._docker, instance.id, keep_volumes=not instance.spec.is_job)
         self._watcher.unwatch(instance, "stopped")
         self._invalidate_unused_networks()
 
@@ -447,6 +460,14 @@ class DockerBackend(Backend):
                 reason=str(error),
             )
 
+    async def _record_volumes(self, found: Sequence[Instance], containers: Sequence[dict[str, Any]]) -> None:
+        """Record the anonymous volumes of each replica's first instance, which earlier releases did not."""
+        details = {container["Id"]: container for container in containers}
+        first = {instance.spec: instance for instance in reversed(found)}
+        for instance in first.values():
+            async with engine_call(f"record the volumes of {instance.spec.hostname}"):
+                await self._anonymous_volumes.record(instance, details[instance.id])
+
     async def _adopt(
         self, instance: Instance, details: dict[str, Any], healthy_images: Container[str]
     ) -> None:
@@ -488,6 +509,7 @@ class DockerBackend(Backend):
                 check_health=partial(run_health_command, container, health_command)
                 if health_command
                 else None,
+                anonymous_volumes=[*find_anonymous_mounts(instance.version.spec, details)],
             )
         )
         instance.set_paused(bool(details["State"].get("Paused")))
@@ -520,7 +542,11 @@ class DockerBackend(Backend):
             spec, version, self._fleet, await self._get_network(version.spec), self.token, self._service
         )
         config["Labels"][LABEL_START_ID] = start_id
-        config["HostConfig"]["Binds"] = await self._volumes.resolve_binds(version.spec)
+        image = await read_image_config(self._docker, config["Image"])
+        config["HostConfig"]["Binds"] = [
+            *await self._volumes.resolve_binds(version.spec),
+            *await self._anonymous_volumes.list_binds(instance, image.get("Volumes") or ()),
+        ]
         if spec.is_job:
             config["StopTimeout"] = math.ceil(instance.grace)
         default = await self._default_log_config.detect(config["Image"], start_id)
@@ -574,7 +600,8 @@ class DockerBackend(Backend):
                 all=True, filters={"label": [f"{LABEL_START_ID}={start_id}"]}
             )
         for container in created:
-            await remove_container(self._docker, container.id)
+            is_replica = parse_replica_spec(container["Labels"]) is not None
+            await remove_container(self._docker, container.id, keep_volumes=is_replica)
 
     async def _get_network(self, spec: ServiceSpec) -> network.ReplicaNetwork:
         """Find or create the network that carries requests to a service's replicas."""

@@ -239,12 +239,16 @@ async def engine_call(
         ) from error
 
 
-async def remove_container(docker: Docker, container_id: str) -> None:
-    """Kill and remove a container, and wait until it is gone. May raise `BackendError`."""
+async def remove_container(docker: Docker, container_id: str, *, keep_volumes: bool = False) -> None:
+    """Kill and remove a container, and wait until it is gone. May raise `BackendError`.
+
+    Args:
+        keep_volumes: Whether to keep its anonymous volumes. Named ones are always kept.
+    """
     container = docker.containers.container(container_id)
     async with engine_call("remove a replica"):
         try:
-            await container.delete(force=True, v=True)
+            await container.delete(force=True, v=not keep_volumes)
         except DockerError as error:
             if error.status == NOT_FOUND:
                 return

@@ -7,7 +7,7 @@ from typing import Any
 from loadbalancer import __version__
 from loadbalancer.backends.docker.network import ReplicaNetwork
 from loadbalancer.backends.replica_env import build_replica_env, expand_variables
-from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion
+from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion, format_worker_prefix
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
 from loadbalancer.fleet.model.names import lowest_free_number
 from loadbalancer.fleet.model.shared_secret import FleetToken
@@ -46,8 +46,8 @@ def build_container_config(
         token: The secret that replicas share, or None if the replicas do not communicate with each other.
         service_name: The name of the replica's service, or an empty string for the unnamed one.
     """
-    aliases = build_aliases(spec, service_name)
     service = version.spec
+    aliases = build_aliases(spec, service, service_name)
     replica_env = build_replica_env(spec, version, service.port, token)
     config: dict[str, Any] = {
         "Image": version.image_id or service.image,
@@ -69,12 +69,18 @@ def build_container_config(
     return config
 
 
-def build_aliases(spec: ReplicaIdentity, service_name: str) -> list[str]:
-    """Return the names under which other containers reach an instance. The service's name resolves to all
-    replicas that serve requests.
+def build_aliases(spec: ReplicaIdentity, service: ServiceSpec, service_name: str) -> list[str]:
+    """Return the names under which other containers reach an instance.
+
+    The service's name resolves to its web replicas, or to its workers if it has no web process, as a database
+    does. `SERVICE-TYPE` resolves to the workers of one type.
     """
-    is_web = not (spec.is_job or spec.is_worker)
-    return [spec.hostname, service_name] if service_name and is_web else [spec.hostname]
+    aliases = [spec.hostname]
+    if service_name and spec.is_worker:
+        aliases.append(format_worker_prefix(service_name, spec.process))
+    if service_name and not spec.is_job and not (spec.is_worker and service.has_web):
+        aliases.append(service_name)
+    return aliases
 
 
 def build_labels(spec: ReplicaIdentity, version: ServiceVersion, fleet: str) -> dict[str, str]:

@@ -59,6 +59,15 @@ async def get_image_id(docker: Docker, name: str) -> str | None:
     return None
 
 
+async def read_image_config(docker: Docker, image: str) -> dict[str, Any]:
+    """Return an image's container defaults, such as `Volumes`, or an empty dict if the engine does not have
+    the image. May raise `DockerError`.
+    """
+    with ignore_not_found():
+        return (await docker.images.inspect(image)).get("Config") or {}
+    return {}
+
+
 async def retain_images(docker: Docker, fleet: str, ids: Collection[str]) -> None:
     """Tag the images in `ids`, so that `docker image prune` and `docker system prune` skip them.
 

@@ -14,12 +14,13 @@ import structlog
 from aiodocker import Docker
 
 from loadbalancer.backends.docker import client, legacy_state
+from loadbalancer.backends.docker.anonymous_volumes import list_anonymous_targets
 from loadbalancer.backends.docker.api_errors import explain_api_error
 from loadbalancer.backends.docker.container_config import LABEL_FLEET, LABEL_HOSTNAME, build_labels
 from loadbalancer.backends.docker.container_watcher import LOG_TAIL_TIMEOUT_SECONDS, collect_log_tail
 from loadbalancer.backends.docker.failed_start_cleanup import LABEL_START_ID, FailedStartCleanup
 from loadbalancer.backends.docker.image_files import copy_from_image
-from loadbalancer.backends.docker.images import retain_images
+from loadbalancer.backends.docker.images import read_image_config, retain_images
 from loadbalancer.backends.docker.network import ReplicaNetwork, inspect_own_container
 from loadbalancer.backends.docker.state_store import LABEL_DOCUMENT, EngineStateStore
 from loadbalancer.backends.docker.stats import read_container_resources
@@ -41,6 +42,8 @@ from loadbalancer.backends.swarm.service_spec import (
     build_mounts,
     build_service_config,
     get_service_env,
+    list_named_anonymous_volumes,
+    name_anonymous_volumes,
     parse_replica_services,
 )
 from loadbalancer.backends.swarm.services import SwarmServiceConfig, SwarmServiceManager
@@ -372,10 +375,17 @@ class SwarmBackend(Backend):
 
     async def _build_config(self, instance: Instance, start_id: str) -> SwarmServiceConfig:
         spec, version = instance.spec, instance.version
+        image = await resolve_image_reference(self._docker, version)
+        defaults = await read_image_config(self._docker, image)
+        anonymous = list_anonymous_targets(version.spec, defaults.get("Volumes") or ())
+        mounted = version.spec
+        if instance.inherits_volumes:
+            mounted = name_anonymous_volumes(mounted, anonymous, spec, self._fleet)
         return build_service_config(
             spec,
             version,
-            image=await resolve_image_reference(self._docker, version),
+            image=image,
+            mounts=build_mounts(mounted),
             labels={
                 **build_labels(spec, version, self._fleet),
                 **self._get_stack_label(),
@@ -461,6 +471,7 @@ class SwarmBackend(Backend):
                 output,
                 recent_output=partial(self._task_watcher.make_output, task["ID"]),
                 check_health=partial(self._task_watcher.check_health, task["ID"]),
+                anonymous_volumes=list_named_anonymous_volumes(task),
             )
         )
         self._instances[instance] = swarm_service

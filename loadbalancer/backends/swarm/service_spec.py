@@ -1,5 +1,6 @@
 """Builds the configuration of a replica's Swarm service and parses its labels. No I/O."""
 
+import hashlib
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -32,6 +33,7 @@ takes over.
 LABEL_STACK = "com.docker.stack.namespace"
 """The label by which `docker stack rm` finds the objects of a stack."""
 
+_OWN_VOLUME = re.compile(r"loadbalancer-[0-9a-f]{8}-")
 _OCTAL = re.compile(r"[0-7]{1,4}")
 
 NANOSECONDS_PER_SECOND = 1_000_000_000
@@ -79,6 +81,7 @@ def build_service_config(
     grace: float,
     token: FleetToken | None,
     service_name: str = "",
+    mounts: list[dict[str, Any]] | None = None,
 ) -> dict[str, Any]:
     """Return the Engine API request body that creates a replica's Swarm service. The caller adds the name.
 
@@ -89,9 +92,10 @@ def build_service_config(
         grace: Seconds between SIGTERM and SIGKILL.
         token: The secret that replicas share, or None if the replicas do not communicate with each other.
         service_name: The name of the replica's service, or an empty string for the unnamed one.
+        mounts: Replaces the result of `build_mounts`.
     """
-    aliases = build_aliases(spec, service_name)
     service = version.spec
+    aliases = build_aliases(spec, service, service_name)
     replica_env = build_replica_env(spec, version, service.port, token)
     container: dict[str, Any] = {
         "Image": image,
@@ -101,7 +105,7 @@ def build_service_config(
         "Labels": dict(service.labels),
         # Without an init process, the program is PID 1 and ignores SIGTERM unless it has a handler.
         "Init": True,
-        "Mounts": build_mounts(service),
+        "Mounts": mounts or build_mounts(service),
         "ReadOnly": service.read_only,
         "StopGracePeriod": round(grace * NANOSECONDS_PER_SECOND),
         **objects,
@@ -200,6 +204,25 @@ def build_mounts(service: ServiceSpec) -> list[dict[str, Any]]:
         BackendError: A `docker run` mount option has no equivalent for services.
     """
     return [*map(_parse_volume, service.volumes), *map(_parse_tmpfs, service.tmpfs)]
+
+
+def name_anonymous_volumes(
+    service: ServiceSpec, targets: Iterable[str], replica: ReplicaIdentity, fleet: str
+) -> ServiceSpec:
+    """Return `service` with a named volume of the replica's own at each of `targets`. Swarm deletes an
+    anonymous volume together with its task.
+    """
+    volumes = [volume for volume in service.volumes if ":" in volume]
+    for target in targets:
+        digest = hashlib.sha256(target.encode()).hexdigest()[:8]
+        volumes.append(f"loadbalancer-{digest}-{replica.process}-{replica.number}.{fleet}:{target}")
+    return service.model_copy(update={"volumes": tuple(volumes)})
+
+
+def list_named_anonymous_volumes(task: dict[str, Any]) -> list[str]:
+    """Return the mount points of the volumes that `name_anonymous_volumes` gave a task."""
+    mounts = task.get("Spec", {}).get("ContainerSpec", {}).get("Mounts") or ()
+    return [mount["Target"] for mount in mounts if _OWN_VOLUME.match(mount.get("Source", ""))]
 
 
 def _parse_volume(text: str) -> dict[str, Any]:

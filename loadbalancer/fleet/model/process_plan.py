@@ -7,6 +7,7 @@ from itertools import count, islice
 from loadbalancer.config.service_spec import ServiceVersion, format_worker_prefix
 from loadbalancer.fleet.model.instance import ReplicaIdentity
 from loadbalancer.fleet.model.replica import Replica
+from loadbalancer.fleet.model.update_order import demands_stop_first, has_shared_storage
 
 
 def choose_versions(current: ServiceVersion, new: ServiceVersion | None = None) -> dict[str, ServiceVersion]:
@@ -29,11 +30,13 @@ def choose_versions(current: ServiceVersion, new: ServiceVersion | None = None) 
 
 
 def _list_own_stop_first_types(version: ServiceVersion, other: ServiceVersion) -> list[str]:
-    """Return the `stop-first` process types that `version` has and `other` lacks."""
+    """Return the process types that `version` has and `other` lacks, and that may have to stop first."""
+    spec = version.spec
     return [
         process.name
-        for process in version.spec.processes
-        if process.update_order == "stop-first" and process.name not in other.spec.process_types
+        for process in spec.processes
+        if process.name not in other.spec.process_types
+        and (demands_stop_first(spec, process.name) or (process.replicas == 1 and has_shared_storage(spec)))
     ]
 
 

@@ -357,7 +357,7 @@ class InstanceRunner:
             else:
                 instance.upstream.retire()
         # Kill a hung instance immediately: it would not handle SIGTERM, and it holds resources.
-        grace = 0.0 if self._is_hung(instance) else instance.get_stop_timeout(self._timing.stop)
+        grace = 0.0 if self._is_hung(instance) else self._get_stop_timeout(replica, instance)
         if instance.terminating.done():
             # The instance is already shutting down. Many servers abort all requests on a second SIGTERM.
             await wait_for_first(instance.exited, self.forced_shutdown, timeout=grace)
@@ -374,6 +374,19 @@ class InstanceRunner:
         self._error_counts.pop(instance, None)
         self._replica_set.notify_changed()
         self._replica_set.request_reconcile()
+
+    def _get_stop_timeout(self, replica: Replica, instance: Instance) -> float:
+        """Return the seconds between the stop signal and SIGKILL.
+
+        A worker gets the longest timeout among its own version, its next one and the configuration. Users
+        raise the timeout because of work that is already running, and lower it for the sake of newer code.
+        """
+        default = self._timing.stop
+        timeout = instance.get_stop_timeout(default)
+        for spec in (replica.target.spec, self._replica_set.options.service):
+            if (worker := spec.get_process(replica.spec.process)) is not None:
+                timeout = max(timeout, default if worker.stop_timeout is None else worker.stop_timeout)
+        return timeout
 
     async def _linger(self, replica: Replica, instance: Instance) -> None:
         """Keep a replaced instance available for the assets of the pages that it has just served."""

@@ -9,7 +9,7 @@ balancer only changes the replicas, and the next pass finds the difference. Acti
     promote Server-1 (version 2): it is ready
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
@@ -18,6 +18,7 @@ from loadbalancer.fleet.model.instance import Instance, InstancePhase
 from loadbalancer.fleet.model.reason_codes import Reason
 from loadbalancer.fleet.model.replica import MembershipState, Replica
 from loadbalancer.fleet.model.timing import FleetTiming
+from loadbalancer.fleet.model.update_order import UpdateOrders
 
 MAX_CONCURRENT_STARTS = 16
 """The maximum number of instances that the backend is asked to start at once. It is high enough that `/add
@@ -78,7 +79,12 @@ class ReconcileAction:
 
 
 def plan_actions(
-    replicas: Sequence[Replica], now: float, timing: FleetTiming, *, copies_state: bool = False
+    replicas: Sequence[Replica],
+    now: float,
+    timing: FleetTiming,
+    *,
+    copies_state: bool = False,
+    start_first: Collection[str] = (),
 ) -> list[ReconcileAction]:
     """Return the actions that bring each replica closer to having one healthy instance of its target version,
     or to being removed.
@@ -87,14 +93,16 @@ def plan_actions(
         now: The time in seconds, on the same clock as `Replica.next_start_at`.
         copies_state: Whether the replicas hold replicated state in memory. If so, those that miss heartbeats
             are replaced one at a time.
+        start_first: See `UpdateOrders`.
     """
+    orders = UpdateOrders(replicas, start_first)
     unsettled = [replica for replica in replicas if not replica.is_settled]
     unsettled_web = [replica for replica in unsettled if not replica.is_worker]
     has_settled = len(unsettled_web) < sum(not replica.is_worker for replica in replicas)
     health_actions = dict(
         _plan_health_actions(unsettled_web, now, timing, copies_state=copies_state, has_settled=has_settled)
     )
-    busy_instance = _find_instance_to_sideline(replicas, unsettled_web, now, timing)
+    busy_instance = _find_instance_to_sideline(replicas, unsettled_web, now, timing, orders)
     actions: list[ReconcileAction] = []
     start_budget = MAX_CONCURRENT_STARTS - sum(
         not instance.id and instance.phase is not InstancePhase.STOPPING
@@ -108,7 +116,7 @@ def plan_actions(
             continue  # Skip it cheaply, because a thousand replicas may be waiting for a start slot.
         if not replica.should_run:
             actions += _plan_removal(replica)
-        elif leaving and _is_new(replica) and replica.stops_first and _has_predecessor(replica, leaving):
+        elif leaving and _is_new(replica) and _has_predecessor(replica, leaving, orders):
             continue
         elif failure_actions := [
             action
@@ -119,7 +127,7 @@ def plan_actions(
         elif sidelined_actions := list(_plan_sidelined(replica, copies_state=copies_state)):
             actions += sidelined_actions
         else:
-            converge_actions = list(_plan_convergence(replica, now, start_budget, busy_instance))
+            converge_actions = list(_plan_convergence(replica, now, start_budget, busy_instance, orders))
             start_budget -= sum(action.kind is ActionKind.START for action in converge_actions)
             actions += converge_actions
     return actions
@@ -130,15 +138,19 @@ def _is_new(replica: Replica) -> bool:
     return not (replica.instances or replica.down_count or replica.is_in_gap)
 
 
-def _has_predecessor(replica: Replica, leaving: Iterable[Replica]) -> bool:
+def _has_predecessor(replica: Replica, leaving: Iterable[Replica], orders: UpdateOrders) -> bool:
     """Return whether a leaving replica may still hold the lock that the new `replica` needs, as after scaling
     to zero and back, or after its process type was renamed.
     """
-    return any(
-        other.spec.process == replica.spec.process
-        or (other.stops_first and other.spec.process not in replica.target.spec.process_types)
-        for other in leaving
-    )
+    stops_first = orders.stops_first(replica)
+    for other in leaving:
+        # Both are asked, because only a running instance shows which volumes its image declares.
+        if other.spec.process == replica.spec.process and (stops_first or orders.stops_first(other)):
+            return True
+        is_removed_type = other.spec.process not in replica.target.spec.process_types
+        if is_removed_type and stops_first and orders.stops_first(other):
+            return True
+    return False
 
 
 def _plan_removal(replica: Replica) -> Iterable[ReconcileAction]:
@@ -175,7 +187,11 @@ def _find_failure_action(
 
 
 def _find_instance_to_sideline(
-    replicas: Sequence[Replica], unsettled: Sequence[Replica], now: float, timing: FleetTiming
+    replicas: Sequence[Replica],
+    unsettled: Sequence[Replica],
+    now: float,
+    timing: FleetTiming,
+    orders: UpdateOrders,
 ) -> Instance | None:
     """Return an instance that should get a temporary replacement because it has been too busy to answer
     heartbeats for `FleetTiming.stand_in` seconds, or None.
@@ -189,7 +205,7 @@ def _find_instance_to_sideline(
         if (
             instance is None
             or not instance.is_busy
-            or replica.stops_first
+            or orders.stops_first(replica)
             or instance.problem  # Its replacement has since been deferred for another reason.
             or now - instance.last_heartbeat_at < timing.stand_in
         ):
@@ -222,7 +238,7 @@ def _plan_sidelined(replica: Replica, *, copies_state: bool) -> Iterable[Reconci
 
 
 def _plan_convergence(
-    replica: Replica, now: float, start_budget: int, busy_instance: Instance | None
+    replica: Replica, now: float, start_budget: int, busy_instance: Instance | None, orders: UpdateOrders
 ) -> Iterable[ReconcileAction]:
     """Yield the actions that give a replica a serving instance of its target revision: start one, put it into
     rotation when it is ready, and stop outdated instances that are not serving.
@@ -236,7 +252,7 @@ def _plan_convergence(
     for instance in candidates:
         if instance is not matching and instance.phase is not InstancePhase.SERVING:
             yield ReconcileAction(ActionKind.STOP, replica, instance, "the target revision has changed")
-    if matching is None and replica.instances and replica.stops_first:
+    if matching is None and replica.instances and orders.stops_first(replica):
         if (serving := replica.serving_instance) is not None:
             yield ReconcileAction(ActionKind.STOP_FIRST, replica, serving, "the target revision has changed")
     elif matching is None:

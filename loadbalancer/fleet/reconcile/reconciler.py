@@ -22,6 +22,7 @@ from loadbalancer.fleet.model.names import cli_hint
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.fleet.model.replica_set import ReplicaSet
+from loadbalancer.fleet.model.update_order import UpdateOrders, list_writable_volumes
 from loadbalancer.fleet.reconcile.instance_runner import InstanceRunner
 from loadbalancer.fleet.reconcile.planner import (
     BUSY_REASON,
@@ -78,6 +79,8 @@ class Reconciler:
         self._runner = InstanceRunner(backend, probe, replica_set)
         self._task = SupervisedTask(self._run, "fleet")
         self._is_outage = False
+        self._shared_volumes: list[str] = []
+        """The mount points that the last warning about a single web replica named."""
 
     def start(self) -> None:
         self._task.start()
@@ -133,8 +136,13 @@ class Reconciler:
         async with self._replica_set.lock.write():
             options = self._replica_set.options
             actions = plan_actions(
-                self._replica_set.all_replicas, now, options.timing, copies_state=options.copies_state
+                self._replica_set.all_replicas,
+                now,
+                options.timing,
+                copies_state=options.copies_state,
+                start_first=options.start_first,
             )
+            orders = UpdateOrders(self._replica_set.all_replicas, options.start_first)
             touched = list({id(action.replica): action.replica for action in actions}.values())
             before = _describe_rotation(touched)
             for number, action in enumerate(actions):
@@ -142,7 +150,7 @@ class Reconciler:
                     break  # Yield to waiting requests. The next pass does the rest.
                 log.debug("plan", code=LogCode.RECONCILE_ACTION, action=str(action))
                 try:
-                    self._execute(action)
+                    self._execute(action, orders)
                     made_progress = True
                 except Exception as error:
                     log.error(
@@ -164,15 +172,16 @@ class Reconciler:
         """Schedule another pass after an action has failed."""
         asyncio.get_running_loop().call_later(ENGINE_RETRY_SECONDS, self._replica_set.request_reconcile)
 
-    def _execute(self, action: ReconcileAction) -> None:
+    def _execute(self, action: ReconcileAction, orders: UpdateOrders) -> None:
         replica, instance = action.replica, action.instance
         match action.kind:
             case ActionKind.START:
-                self._start_instance(replica)
+                self._start_instance(replica, orders)
             case ActionKind.REMOVE:
                 self._replica_set.remove(replica)
             case ActionKind.PROMOTE if instance is not None:
                 self._promote(replica, instance)
+                self._warn_about_shared_volumes(replica, instance, orders)
             case ActionKind.DEFER if instance is not None and action.reason is BUSY_REASON:
                 self._mark_busy(replica, instance)
             case ActionKind.DEFER if instance is not None:
@@ -222,16 +231,35 @@ class Reconciler:
         self._replica_set.publish()
         upstream.fall_silent()
 
-    def _start_instance(self, replica: Replica) -> None:
+    def _start_instance(self, replica: Replica, orders: UpdateOrders) -> None:
         grace = 0.0
+        is_stop_first_chosen = orders.is_stop_first_chosen(replica)
         # A worker may finish its job if the load balancer is killed, unless it must not overlap another.
-        if (worker := replica.target.spec.get_process(replica.spec.process)) and not replica.stops_first:
+        if (worker := replica.target.spec.get_process(replica.spec.process)) and not is_stop_first_chosen:
             grace = (
                 self._replica_set.options.timing.stop if worker.stop_timeout is None else worker.stop_timeout
             )
-        self._runner.launch(replica, replica.create_instance(grace))
+        inherits_volumes = is_stop_first_chosen or orders.is_single(replica)
+        self._runner.launch(replica, replica.create_instance(grace, inherits_volumes=inherits_volumes))
         if replica.is_recovering:
             self._replica_set.emit_event("starting", replica)
+
+    def _warn_about_shared_volumes(self, replica: Replica, instance: Instance, orders: UpdateOrders) -> None:
+        """Warn if the next replacement of a web replica will run two instances on its volumes. It does not
+        stop first by default, because that would interrupt the site.
+        """
+        if replica.is_worker or not orders.is_at_risk(replica):
+            return
+        volumes = sorted({*list_writable_volumes(instance.version.spec), *instance.anonymous_volumes})
+        if volumes and volumes != self._shared_volumes:
+            self._shared_volumes = volumes
+            log.warning(
+                "two instances will share a volume",
+                code=LogCode.VOLUME_SHARED,
+                replica=replica.hostname,
+                reason=f"during a replacement, the old and the new one both write to {', '.join(volumes)}",
+                remedy="set update-order to stop-first, or to start-first if the program supports that",
+            )
 
     def _promote(self, replica: Replica, instance: Instance) -> None:
         previous = replica.serving_instance

@@ -1,0 +1,184 @@
+"""Passes a replica's anonymous volumes from one container to the next, as Docker Compose does.
+
+An anonymous volume comes from `VOLUME` in an image or from `--volume PATH`. The engine names it at random and
+ties it to one container, which a shutdown removes. An empty marker volume therefore records in its labels
+which volumes a replica uses. The load balancer deletes markers, but never a volume that a replica has used.
+"""
+
+import json
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from posixpath import normpath
+from typing import Any
+
+import structlog
+from aiodocker import Docker
+
+from loadbalancer.backends.docker.client import ignore_not_found
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.log_codes import LogCode
+
+LABEL_FLEET = "loadbalancer.volume.fleet"
+"""The label of a marker. Its value is the fleet name."""
+LABEL_REPLICA = "loadbalancer.volume.replica"
+"""The label with the replica's process type and number. Its hostname may change when it is scaled to zero."""
+LABEL_ORDER = "loadbalancer.volume.order"
+"""The label with a marker's sequence number. Labels cannot change, so the highest number is what counts."""
+LABEL_IMAGE = "loadbalancer.volume.image"
+LABEL_MOUNTS = "loadbalancer.volume.mounts"
+"""The label with a JSON object that maps mount points to volume names."""
+
+log = structlog.get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class VolumeMarker:
+    """Which anonymous volumes a replica uses.
+
+    Args:
+        image: The ID of the image that last used them.
+        mounts: The volume names, by mount point.
+    """
+
+    name: str = ""
+    order: int = 0
+    image: str = ""
+    mounts: dict[str, str] = field(default_factory=dict)
+
+
+def list_anonymous_targets(spec: ServiceSpec, declared: Collection[str]) -> list[str]:
+    """Return the mount points at which a container gets an anonymous volume.
+
+    Args:
+        declared: The paths that the image declares with `VOLUME`.
+    """
+    targets = {*declared, *(volume for volume in spec.volumes if ":" not in volume)}
+    return sorted({*map(_normalize, targets)} - _collect_configured_targets(spec))
+
+
+def find_anonymous_mounts(spec: ServiceSpec, details: dict[str, Any]) -> dict[str, str]:
+    """Return the names of a container's anonymous volumes by mount point, given its inspect data."""
+    configured = _collect_configured_targets(spec)
+    return {
+        target: mount["Name"]
+        for mount in details.get("Mounts") or ()
+        if mount["Type"] == "volume" and (target := _normalize(mount["Destination"])) not in configured
+    }
+
+
+def _collect_configured_targets(spec: ServiceSpec) -> set[str]:
+    """Return the mount points of the named volumes, the bind mounts and the tmpfs mounts."""
+    targets = [volume.split(":")[1] for volume in spec.volumes if ":" in volume]
+    targets += [mount.partition(":")[0] for mount in spec.tmpfs]
+    return {*map(_normalize, targets)}
+
+
+def _normalize(path: str) -> str:
+    return normpath(f"/{path.lstrip('/')}")
+
+
+class AnonymousVolumes:
+    """Remembers the anonymous volumes of a fleet's replicas. All methods may raise `DockerError`."""
+
+    def __init__(self, docker: Docker, fleet: str) -> None:
+        self._docker = docker
+        self._fleet = fleet
+
+    async def list_binds(self, instance: Instance, declared: Collection[str]) -> list[str]:
+        """Return the existing volumes that a new container takes over, each as `NAME:TARGET`.
+
+        One of several replicas takes them over only from a stopped container of the same image. It would
+        otherwise share them during each deployment, and they would hide the files of the new image.
+
+        Args:
+            declared: The paths that the image declares with `VOLUME`.
+        """
+        spec = instance.version.spec
+        targets = list_anonymous_targets(spec, declared)
+        if instance.spec.is_job or not (targets or declared or spec.volumes):
+            return []
+        marker = (await self._list_markers(instance.spec) or [VolumeMarker()])[-1]
+        is_resumed = instance.has_hostname and marker.image == instance.version.image_id
+        if not (instance.inherits_volumes or is_resumed):
+            return []
+        binds = []
+        for target, name in marker.mounts.items():
+            exists = await self._exists(name)
+            if target in targets and exists:
+                binds.append(f"{name}:{target}")
+            elif target in targets:
+                log.warning(
+                    "volume was removed",
+                    code=LogCode.VOLUME_MISSING,
+                    replica=instance.spec.hostname,
+                    volume=name,
+                    reason=f"{target} starts with a new volume",
+                )
+            elif exists:
+                _log_unused(instance.spec, target, name)
+        return binds
+
+    async def record(self, instance: Instance, details: dict[str, Any]) -> None:
+        """Make the anonymous volumes of a container those of its replica, given its inspect data."""
+        mounts = find_anonymous_mounts(instance.version.spec, details)
+        if instance.spec.is_job or not mounts:
+            return
+        markers = await self._list_markers(instance.spec)
+        previous = markers[-1] if markers else VolumeMarker()
+        mounts = previous.mounts | mounts  # A rollback may need a volume that this image does not declare.
+        if (previous.mounts, previous.image) == (mounts, details["Image"]):
+            return
+        replica = _format_replica(instance.spec)
+        order = previous.order + 1
+        labels = {
+            LABEL_FLEET: self._fleet,
+            LABEL_REPLICA: replica,
+            LABEL_ORDER: str(order),
+            LABEL_IMAGE: details["Image"],
+            LABEL_MOUNTS: json.dumps(mounts),
+        }
+        name = f"loadbalancer-mounts-{order}-{replica}.{self._fleet}"
+        await self._docker.volumes.create({"Name": name, "Labels": labels})  # type: ignore[no-untyped-call]
+        for marker in markers:
+            with ignore_not_found():
+                await (await self._docker.volumes.get(marker.name)).delete()  # type: ignore[no-untyped-call]
+        for target, volume in previous.mounts.items():
+            if mounts[target] != volume and await self._exists(volume):
+                _log_unused(instance.spec, target, volume)
+
+    async def _list_markers(self, replica: ReplicaIdentity) -> list[VolumeMarker]:
+        """Return a replica's markers, oldest first. There are several only after an interrupted `record`."""
+        filters = {"label": [f"{LABEL_FLEET}={self._fleet}", f"{LABEL_REPLICA}={_format_replica(replica)}"]}
+        listed: dict[str, Any] = await self._docker.volumes.list(filters=filters)  # type: ignore[no-untyped-call]
+        markers = [
+            VolumeMarker(
+                volume["Name"],
+                int(volume["Labels"][LABEL_ORDER]),
+                volume["Labels"][LABEL_IMAGE],
+                json.loads(volume["Labels"][LABEL_MOUNTS]),
+            )
+            for volume in listed["Volumes"] or ()
+        ]
+        return sorted(markers, key=lambda marker: marker.order)
+
+    async def _exists(self, name: str) -> bool:
+        with ignore_not_found():
+            await self._docker.volumes.get(name)  # type: ignore[no-untyped-call]
+            return True
+        return False
+
+
+def _format_replica(replica: ReplicaIdentity) -> str:
+    return f"{replica.process}-{replica.number}"
+
+
+def _log_unused(replica: ReplicaIdentity, target: str, volume: str) -> None:
+    log.warning(
+        "volume is no longer used",
+        code=LogCode.VOLUME_UNUSED,
+        replica=replica.hostname,
+        volume=volume,
+        reason=f"it holds what the replica used to have at {target}",
+        remedy=f"if that data is not needed, run: docker volume rm {volume}",
+    )

@@ -1,0 +1,86 @@
+"""Decides whether a replica's new instance may run next to its old one. No I/O.
+
+Two database servers on one directory corrupt it, and in containers neither sees the other's lock. The default
+order therefore depends on what the instances would share. It is derived and not stored with the version, so
+that it also protects the versions of earlier releases.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Iterable
+
+from loadbalancer.config.service_spec import WEB, ServiceSpec
+from loadbalancer.fleet.model.replica import Replica
+
+
+def list_writable_volumes(spec: ServiceSpec) -> list[str]:
+    """Return the mount points of the configured volumes that are not read-only."""
+    targets = []
+    for volume in spec.volumes:
+        parts = volume.split(":")
+        if len(parts) < 3 or "ro" not in parts[2].split(","):
+            targets.append(parts[0] if len(parts) == 1 else parts[1])
+    return targets
+
+
+def has_shared_storage(spec: ServiceSpec) -> bool:
+    """Return whether two instances can write to the same files, as two processes always can."""
+    return not spec.image or bool(list_writable_volumes(spec))
+
+
+def demands_stop_first(spec: ServiceSpec, process: str, start_first: Collection[str] = ()) -> bool:
+    """Return whether `stop-first` is set for a process type, or inherited from its service.
+
+    Args:
+        start_first: See `UpdateOrders`.
+    """
+    worker = spec.get_process(process)
+    if worker is None:
+        return spec.update_order == "stop-first"
+    if worker.update_order == "stop-first":
+        return True
+    return spec.update_order == "stop-first" and process not in start_first
+
+
+class UpdateOrders:
+    """The update order of each replica of a fleet, at one moment.
+
+    Args:
+        replicas: The replicas of all process types.
+        start_first: The process types for which the user has chosen `start-first`. `web` stands for the
+            service's own option.
+    """
+
+    def __init__(self, replicas: Iterable[Replica], start_first: Collection[str] = ()) -> None:
+        self._counts = Counter(replica.spec.process for replica in replicas if replica.should_run)
+        self._start_first = start_first
+
+    def is_single(self, replica: Replica) -> bool:
+        """Return whether the replica's process type has at most one replica."""
+        return self._counts[replica.spec.process] <= 1
+
+    def stops_first(self, replica: Replica) -> bool:
+        """Return whether two instances of the replica must never run at once."""
+        return self.is_stop_first_chosen(replica) or (replica.is_worker and self.is_at_risk(replica))
+
+    def is_stop_first_chosen(self, replica: Replica) -> bool:
+        """Return whether the user has set `stop-first`. One version's demand is enough, because its lock on
+        the data hinders the other version too.
+        """
+        return any(
+            demands_stop_first(spec, replica.spec.process, self._start_first) for spec in _list_specs(replica)
+        )
+
+    def is_at_risk(self, replica: Replica) -> bool:
+        """Return whether the replica may be the only user of its data, and no order has been chosen for it.
+        Several replicas share their volumes all the time, so their program must be able to.
+        """
+        is_chosen = WEB in self._start_first or replica.spec.process in self._start_first
+        if is_chosen or not self.is_single(replica) or self.is_stop_first_chosen(replica):
+            return False
+        return any(instance.anonymous_volumes for instance in replica.instances) or any(
+            map(has_shared_storage, _list_specs(replica))
+        )
+
+
+def _list_specs(replica: Replica) -> list[ServiceSpec]:
+    return [replica.target.spec, *(instance.version.spec for instance in replica.instances)]
