@@ -351,7 +351,7 @@ class DockerBackend(Backend):
                     return
 
     async def stop(self, instance: Instance, grace: float) -> None:
-        """Stop and remove a container. It gets the image's stop signal first, and is killed if it still runs
+        """Stop and remove a container. It gets its stop signal first, and is killed if it still runs
         after `grace` seconds. The anonymous volumes of a replica are kept, and those of a job are not.
         """
         if instance.exited.done():
@@ -538,11 +538,17 @@ class DockerBackend(Backend):
         hostname; `container_names` describes the alternatives if that name is taken.
         """
         spec, version = instance.spec, instance.version
+        image = await read_image_config(self._docker, version.image_id or version.spec.image)
         config = build_container_config(
-            spec, version, self._fleet, await self._get_network(version.spec), self.token, self._service
+            spec,
+            version,
+            self._fleet,
+            await self._get_network(version.spec),
+            self.token,
+            self._service,
+            image,
         )
         config["Labels"][LABEL_START_ID] = start_id
-        image = await read_image_config(self._docker, config["Image"])
         config["HostConfig"]["Binds"] = [
             *await self._volumes.resolve_binds(version.spec),
             *await self._anonymous_volumes.list_binds(instance, image.get("Volumes") or ()),

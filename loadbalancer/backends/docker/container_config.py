@@ -1,7 +1,7 @@
 """Builds the configuration of a replica's container, and parses the labels of existing containers. No I/O."""
 
 import shlex
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from loadbalancer import __version__
@@ -29,6 +29,9 @@ LABEL_REPLICA_COUNT = "loadbalancer.replicas"
 """The configured replica count when the container was created. Only earlier releases set it."""
 LABEL_RELEASE = "loadbalancer.release"
 
+INIT_PROGRAMS = ("/init", "/sbin/init", "/usr/sbin/init", "/lib/systemd/systemd", "/usr/lib/systemd/systemd")
+"""Programs that refuse to run unless they are PID 1. `/init` is the entry point of s6-overlay."""
+
 
 def build_container_config(
     spec: ReplicaIdentity,
@@ -37,6 +40,7 @@ def build_container_config(
     network: ReplicaNetwork,
     token: FleetToken | None,
     service_name: str = "",
+    image_config: Mapping[str, Any] | None = None,
 ) -> dict[str, Any]:
     """Return the Engine API request body that creates a replica's container. The caller adds `Binds`, which
     `compose_volume_names` resolves.
@@ -45,6 +49,7 @@ def build_container_config(
         network: The network on which the load balancer reaches the replica.
         token: The secret that replicas share, or None if the replicas do not communicate with each other.
         service_name: The name of the replica's service, or an empty string for the unnamed one.
+        image_config: The container defaults of the image, if they are known.
     """
     service = version.spec
     aliases = build_aliases(spec, service, service_name)
@@ -66,6 +71,11 @@ def build_container_config(
         config["Healthcheck"] = {"Test": ["NONE"]}
     if service.command:
         config["Cmd"] = build_command(service, replica_env)
+    if service.entrypoint is not None:
+        config["Entrypoint"] = build_entrypoint(service.entrypoint, replica_env)
+    if service.stop_signal and not spec.is_job:
+        config["StopSignal"] = service.stop_signal
+    config["HostConfig"]["Init"] = needs_init(service, image_config or {})
     return config
 
 
@@ -104,6 +114,25 @@ def build_command(service: ServiceSpec, replica_env: dict[str, str]) -> list[str
     return [expand_variables(word, replica_env) for word in shlex.split(service.command)]
 
 
+def build_entrypoint(entrypoint: str, replica_env: dict[str, str]) -> list[str]:
+    """Return an entry point as an argument list. To the engine, one empty word means none."""
+    return [expand_variables(word, replica_env) for word in shlex.split(entrypoint)] or [""]
+
+
+def needs_init(service: ServiceSpec, image_config: Mapping[str, Any]) -> bool:
+    """Return whether a container gets Docker's init process. Without one, the program is PID 1, and ignores
+    SIGTERM unless it has a handler.
+    """
+    if service.init is not None:
+        return service.init
+    command = shlex.split(service.command)
+    if service.entrypoint is None:
+        argv = image_config.get("Entrypoint") or command or image_config.get("Cmd")
+    else:
+        argv = shlex.split(service.entrypoint) or command
+    return not argv or argv[0] not in INIT_PROGRAMS
+
+
 def build_health_command(spec: ReplicaIdentity, version: ServiceVersion) -> list[str]:
     """Return a worker's health command as an argument list, which is empty if it has none."""
     worker, replica_env = version.spec.get_process(spec.process), build_replica_env(spec, version, 0, None)
@@ -115,8 +144,6 @@ def build_health_command(spec: ReplicaIdentity, version: ServiceVersion) -> list
 def _build_host_config(service: ServiceSpec, network: ReplicaNetwork) -> dict[str, Any]:
     config: dict[str, Any] = {
         "NetworkMode": network.name,
-        # Without an init process, the program is PID 1 and ignores SIGTERM unless it has a handler.
-        "Init": True,
         "Tmpfs": {path: options for path, _, options in (mount.partition(":") for mount in service.tmpfs)},
         "ReadonlyRootfs": service.read_only,
         "Memory": service.memory,

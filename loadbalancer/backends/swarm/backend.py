@@ -386,6 +386,7 @@ class SwarmBackend(Backend):
             version,
             image=image,
             mounts=build_mounts(mounted),
+            image_config=defaults,
             labels={
                 **build_labels(spec, version, self._fleet),
                 **self._get_stack_label(),

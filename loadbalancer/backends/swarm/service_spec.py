@@ -2,7 +2,7 @@
 
 import hashlib
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -10,7 +10,9 @@ from loadbalancer.backends.docker.container_config import (
     LABEL_SPEC,
     build_aliases,
     build_command,
+    build_entrypoint,
     build_health_command,
+    needs_init,
     parse_env,
     parse_replica_spec,
 )
@@ -82,6 +84,7 @@ def build_service_config(
     token: FleetToken | None,
     service_name: str = "",
     mounts: list[dict[str, Any]] | None = None,
+    image_config: Mapping[str, Any] | None = None,
 ) -> dict[str, Any]:
     """Return the Engine API request body that creates a replica's Swarm service. The caller adds the name.
 
@@ -93,6 +96,7 @@ def build_service_config(
         token: The secret that replicas share, or None if the replicas do not communicate with each other.
         service_name: The name of the replica's service, or an empty string for the unnamed one.
         mounts: Replaces the result of `build_mounts`.
+        image_config: The container defaults of the image, if this node has it.
     """
     service = version.spec
     aliases = build_aliases(spec, service, service_name)
@@ -103,8 +107,7 @@ def build_service_config(
         "User": service.user,
         "Env": [f"{name}={value}" for name, value in {**dict(service.env), **replica_env}.items()],
         "Labels": dict(service.labels),
-        # Without an init process, the program is PID 1 and ignores SIGTERM unless it has a handler.
-        "Init": True,
+        "Init": needs_init(service, image_config or {}),
         "Mounts": mounts or build_mounts(service),
         "ReadOnly": service.read_only,
         "StopGracePeriod": round(grace * NANOSECONDS_PER_SECOND),
@@ -116,6 +119,10 @@ def build_service_config(
         container["Healthcheck"] = _build_worker_healthcheck(spec, version)
     if service.command:
         container["Args"] = build_command(service, replica_env)
+    if service.entrypoint is not None:
+        container["Command"] = build_entrypoint(service.entrypoint, replica_env)
+    if service.stop_signal and not spec.is_job:
+        container["StopSignal"] = service.stop_signal
     log_driver = {
         "Name": "",
         "Options": build_log_options(dict(service.log_options), {}),

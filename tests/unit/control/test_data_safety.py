@@ -21,6 +21,9 @@ from tests.unit.control.test_process_types import process_table, running, start,
         ({}, {}, 2),
         ({"volume": "data:/data:ro"}, {}, 2),
         ({"volume": "data:/data"}, {"replicas": 2}, 3),
+        ({"volume": "data:/data"}, {"update_order": "start-first"}, 2),
+        ({"volume": "data:/data", "update_order": "start-first"}, {}, 2),
+        ({"update_order": "stop-first"}, {"update_order": "start-first"}, 2),
     ],
 )
 @scenario
@@ -37,6 +40,23 @@ async def test_update_order_of_a_worker(
     await world.settle()
     assert running(world)["db", 2] == process.get("replicas", 1)
     assert max(peaks) == peak
+
+
+@scenario
+async def test_choosing_start_first_takes_effect_without_a_deployment(world: ControlPlaneRig) -> None:
+    """Earlier releases stored no `start-first`, so it must not count as a change after an upgrade."""
+    await start(world, service_table("shop", volume="data:/data") + process_table("db"))
+    containers = [*world.engines["shop"].running]
+    chosen = {"update_order": "start-first"}
+    await world.restart(
+        "kill", service_table("shop", volume="data:/data", **chosen) + process_table("db", **chosen)
+    )
+    await world.settle()
+    assert [*world.engines["shop"].running] == containers
+    peaks: list[int] = []
+    watch_overlap(world, "db", peaks)
+    await world.call("POST", "/shop/replicas/shop-db-1/restart")
+    assert peaks == [2]
 
 
 @scenario
@@ -58,6 +78,7 @@ async def test_renamed_worker_with_a_volume_does_not_overlap_its_former_self(wor
         ({"volume": "data:/data"}, 1),
         ({"volume": "data:/data", "replicas": 2}, 0),
         ({"volume": "data:/data", "update_order": "stop-first"}, 0),
+        ({"volume": "data:/data", "update_order": "start-first"}, 0),
         ({"volume": "data:/data:ro"}, 0),
     ],
 )
