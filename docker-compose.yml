@@ -54,6 +54,9 @@ services:
       LB_MEMORY:
       LB_CPUS:
       LB_PIDS_LIMIT:
+      LB_ENTRYPOINT:
+      LB_INIT:
+      LB_STOP_SIGNAL:
       LB_USER:
       LB_LABEL: # one value per line
       LB_LOG_OPT: # one value per line

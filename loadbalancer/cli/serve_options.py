@@ -38,7 +38,7 @@ HELP_TOPICS = {
     "access": "host port admin-* private trusted-* proxy-* via",
     "front": "redirect-* allow rate-* basic-* forward-* skip-auth-* *-header compress error-*",
     "docker": "image pull replica-port volume tmpfs read-only memory cpus pids-* user label log-opt network "
-    "fleet standby placement swarm-*",
+    "entrypoint init fleet standby placement swarm-*",
     "limits": "*-timeout max-* queue-* half-close",
     "logging": "log-* access-log* webhook otlp trace-*",
     "other": "*",

@@ -39,6 +39,9 @@ def _check_path(value: str) -> str:
     raise ValueError("must be a path that starts with /")
 
 
+STOP_SIGNALS = ("SIGTERM", "SIGINT", "SIGQUIT", "SIGHUP", "SIGUSR1", "SIGUSR2", "SIGWINCH")
+
+
 def _check_command(value: str) -> str:
     try:
         argv = shlex.split(value)
@@ -47,6 +50,13 @@ def _check_command(value: str) -> str:
     if argv:
         return value
     raise ValueError("must name a program")
+
+
+def _normalize_stop_signal(value: str) -> str:
+    name = f"SIG{value.upper().removeprefix('SIG')}"
+    if name not in STOP_SIGNALS:
+        raise ValueError(f"must be one of {', '.join(STOP_SIGNALS)}")
+    return name
 
 
 def _reject_assignment(command: str) -> str:
@@ -236,6 +246,11 @@ StrictCommandLine = Annotated[CommandLine, AfterValidator(_reject_assignment)]
 """A command that must start with a program. `command` and `before` need not, because releases have passed any
 first word to an image's `ENTRYPOINT`.
 """
+Entrypoint = Annotated[
+    str, AfterValidator(lambda value: value and _check_command(value)), HoldsCommand(), MayHoldSecret()
+]
+"""A command line, or an empty string, which removes an image's `ENTRYPOINT`."""
+StopSignal = Annotated[str, AfterValidator(_normalize_stop_signal)]
 StatusRange = Annotated[str, AfterValidator(_make_validator(parse_statuses))]
 OptionalListenAddress = Annotated[
     str, AfterValidator(lambda value: value and _make_validator(parse_listen)(value))

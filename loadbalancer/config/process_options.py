@@ -10,7 +10,7 @@ from loadbalancer.config.option_traits import (
     NEEDS_CONTAINERS,
     NeedsOption,
 )
-from loadbalancer.config.option_types import Seconds, SecondsOrZero, StrictCommandLine
+from loadbalancer.config.option_types import Entrypoint, Seconds, SecondsOrZero, StopSignal, StrictCommandLine
 from loadbalancer.config.replica_options import EnvFiles, EnvVariables
 from loadbalancer.config.service_spec import ProcessSpec, UpdateOrder
 
@@ -32,7 +32,10 @@ class ProcessOptions(BaseModel):
     health_command: StrictCommandLine | None = None
     health_interval: Annotated[Seconds, NeedsOption("health_command")] = 10.0
     health_timeout: Annotated[Seconds, NeedsOption("health_command")] = 10.0
-    update_order: UpdateOrder = "start-first"
+    update_order: UpdateOrder | None = None
+    stop_signal: StopSignal | None = None
+    entrypoint: Annotated[Entrypoint | None, NEEDS_CONTAINERS] = None
+    init: Annotated[bool | None, NEEDS_CONTAINERS] = None
 
     def as_spec(self, name: str) -> ProcessSpec:
         """Build the `ProcessSpec` of the process type called `name`."""

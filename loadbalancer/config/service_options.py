@@ -129,8 +129,10 @@ class ServiceOptions(MiddlewareOptions, UpstreamOptions, StaticOptions, VersionO
     before_timeout: Seconds = Field(
         600.0, description="seconds after which a build, release or --before command is terminated"
     )
-    update_order: Annotated[UpdateOrder, Versioned(), NeedsReplicas()] = Field(
-        "start-first", description="whether a replica's replacement starts before or after it has stopped"
+    update_order: Annotated[UpdateOrder | None, Versioned(), NeedsReplicas()] = Field(
+        None,
+        description="whether a replica's replacement starts before or after it has stopped: start-first or "
+        "stop-first; default: start-first, except for a single worker with shared storage",
     )
     web: Annotated[bool, Versioned("has_web"), NeedsReplicas(), FileOnly()] = Field(
         True, description="whether the service has a web process and a route"
@@ -228,5 +230,5 @@ class ServiceOptions(MiddlewareOptions, UpstreamOptions, StaticOptions, VersionO
         10.0, description="maximum seconds for a draining replica to finish its requests"
     )
     stop_timeout: SecondsOrZero = Field(
-        5.0, description="seconds between SIGTERM and SIGKILL when stopping a replica"
+        5.0, description="seconds between the stop signal and SIGKILL when stopping a replica"
     )

@@ -61,6 +61,10 @@ class ProcessSpec(BaseModel):
     health_interval: float = 10.0
     health_timeout: float = 10.0
     update_order: UpdateOrder = "start-first"
+    """Only `stop-first` is a choice here. See `fleet.model.update_order`."""
+    stop_signal: str | None = None
+    entrypoint: str | None = None
+    init: bool | None = None
 
 
 class CronSpec(BaseModel):
@@ -181,6 +185,7 @@ class ServiceSpec(VersionOptions):
             for field, value in process
             if field in ServiceSpec.model_fields and value is not None
         }
+        del overrides["update_order"]  # The type's default must not hide the order that it inherits.
         env = tuple({**dict(self.env), **dict(process.env)}.items())
         return self.model_copy(update={**overrides, "env": env, "processes": (process,)})
 

@@ -32,7 +32,7 @@ from loadbalancer.config.option_traits import (
 from loadbalancer.config.process_options import ProcessOptions
 from loadbalancer.config.replica_options import ReplicaOptions
 from loadbalancer.config.service_options import ServiceOptions
-from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.config.service_spec import WEB, ServiceSpec
 from loadbalancer.config.static_options import StaticOptions
 from loadbalancer.config.version_options import VersionOptions
 
@@ -57,6 +57,13 @@ class Settings(GlobalOptions, ServiceOptions):
         if self.static and not (fields.get("image") or self.command or self.procfile):
             fields["has_web"] = False
         return ServiceSpec(**fields)
+
+    @property
+    def start_first_types(self) -> frozenset[str]:
+        """The process types that set `start-first` themselves. `web` stands for the service's own option."""
+        orders = {name: process.update_order for name, process in self.process.items()}
+        orders[WEB] = self.update_order
+        return frozenset(name for name, order in orders.items() if order == "start-first")
 
     def _has_effect(self, name: str) -> bool:
         """Return whether the backend and the other options let the option `name` take effect."""

@@ -10,6 +10,7 @@ from pydantic import BaseModel, Field
 
 from loadbalancer.config import validators
 from loadbalancer.config.option_traits import NEEDS_CONTAINERS, Versioned
+from loadbalancer.config.option_types import Entrypoint, StopSignal
 
 PullPolicy = Literal["never", "missing", "always"]
 """When to pull an image, as in `docker run --pull`."""
@@ -36,4 +37,16 @@ class VersionOptions(BaseModel):
         ge=0,
         lt=validators.INT64_LIMIT,
         description="docker: process and thread limit per replica; 0 uses the engine's default",
+    )
+    entrypoint: Annotated[Entrypoint | None, Versioned(), NEEDS_CONTAINERS] = Field(
+        default=None, description="docker: command that replaces the image's ENTRYPOINT and CMD; may be empty"
+    )
+    init: Annotated[bool | None, Versioned(), NEEDS_CONTAINERS] = Field(
+        default=None,
+        description="docker: whether Docker's init process is PID 1, true or false; "
+        "default: true, unless the image starts /init or systemd",
+    )
+    stop_signal: Annotated[StopSignal | None, Versioned()] = Field(
+        default=None,
+        description="signal that asks a replica to stop, such as SIGINT; default: the image's, or SIGTERM",
     )

@@ -492,6 +492,7 @@ def build_fleet_options(settings: Settings, rng: random.Random) -> FleetOptions:
         release_command=settings.release_command or "",
         keep_versions=settings.keep_versions,
         copies_state=bool(settings.members_path),
+        start_first=settings.start_first_types,
     )
 
 

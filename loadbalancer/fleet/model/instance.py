@@ -7,6 +7,7 @@ Only the methods of `Instance` assign to its fields, which `tools.lint.ownership
 """
 
 import asyncio
+import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -128,6 +129,7 @@ class InstanceInspector:
             network.
         check_health: Runs a worker's health command. Returns why it failed, or an empty string if it passed,
             and raises `BackendError` if the result is unknown. Cancelling the call abandons the command.
+        anonymous_volumes: The mount points of the container's anonymous volumes.
     """
 
     output: OutputSource
@@ -138,6 +140,7 @@ class InstanceInspector:
     find_exposed_addresses: Callable[[], Awaitable[Sequence[str]]] | None = None
     check_health: Callable[[], Awaitable[str]] | None = None
     recent_output: Callable[[float], OutputSource] | None = None
+    anonymous_volumes: Sequence[str] = ()
 
 
 @dataclass(eq=False)
@@ -152,6 +155,7 @@ class Instance:
             killed.
         attachment: The client that is attached to a job's standard streams, if there is one.
         is_output_private: Whether the output must stay out of the load balancer's log.
+        inherits_volumes: Whether the instance takes over the anonymous volumes of its predecessor.
     """
 
     spec: ReplicaIdentity
@@ -160,6 +164,7 @@ class Instance:
     grace: float = 0.0
     attachment: Attachment | None = field(default=None, kw_only=True)
     is_output_private: bool = field(default=False, kw_only=True)
+    inherits_volumes: bool = field(default=False, kw_only=True)
 
     # State set by the backend.
     id: str = ""
@@ -246,6 +251,12 @@ class Instance:
         return default if worker is None or worker.stop_timeout is None else worker.stop_timeout
 
     @property
+    def stop_signal(self) -> signal.Signals:
+        """The signal that asks a process to stop. A job runs another program, so it always gets SIGTERM."""
+        name = self.version.spec.stop_signal
+        return signal.Signals[name] if name and not self.spec.is_job else signal.SIGTERM
+
+    @property
     def origin(self) -> Origin | None:
         """The external server that this instance stands for, or None if it is a container or process."""
         return self.version.spec.get_origin(self.spec.number)
@@ -327,6 +338,11 @@ class Instance:
     def is_output_logged(self) -> bool:
         """Whether the backend copies the output to the load balancer's log."""
         return self.handle is not None and self.handle.is_output_logged
+
+    @property
+    def anonymous_volumes(self) -> Sequence[str]:
+        """The mount points of the container's anonymous volumes, which its image may declare."""
+        return self.handle.anonymous_volumes if self.handle else ()
 
     async def is_stopped(self) -> bool:
         """Return whether a signal has suspended the program, or False if that is unknown."""

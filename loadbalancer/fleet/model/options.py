@@ -29,6 +29,8 @@ class FleetOptions:
             version, so that a rollback cannot make later deployments skip it.
         copies_state: Whether the replicas hold replicated state in memory.
         keep_versions: How many of the versions that have served are retained, including the current one.
+        start_first: The process types for which the user has chosen `start-first`. A version cannot tell that
+            choice from the default, because earlier releases did not store it.
     """
 
     make_snapshot: Callable[[Sequence[Upstream]], Snapshot]
@@ -43,6 +45,7 @@ class FleetOptions:
     keep_versions: int = 10
     build_command: str = ""
     release_command: str = ""
+    start_first: frozenset[str] = frozenset()
 
     @property
     def size(self) -> int:

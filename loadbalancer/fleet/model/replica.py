@@ -123,17 +123,6 @@ class Replica:
         return self.spec.is_worker
 
     @property
-    def stops_first(self) -> bool:
-        """Whether two instances of this replica must never run at once. One version's demand is enough,
-        because its lock on the data hinders the other version too.
-        """
-        versions = (self.target, *(instance.version for instance in self.instances))
-        return any(
-            (version.spec.get_process(self.spec.process) or version.spec).update_order == "stop-first"
-            for version in versions
-        )
-
-    @property
     def revision(self) -> tuple[int, int]:
         """The pair (version number, generation) that the replica's instance should have. See
         `Instance.revision`.
@@ -357,13 +346,19 @@ class Replica:
 
     # Instances
 
-    def create_instance(self, grace: float = 0.0) -> Instance:
+    def create_instance(self, grace: float = 0.0, *, inherits_volumes: bool = False) -> Instance:
         """Create an instance of the target version, add it to `instances` and return it. The instance is not
-        started yet. See `Instance` for `grace`.
+        started yet. See `Instance` for the arguments.
         """
         version = self.target.for_process(self.spec.process)
-        # Another instance may still hold the hostname.
-        instance = Instance(self.spec, version, self.generation, grace, has_hostname=not self.instances)
+        instance = Instance(
+            self.spec,
+            version,
+            self.generation,
+            grace,
+            has_hostname=not self.instances,  # Another instance may still hold the hostname.
+            inherits_volumes=inherits_volumes,
+        )
         self.instances.append(instance)
         if self.is_recovering:
             self.restarts += 1
