@@ -20,7 +20,7 @@ from quart_schema import (
     hide,
 )
 from quart_schema.openapi import HttpSecurityScheme
-from werkzeug.exceptions import HTTPException
+from werkzeug.exceptions import HTTPException, MethodNotAllowed
 from werkzeug.routing import RequestRedirect
 
 from loadbalancer import __version__
@@ -185,7 +185,7 @@ def add_error_handlers(app: Quart, services: Mapping[str, ManagedService] | None
                 message = f"'{request.path}' does not exist"
                 code = ErrorCode.NOT_FOUND
             case 405:
-                message = f"'{request.path}' does not accept {request.method}"
+                message = f"'{request.path}' does not accept {request.method}{_suggest_methods(error)}"
                 code = ErrorCode.METHOD_NOT_ALLOWED
             case 413:
                 message = (
@@ -225,6 +225,13 @@ def add_error_handlers(app: Quart, services: Mapping[str, ManagedService] | None
         if isinstance(request.routing_exception, RequestRedirect) and "Location" in response.headers:
             response.headers["Location"] = _relative_location(request.routing_exception.new_url)
         return response
+
+
+def _suggest_methods(error: HTTPException) -> str:
+    """Return the end of the message for a 405 response, which names the methods that the path accepts."""
+    allowed = error.valid_methods if isinstance(error, MethodNotAllowed) else None
+    methods = sorted(set(allowed or ()) - {"HEAD", "OPTIONS"})
+    return f"; use {' or '.join(methods)}" if methods else ""
 
 
 def _relative_location(url: str) -> str:

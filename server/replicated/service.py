@@ -188,7 +188,10 @@ class ReplicatedService:
         if self._node is None:
             raise ReplicaNotReadyError("this replica waits for the list of members")
         node = self._node
-        names = {id: id.rpartition("~")[0] for id in (node.id, *node.others)}
+        # An id starts with the hostname, but has hyphens in place of its underscores.
+        members = self._members.present if self._members is not None else ()
+        hostnames = {node.id: self.server_id} | {member.id: member.hostname for member in members}
+        names = {id: hostnames.get(id, id.rpartition("~")[0]) for id in (node.id, *node.others)}
         names = {id: name for id, name in names.items() if hostname in ("", name)}
         others = [id for id in names if id != node.id]
         responses = dict(

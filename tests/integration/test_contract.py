@@ -85,6 +85,19 @@ def test_rm_removes_the_named_replicas_and_random_others(lb: LoadBalancer) -> No
     assert set(lb.state()) == set(left), "the removed replicas are gone, and no longer draining"
 
 
+def test_hostname_may_contain_underscores(lb: LoadBalancer) -> None:
+    reply = change_replicas(lb, "POST", {"n": 1, "hostnames": ["server_1"]})
+    assert reply.status == 200
+    assert lb.state()["server_1"]["state"] == "up"
+
+
+@pytest.mark.parametrize(("method", "path", "allowed"), [("POST", "/rm", "DELETE"), ("PUT", "/add", "POST")])
+def test_wrong_method_names_the_right_one(lb: LoadBalancer, method: str, path: str, allowed: str) -> None:
+    reply = lb.call(method, path, {"n": 1}, JSON)
+    assert (reply.status, reply.error_code) == (405, ErrorCode.METHOD_NOT_ALLOWED)
+    assert allowed in reply.json["message"]
+
+
 def test_removed_replica_number_is_reused(lb: LoadBalancer) -> None:
     change_replicas(lb, "DELETE", {"n": 1, "hostnames": ["Server-2"]})
     change_replicas(lb, "POST", {"n": 1, "hostnames": ["Newcomer"]})

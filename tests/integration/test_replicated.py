@@ -350,6 +350,16 @@ def test_a_status_is_set_through_any_replica(pair: list[ReplicaProcess]) -> None
         assert a.send("PUT", "/replicas/Server-2", wrong).status == 400
 
 
+def test_status_names_keep_their_underscores() -> None:
+    replica = ReplicaProcess("likes", "server_1")
+    try:
+        eventually(replica.has_status(200), "the replica is ready")
+        set_status(replica, "server_1", "overloaded")
+    finally:
+        replica.process.kill()
+        replica.process.communicate()
+
+
 def test_partitioned_replica_catches_up() -> None:
     with run_replicas("likes", 2, WAIT="0.3") as (a, b):
         set_status(a, "Server-2", "cut off")

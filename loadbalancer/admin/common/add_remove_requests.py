@@ -19,10 +19,10 @@ from loadbalancer.errors import BadRequestError
 
 ModelT = TypeVar("ModelT", bound=BaseModel)
 
-_LABEL = r"[A-Za-z0-9](?:[A-Za-z0-9-]{0,61}[A-Za-z0-9])?"
+_LABEL = r"[A-Za-z0-9](?:[A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?"
 
 HOSTNAME_PATTERN = rf"^{_LABEL}(?:\.{_LABEL})*$"
-"""Matches a valid hostname (RFC 1123, section 2.1)."""
+"""Matches a valid hostname (RFC 1123, section 2.1). As in Docker, a label may also contain underscores."""
 
 Hostname = Annotated[str, Field(max_length=253, pattern=HOSTNAME_PATTERN)]
 
@@ -77,8 +77,8 @@ _ERROR_MESSAGES = {
     "tuple_type": "hostnames must be a list of names, not {value}",
     "string_type": "hostnames must be a list of names, but {value} is not a string",
     "string_unicode": "{value} is not valid Unicode",
-    "string_too_long": "{value} is not a valid hostname (RFC 1123)",
-    "string_pattern_mismatch": "{value} is not a valid hostname (RFC 1123)",
+    "string_too_long": "{value} is not a valid hostname: it has more than 253 characters",
+    "string_pattern_mismatch": "{value} is not a valid hostname",
 }
 """Maps each pydantic error type to the message template for an invalid `/add` or `/rm` request."""
 
@@ -117,12 +117,29 @@ def parse_membership_request(body: bytes, query: str, *, too_many_names: str) ->
             {name: value for name, value in fields.items() if value is not None}
         )
     except ValidationError as error:
-        raise BadRequestError(
-            format_validation_error(error.errors(), _ERROR_MESSAGES), code=code_for(error.errors())
-        ) from None
+        message = format_validation_error(error.errors(), _ERROR_MESSAGES)
+        first_error = _first_error(error.errors())
+        if first_error["type"] == "string_pattern_mismatch":
+            message += f": {_explain_invalid_hostname(first_error['input'])}"
+        raise BadRequestError(message, code=code_for(error.errors())) from None
     if len(change.hostnames) > change.n:
         raise BadRequestError(too_many_names, code=ErrorCode.TOO_MANY_HOSTNAMES)
     return change
+
+
+def _explain_invalid_hostname(hostname: str) -> str:
+    """Return the reason why a name does not match `HOSTNAME_PATTERN`."""
+    if not hostname:
+        return "it is empty"
+    if match := re.search(r"[^A-Za-z0-9._-]", hostname):
+        # The code point identifies a character that is invisible or looks like a valid one.
+        character = f"{match[0]!r} (U+{ord(match[0]):04X})"
+        return f"it contains {character}; use ASCII letters, digits, hyphens, underscores and dots"
+    if match := re.search(r"(?:^|\.)([._-])", hostname):
+        return f"{match[1]!r} must not be the first character or follow a dot"
+    if match := re.search(r"([.-])(?:\.|$)", hostname):
+        return f"{match[1]!r} must not be the last character or precede a dot"
+    return "it has more than 63 characters in a row without a dot"
 
 
 def validate_fields(model: type[ModelT], fields: Mapping[str, Any]) -> ModelT:
