@@ -3,9 +3,13 @@
 The exception is a browser's request for `/`, which gets a welcome page instead of the 400.
 """
 
+import os
+from collections.abc import Mapping
 from html import escape
 
 from quart import Quart, Response, request
+
+from server.services import ServiceConfigError
 
 PAGE = """<!DOCTYPE html>
 <html lang="en">
@@ -31,13 +35,26 @@ body {{ font: 1.1rem/1.5 system-ui, sans-serif; max-width: 34rem; margin: 15vh a
 METHODS = ["GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"]
 
 
+def _choose_home_id(server_id: str, environment: Mapping[str, str]) -> str:
+    """Return what `/home` calls this replica: its hostname, or with `HOME_ID=number` its ring number."""
+    choice = environment.get("HOME_ID") or "hostname"
+    if choice == "hostname":
+        return server_id
+    if choice != "number":
+        raise ServiceConfigError(f"HOME_ID must be hostname or number, not {choice[:40]!r}")
+    if not environment.get("SERVER_NUMBER"):
+        raise ServiceConfigError("HOME_ID=number needs SERVER_NUMBER; set it, or use the load balancer")
+    return environment["SERVER_NUMBER"]
+
+
 def create_app(server_id: str) -> Quart:
-    """Create the app. `/home` reports `server_id` as the replica's name."""
+    """Create the app for the replica `server_id`, or raise `ServiceConfigError` if `HOME_ID` is invalid."""
+    home_id = _choose_home_id(server_id, os.environ)
     app = Quart(__name__, static_folder=None)
 
     @app.get("/home")
     async def home() -> dict[str, str]:
-        return {"message": f"Hello from Server: {server_id}", "status": "successful"}
+        return {"message": f"Hello from Server: {home_id}", "status": "successful"}
 
     @app.get("/heartbeat")
     async def heartbeat() -> Response:

@@ -51,6 +51,12 @@ def collect_greetings(project: ComposeProject, requests: int = 60) -> set[str]:
     return {project.call("GET", "/home").json["message"] for _ in range(requests)}
 
 
+def test_sample_replicas_can_report_their_numbers() -> None:
+    with ComposeProject(LB_ENV="HOME_ID=number") as numbered:
+        numbered.wait_until_up(*NAMES)
+        assert collect_greetings(numbered) == {f"Hello from Server: {number}" for number in (1, 2, 3)}
+
+
 def test_serves_with_three_named_containers(project: ComposeProject) -> None:
     assert project.call("GET", "/rep").json["message"] == {"N": 3, "replicas": [*NAMES]}
     assert list_containers(project.name) == [*NAMES]
@@ -83,7 +89,7 @@ def test_restored_state_folder_is_chowned(project: ComposeProject) -> None:
 
 
 def test_add_and_remove_containers(project: ComposeProject) -> None:
-    chosen = f"{project.name}-a"
+    chosen = f"{project.name}_a"
     grown = project.call("POST", "/add", {"n": 2, "hostnames": [chosen]}).json["message"]["replicas"]
     assert len(grown) == 5
     assert list_containers(project.name) == sorted(grown)
