@@ -12,6 +12,7 @@ The modules, in reading order:
 - `url_encoding`: validates the percent-encoding of paths and queries.
 - `text_file`: decodes user-supplied text files.
 - `web_page`: serves a service's web page and the shared assets.
+- `request_limit`: stops buffering a request body at its size limit.
 - `rejection`: the exception and error messages for rejected requests.
 - `compat`: keeps renamed modules, classes and functions importable under their old names.
 """

@@ -6,8 +6,7 @@ with llhttp, because Hypercorn's overhead would dominate their short requests.
 
 import asyncio
 import signal
-from collections.abc import Iterator
-from contextlib import contextmanager
+import sys
 
 import hypercorn.asyncio
 import uvloop
@@ -48,36 +47,22 @@ async def _serve_with_hypercorn(app: Quart, host: str, port: int) -> None:
 async def _serve_with_uvicorn(app: Quart, host: str, port: int) -> None:
     import uvicorn  # Imported lazily because the default app does not depend on it.
 
-    class Server(uvicorn.Server):
-        @contextmanager
-        def capture_signals(self) -> Iterator[None]:
-            """Disable Uvicorn's signal handling, which would re-raise the signal after shutdown."""
-            yield
-
-    server = Server(
-        uvicorn.Config(
-            app,
-            host=host,
-            port=port,
-            http="httptools",
-            ws="none",
-            lifespan="on",
-            log_config=None,
-            access_log=False,
-            server_header=False,
-            backlog=BACKLOG,
-            timeout_keep_alive=KEEP_ALIVE_SECONDS,
-            timeout_graceful_shutdown=GRACE_PERIOD_SECONDS,
-        )
+    config = uvicorn.Config(
+        app,
+        host=host,
+        port=port,
+        http="httptools",
+        ws="none",
+        lifespan="on",
+        log_config=None,
+        access_log=False,
+        server_header=False,
+        backlog=BACKLOG,
+        timeout_keep_alive=KEEP_ALIVE_SECONDS,
+        timeout_graceful_shutdown=GRACE_PERIOD_SECONDS,
     )
-
-    async def exit_on_signal() -> None:
-        await stop.wait()
-        server.should_exit = True
-
-    stop = _install_stop_signal()
-    exit_task = asyncio.create_task(exit_on_signal())
-    try:
-        await server.serve()
-    finally:
-        exit_task.cancel()
+    # Uvicorn handles these signals while it serves, and raises them again after its shutdown. With the
+    # default handlers, a requested stop would look like a crash.
+    for signum in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(signum, lambda *_: sys.exit(0))
+    await uvicorn.Server(config).serve()

@@ -31,6 +31,7 @@ from server.bookings.settings import load_settings
 from server.bookings.tracing import CURRENT_REQUEST, RequestTrace, continue_trace, write_log_line
 from server.greeting import format_greeting
 from server.rejection import RequestRejectedError, describe_http_error
+from server.request_limit import SizeLimitedRequest
 from server.url_encoding import check_encoding
 from server.web_page import add_page_routes
 
@@ -47,6 +48,7 @@ def create_app(server_id: str) -> Quart:
 def make_app(node: BookingNode) -> Quart:
     """Create the Quart app that serves `node`. The node starts and stops together with the app."""
     app = Quart(__name__, static_folder=None)
+    app.request_class = SizeLimitedRequest
     app.config["MAX_CONTENT_LENGTH"] = MAX_BODY_BYTES
     app.before_serving(node.start)
     app.after_serving(node.stop)

@@ -19,6 +19,7 @@ from server.replicated.fault_injection import STATUSES
 from server.replicated.responses import error_response, json_response, rejection_response
 from server.replicated.service import ReplicatedService
 from server.replicated.standalone_cluster import JOIN_PATH
+from server.request_limit import SizeLimitedRequest
 from server.url_encoding import check_encoding
 from server.web_page import add_page_routes
 
@@ -47,7 +48,7 @@ def make_app(service: ReplicatedService, page: Path) -> Quart:
 
 
 def _make_request_class(service: ReplicatedService) -> type[Request]:
-    class FleetRequest(Request):
+    class FleetRequest(SizeLimitedRequest):
         """A request class with a higher body size limit for authenticated peers, which may send snapshots."""
 
         def __init__(
