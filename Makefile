@@ -1,5 +1,8 @@
-# `make run` and `make test` need only Python >= 3.11; `make help` lists all targets.
+# `make run` and `make test` need only Python >= 3.11, or uv; `make help` lists all targets.
 PYTHON ?= python3
+# The supported versions of Python at both ends, for `make test-unlocked`. Each may also be a path.
+OLDEST_PYTHON ?= 3.11
+NEWEST_PYTHON ?= 3.15
 VENV   := .venv
 BIN    := $(VENV)/bin
 # Tests mostly wait, so they use more processes than there are cores.
@@ -23,6 +26,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .PHONY: help run load quick test test-extended test-all long test-long coverage fuzz fuzz-compiled fuzz-speedups fuzz-history
+.PHONY: test-unlocked test-newest test-lowest
 .PHONY: chaos soak compiled compile test-compiled wheels bench analysis check hooks format lock clean
 
 help: ## list all targets
@@ -76,6 +80,14 @@ chaos: $(VENV)/.installed-dev ## inject each fault five times under load, and co
 
 soak: $(VENV)/.installed-dev ## run ten minutes of full load, and check memory and open files (needs wrk)
 	$(BIN)/python -m analysis.bench.soak $(ARGS)
+
+test-unlocked: test-newest test-lowest ## install without the lock files, as users do, and test the newest and the lowest dependencies
+
+# The newest installation is compiled, as pip does by default. `make compiled` already covers that on the oldest Python.
+test-newest: UNLOCKED = LOADBALANCER_COMPILE=1 UV_PYTHON="$(NEWEST_PYTHON)" UV_RESOLUTION=highest
+test-lowest: UNLOCKED = LOADBALANCER_COMPILE=0 UV_PYTHON="$(OLDEST_PYTHON)" UV_RESOLUTION=lowest-direct
+test-newest test-lowest: | $(UV)
+	$(UNLOCKED) UV="$(UV)" sh tools/test-unlocked.sh build/$@ $(ARGS)
 
 compiled: compile test-compiled ## compile the data path and run its tests (needs a C compiler)
 
@@ -151,16 +163,60 @@ clean: ## remove the virtual environment and all caches
 	rm -rf $(VENV) build *.egg-info .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache .coverage
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
-$(BIN)/python:
-	@$(PYTHON) -c 'import sys; sys.exit("Python 3.11 or later is required, but this is " + sys.version.split()[0] + \
-		"; select another with make PYTHON=python3.12 ...") if sys.version_info < (3, 11) else None'
-	@echo "Installing into $(VENV). This happens once and takes a few seconds."
-	@$(PYTHON) -m venv $(VENV)
+# An environment is created again if its Python has been uninstalled.
+ifeq ($(realpath $(BIN)/python),)
+.PHONY: $(VENV)/.created
+endif
 
-$(BIN)/uv: | $(BIN)/python
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r requirements-uv.lock
+IS_SUPPORTED := -c 'import sys; sys.exit(sys.version_info < (3, 11))'
+INSTALL_UV   := -m pip install --quiet --disable-pip-version-check --require-hashes -r requirements-uv.lock
 
-$(VENV)/.installed: requirements-build.lock requirements.lock pyproject.toml | $(BIN)/python $(UV)
+# Each marker is written last, so a step that fails or is interrupted runs again. A usable environment is kept.
+# If PYTHON is too old or lacks `venv`, uv creates the environment, and finds or downloads a Python for it.
+$(VENV)/.created:
+	@is_usable() { $(BIN)/python $(IS_SUPPORTED) && { command -v $(UV) || $(BIN)/python -m pip --version; }; }; \
+	create_with_venv() { $(PYTHON) $(IS_SUPPORTED) && rm -rf $(VENV) && $(PYTHON) -m venv $(VENV); }; \
+	find_uv() { \
+		uv=$$(command -v uv) && return; \
+		uv=$$scratch/bin/uv; \
+		{ $(PYTHON) -m venv "$$scratch" && "$$scratch/bin/python" $(INSTALL_UV); } || \
+			{ rm -rf "$$scratch/bin" && $(PYTHON) $(INSTALL_UV) --target "$$scratch"; }; \
+	}; \
+	is_usable > /dev/null 2>&1 && exit; \
+	echo "Installing into $(VENV). This happens once and takes a few seconds."; \
+	create_with_venv > /dev/null 2>&1 && exit; \
+	if $(PYTHON) $(IS_SUPPORTED) 2> /dev/null; then \
+		problem="cannot create a virtual environment"; \
+		wanted=$$($(PYTHON) -c 'import sys; print(sys.executable)'); \
+		package=$$($(PYTHON) -c 'import sys; print("python%d.%d-venv" % sys.version_info[:2])'); \
+	else \
+		problem="is missing or older than Python 3.11"; wanted='>=3.11'; package=; \
+	fi; \
+	echo "$(PYTHON) $$problem. Trying uv instead."; \
+	scratch=$$(mktemp -d) || exit; \
+	trap 'rm -rf "$$scratch"' EXIT; \
+	rm -rf $(VENV); \
+	if find_uv > /dev/null 2>&1; then \
+		"$$uv" venv --quiet --no-project --seed --python "$$wanted" $(VENV) && exit; \
+		advice="Install Python 3.11 or later, and select it: make PYTHON=python3.13 $(MAKECMDGOALS)"; \
+	elif command -v brew > /dev/null; then \
+		advice="Install uv, and try again: brew install uv"; \
+	else \
+		advice="Install uv, and try again in a new terminal: curl -LsSf https://astral.sh/uv/install.sh | sh"; \
+	fi; \
+	if [ -n "$$package" ] && command -v apt-get > /dev/null; then \
+		advice="Install the missing package, and try again: sudo apt-get install $$package"; \
+	fi; \
+	rm -rf $(VENV); \
+	echo "That failed too. $$advice" >&2; \
+	exit 1
+	@touch $@
+
+$(BIN)/uv: $(VENV)/.created
+	@[ -x $@ ] || $(BIN)/python $(INSTALL_UV)
+	@touch $@
+
+$(VENV)/.installed: requirements-build.lock requirements.lock pyproject.toml $(VENV)/.created | $(UV)
 	@$(SYNC) --require-hashes -r requirements-build.lock -r requirements.lock
 	@$(SYNC) --no-build-isolation --editable .
 	@touch $@

@@ -1,0 +1,39 @@
+#!/bin/sh
+# Installs the project without the lock files into the folder $1, and tests that installation. Further arguments go to pytest.
+# `make test-unlocked` runs this script, and selects the Python and the versions with UV_PYTHON and UV_RESOLUTION.
+set -eu
+folder=$1
+shift
+
+rm -rf "$folder"
+"$UV" venv --quiet --no-project "$folder/venv"
+unset UV_PYTHON
+install() { "$UV" pip install --quiet --python "$folder/venv" "$@"; }
+install ".[http3,bookings,cluster]"
+"$UV" pip list --quiet --python "$folder/venv" --format freeze | paste -s -d ' ' -
+
+# The test tools keep their locked versions, because they are not the subject. They leave the installed packages alone.
+unset UV_RESOLUTION
+grep -oE '^(pytest(-asyncio|-timeout|-xdist)?|hypothesis|trustme|websockets)==[^ ]+' requirements-dev.lock | install -r -
+
+# The copy has no `loadbalancer` folder, so the tests import the installed package.
+cp -r server analysis tests tools pyproject.toml "$folder"
+cd "$folder"
+PATH=$PWD/venv/bin:$PATH
+python --version
+loadbalancer --version
+
+# The first file runs the installed command as a user does. The others cover the libraries that have an upper bound.
+exec python -m pytest -n 2 --dist loadscope \
+  tests/extended/test_installed_command.py \
+  tests/extended/test_chunked_body_limits.py \
+  tests/integration/test_admin_api.py \
+  tests/integration/test_contract.py \
+  tests/integration/test_deploy.py \
+  tests/integration/test_http2.py \
+  tests/integration/test_http3_protocol.py \
+  tests/unit/admin \
+  tests/unit/backends/docker/test_engine_client.py \
+  tests/unit/fleet/model/test_lock.py \
+  tests/unit/standby \
+  "$@"
