@@ -4,6 +4,7 @@ import re
 from typing import Any
 
 from quart import Request
+from quart.wrappers.request import Body
 
 MAX_BODY_BYTES = 64 * 1024
 """Default size limit for the body of an admin request. It is enough for a thousand hostnames."""
@@ -33,8 +34,30 @@ def get_body_limit(method: str, path: str) -> int:
     return MAX_CONFIG_BYTES if (method, path) == ("PUT", "/lb/services") else MAX_BODY_BYTES
 
 
+class SizeLimitedBody(Body):
+    """A request body that ends as soon as it exceeds its size limit, so that awaiting it raises 413.
+
+    Quart 0.23 would buffer a chunked body of any size before it checks the limit. Quart 0.22 stops at the
+    limit by itself, and never calls `put`.
+    """
+
+    def __init__(self, expected_content_length: int | None, max_content_length: int | None) -> None:
+        super().__init__(expected_content_length, max_content_length)
+        self._remaining_bytes = float("inf") if max_content_length is None else max_content_length
+
+    async def put(self, data: bytes) -> None:
+        if self._remaining_bytes < 0:
+            return
+        self._remaining_bytes -= len(data)
+        await super().put(data)  # type: ignore[misc]
+        if self._remaining_bytes < 0:
+            self.set_complete()
+
+
 class SizeLimitedRequest(Request):
     """A request whose body size limit depends on its method and path."""
+
+    body_class = SizeLimitedBody
 
     def __init__(self, method: str, scheme: str, path: str, *args: Any, **kwargs: Any) -> None:
         kwargs["max_content_length"] = get_body_limit(method, path)

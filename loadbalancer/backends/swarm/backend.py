@@ -174,7 +174,7 @@ class SwarmBackend(Backend):
         if len(hostname) > MAX_HOSTNAME_LENGTH or not SERVICE_NAME_PATTERN.fullmatch(hostname):
             raise BadRequestError(
                 f"'{hostname}' is not a valid service name; use at most {MAX_HOSTNAME_LENGTH} letters, "
-                "digits and hyphens",
+                "digits, hyphens and underscores, without dots, and end with a letter or a digit",
                 code=ErrorCode.INVALID_HOSTNAME,
             )
 
