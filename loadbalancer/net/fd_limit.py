@@ -21,6 +21,8 @@ _PROBE_FD = os.open(os.devnull, os.O_RDONLY)
 _original_limits = resource.getrlimit(resource.RLIMIT_NOFILE)
 """The soft and hard limits on open files with which this process started."""
 
+UNLIMITED_FDS = 10_240 * 128
+"""The first soft limit to try if there is no hard limit. Halving it reaches 10,240, macOS's `OPEN_MAX`."""
 
 BASELINE_FDS = 24
 """Approximate number of descriptors that a process uses without any clients or replicas."""
@@ -52,7 +54,7 @@ class FdBudget:
         """The number of file descriptors that are set aside for each of three uses: rejecting clients while
         the server is full, serving admin requests, and running the control plane.
         """
-        return min(self.limit // 16, 1024)
+        return min(self.limit // 16, 512)
 
     @property
     def admin_limit(self) -> int:
@@ -73,12 +75,27 @@ class FdBudget:
         """The descriptor number that admitted client connections and upstream connections must stay below."""
         return self.accept_limit - self.reserve
 
-    def get_max_clients(self, replicas: int) -> int:
-        """Return how many clients can be connected at once, given the number of replicas.
+    @property
+    def side_reserve(self) -> int:
+        """The number of descriptors below `traffic_limit` that each side leaves to the other.
 
-        Each client needs two descriptors: one for its own connection and one for the connection to a replica.
+        Upstream connections leave them to clients, who then wait for a connection instead of being rejected.
+        Clients leave them to upstream connections, without which no request could finish.
         """
-        return max((self.traffic_limit - BASELINE_FDS - FDS_PER_REPLICA * replicas) // 2, self.reserve)
+        return min(self.traffic_limit // 8, 4096)
+
+    def allows_upstream_connection(self, fd: int, open_connections: int) -> bool:
+        """Return whether another HTTP/1.1 connection to an upstream may take the descriptor `fd`, given the
+        number of upstream connections that are open.
+        """
+        if open_connections < self.side_reserve:
+            return fd < self.traffic_limit
+        return fd < self.traffic_limit - self.side_reserve
+
+    def get_max_clients(self, replicas: int) -> int:
+        """Return how many clients can be connected at once, given the number of replicas."""
+        other_fds = BASELINE_FDS + FDS_PER_REPLICA * replicas + self.side_reserve
+        return max(self.traffic_limit - other_fds, self.reserve)
 
 
 def peek_next_fd() -> int:
@@ -92,9 +109,21 @@ def peek_next_fd() -> int:
 
 
 def raise_fd_limit() -> None:
-    """Raise this process's soft limit on open files to the hard limit."""
-    _, hard_limit = _original_limits
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+    """Raise this process's soft limit on open files as far toward the hard limit as the system allows.
+
+    On macOS, the hard limit is usually unlimited, but the kernel refuses a soft limit above its own maximum.
+    """
+    soft_limit, hard_limit = _original_limits
+    if soft_limit == resource.RLIM_INFINITY:
+        return
+    wanted = UNLIMITED_FDS if hard_limit == resource.RLIM_INFINITY else hard_limit
+    while wanted > soft_limit:
+        try:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard_limit))
+        except (ValueError, OSError):
+            wanted //= 2
+        else:
+            return
 
 
 def restore_fd_limit(pid: int) -> None:

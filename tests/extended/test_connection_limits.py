@@ -7,6 +7,8 @@ import socket
 import time
 from collections import Counter
 from contextlib import ExitStack, closing
+from pathlib import Path
+from urllib.parse import quote
 
 import pytest
 
@@ -108,10 +110,26 @@ def test_responds_to_every_client_of_burst() -> None:
             lb.process.send_signal(signal.SIGCONT)
         seen = [parse_statuses(read_until(client, b"}"))[0] for client in clients]
         assert {*seen[:60], seen.pop(250)} == {200}
-        assert set(seen[100:]) == {503}
+        assert set(seen[130:]) == {503}
         assert f'503"}} {seen.count(503)}.0' in lb.call("GET", "/lb/metrics").body.decode().replace(
             ',replica=""', ""
         )
+
+
+def test_requests_wait_for_a_connection_if_files_are_short(lane: str, held: Path) -> None:
+    """The files suffice for all clients, but not for a connection to a replica for each of them."""
+    options = ("--lane", lane, "--command", replica_command("odd"), "--queue-timeout", "0.01")
+    request = HOME.replace(b"/home", b"/hold?while=" + quote(str(held)).encode())
+    with with_file_limit(1000, *options) as lb, ExitStack() as stack:
+        clients = [stack.enter_context(connect(lb)) for _ in range(420)]
+        for client in clients:
+            client.sendall(request)
+        eventually(lambda: sum(entry["in_flight"] for entry in lb.state().values()) == 420, "all are held")
+        assert lb.call("GET", "/rep").status == 200
+        assert lb.call("POST", "/add", {"n": 1}).status == 200  # This needs a heartbeat.
+        held.unlink()
+        assert {parse_statuses(read_until(client, b"\r\n\r\n"))[0] for client in clients} == {200}
+    assert not [record for record in lb.records if record.get("level") != "info"]
 
 
 def test_idle_handshakes_do_not_block_clients(issued: CertificateFiles) -> None:

@@ -180,8 +180,12 @@ class AdmissionControl:
         ]:
             context.admin_overflow[connection] = math.inf
             connection.drain()
-        context.is_short_of_fds = peek_next_fd() >= context.fd_budget.traffic_limit
-        if context.is_short_of_fds:
+        next_fd = peek_next_fd()
+        context.is_short_of_fds = next_fd >= context.fd_budget.traffic_limit
+        # One replica's idle connections must not keep the requests for another replica waiting.
+        if not context.fd_budget.allows_upstream_connection(
+            next_fd, context.counters.open_connections["replica"]
+        ):
             for pool in (*context.pools.values(), context.admin_pool):
                 pool.close_idle(math.inf)
 

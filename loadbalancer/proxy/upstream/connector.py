@@ -58,9 +58,7 @@ class UpstreamConnector(ABC, Generic[ConnectionT, ChannelT]):
         self._limits = limits
         self._host = host
         self._port = port
-        budget = FdBudget.from_rlimit()
-        self._fd_limit = budget.traffic_limit if port else budget.admin_limit
-        """A connection is opened only if its file descriptor would be below this number."""
+        self._fd_budget = FdBudget.from_rlimit()
         self._acquire_timeouts: dict[asyncio.Timeout, LoadBalancerError | None] = {}
         """Maps the timeout of each pending `acquire` call to the error to raise when it expires, or to None
         if no deadline is set.
@@ -119,11 +117,12 @@ class UpstreamConnector(ABC, Generic[ConnectionT, ChannelT]):
         deadline.
         """
         deadline = asyncio.get_running_loop().time() + seconds
-        for timeout in self._acquire_timeouts:
+        for timeout in reversed(self._acquire_timeouts):
             current_deadline = timeout.when()
-            if not timeout.expired() and (current_deadline is None or deadline < current_deadline):
-                timeout.reschedule(deadline)
-                self._acquire_timeouts[timeout] = error
+            if timeout.expired() or (current_deadline is not None and current_deadline <= deadline):
+                break  # Older calls have no later deadline, and there may be thousands of them.
+            timeout.reschedule(deadline)
+            self._acquire_timeouts[timeout] = error
 
     async def open(self) -> ConnectionT:
         """Open a connection.
@@ -131,7 +130,7 @@ class UpstreamConnector(ABC, Generic[ConnectionT, ChannelT]):
         Raises:
             OSError: The connection cannot be established.
         """
-        if peek_next_fd() >= self._fd_limit:
+        if not self.may_use_fd(peek_next_fd()):
             raise OSError(errno.EMFILE, "the open file limit is almost reached (ulimit -n)")
         connection = self._make_protocol()
         protocol: Any = connection  # It implements `asyncio.Protocol` without inheriting from it.
@@ -147,6 +146,15 @@ class UpstreamConnector(ABC, Generic[ConnectionT, ChannelT]):
                 protocol.connection_lost(None)
             raise
         return connection
+
+    def may_use_fd(self, fd: int) -> bool:
+        """Return whether a connection of this pool may take the file descriptor `fd`."""
+        if not self._port:
+            return fd < self._fd_budget.admin_limit
+        # Busy pools must not shut out another replica. HTTP/2 connections are few and carry many requests.
+        if self.is_http2 or not self._connected:
+            return fd < self._fd_budget.traffic_limit
+        return self._fd_budget.allows_upstream_connection(fd, self.open_counts["replica"])
 
     def _removed_error(self) -> UpstreamRemovedError:
         return UpstreamRemovedError(f"{self.name} was removed from rotation")

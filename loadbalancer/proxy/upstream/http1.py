@@ -269,9 +269,12 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
         the response.
         """
         sock = self.transport.get_extra_info("socket")
-        if sock is not None:
-            with suppress(OSError):
-                self._spare_fd = os.dup(sock.fileno())
+        if sock is None:
+            return
+        with suppress(OSError):
+            self._spare_fd = os.dup(sock.fileno())
+        if self._spare_fd is not None and not self.pool.may_use_fd(self._spare_fd):
+            self._close_spare_fd()  # Waiting clients and heartbeats need it more.
 
     def _read_early_response(self, driver: HandlerRunner) -> ResponseChunk | None:
         """Return the rest of the response that the replica sent before it closed the connection in the

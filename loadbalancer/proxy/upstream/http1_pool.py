@@ -97,6 +97,7 @@ class Http1Pool(UpstreamConnector[Http1UpstreamConnection, Http1UpstreamConnecti
         return None
 
     async def _acquire(self) -> Http1UpstreamConnection:
+        has_waited = False
         while True:
             if self._closed:
                 raise self._removed_error()
@@ -108,12 +109,13 @@ class Http1Pool(UpstreamConnector[Http1UpstreamConnection, Http1UpstreamConnecti
                     if not is_resource_exhaustion(error):
                         raise UpstreamRefusedError(f"{self.name} cannot be reached: {reason}") from None
                     self._limit_wait(
-                        self._limits.queue_timeout,
+                        self._get_wait_timeout(),
                         ResourcesExhaustedError(f"the load balancer cannot open a connection: {reason}"),
                     )
-            connection = await self._wait_for_turn()
+            connection = await self._wait_for_turn(is_first=has_waited)
             if connection is not None:
                 return connection
+            has_waited = True
 
     def release(self, connection: Http1UpstreamConnection) -> None:
         """Hand a connection to the first waiting request, or keep it as idle."""
@@ -164,6 +166,14 @@ class Http1Pool(UpstreamConnector[Http1UpstreamConnection, Http1UpstreamConnecti
     def _keep_unclaimed(self, connection: Http1UpstreamConnection) -> None:
         self.release(connection)
 
+    def _get_wait_timeout(self) -> float:
+        """Return how many seconds a request may wait because no connection can be opened."""
+        limits = self._limits
+        if limits.queue_timeout and self.open_counts["replica"]:
+            # A connection becomes free with each response, so this is a wait for the replicas' responses.
+            return max(limits.queue_timeout, limits.response_timeout)
+        return limits.queue_timeout
+
     async def _connect(self) -> Http1UpstreamConnection:
         self._connecting += 1
         hit_local_limit = False
@@ -177,12 +187,18 @@ class Http1Pool(UpstreamConnector[Http1UpstreamConnection, Http1UpstreamConnecti
             if not hit_local_limit:  # Otherwise every waiter would fail in the same way, one after another.
                 self._wake_waiter(None)
 
-    async def _wait_for_turn(self) -> Http1UpstreamConnection | None:
+    async def _wait_for_turn(self, is_first: bool) -> Http1UpstreamConnection | None:
         """Wait for a released connection and return it, or return None when the caller may try to open its
         own connection.
+
+        Args:
+            is_first: Whether the caller keeps its place at the front, because it could not use its turn.
         """
         waiter: asyncio.Future[Http1UpstreamConnection | None] = asyncio.get_running_loop().create_future()
-        self._waiters.append(waiter)
+        if is_first:
+            self._waiters.appendleft(waiter)
+        else:
+            self._waiters.append(waiter)
         try:
             return await waiter
         except asyncio.CancelledError:
