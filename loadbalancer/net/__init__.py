@@ -8,6 +8,7 @@ The modules, in reading order:
 - `client_identity`: groups the IP addresses that count as one client.
 - `tls_transport`: TLS on top of a TCP transport, for clients and upstreams.
 - `upstream_tls`: opens connections to upstreams, and verifies their certificates.
+- `loop_detection`: recognizes requests that return to the load balancer.
 - `sockets`: sets TCP options that some builds of Python do not define.
 - `fd_limit`: the file descriptor limit and budget.
 """

@@ -1,15 +1,22 @@
 """Opens connections to upstreams, with or without TLS. A certificate and its name are always verified."""
 
 import asyncio
+import errno
+import socket
 import ssl
 from functools import lru_cache
 from typing import Any
 
+from loadbalancer.net.hostnames import is_ip_address
 from loadbalancer.net.tls_transport import TlsTransport
 from loadbalancer.routing.origin import Origin
 
 SHUTDOWN_TIMEOUT_SECONDS = 30.0
 """How long a server has to read the remaining data and to confirm that a TLS connection is closed."""
+
+
+class NoRouteToServerError(ConnectionRefusedError):
+    """This machine cannot reach an address at all, for example because it has no IPv6."""
 
 
 async def connect(protocol: Any, host: str, port: int, origin: Origin | None, *, http2: bool = False) -> Any:
@@ -22,13 +29,11 @@ async def connect(protocol: Any, host: str, port: int, origin: Origin | None, *,
     Raises:
         OSError: The connection failed. A failed handshake raises the subclass `ssl.SSLError`.
     """
-    loop = asyncio.get_running_loop()
     if origin is None or not origin.tls_name:
-        transport, _ = await loop.create_connection(lambda: protocol, host, port)
-        return transport
+        return await _connect_tcp(protocol, host, port)
     context = _get_context(origin.ca, http2)
     tls: Any = TlsTransport(context, protocol, SHUTDOWN_TIMEOUT_SECONDS, origin.tls_name)
-    await loop.create_connection(lambda: tls, host, port)
+    await _connect_tcp(tls, host, port)
     try:
         error = await tls.handshake_ended
     except asyncio.CancelledError:
@@ -37,6 +42,31 @@ async def connect(protocol: Any, host: str, port: int, origin: Origin | None, *,
     if error is not None:
         raise error
     return tls
+
+
+async def _connect_tcp(protocol: Any, host: str, port: int) -> Any:
+    try:
+        transport, _ = await asyncio.get_running_loop().create_connection(lambda: protocol, host, port)
+    except OSError as error:
+        # EADDRNOTAVAIL means a lack of local ports, which is temporary, or of a local address, which is not.
+        if error.errno in (errno.ENETUNREACH, errno.EAFNOSUPPORT) or (
+            error.errno == errno.EADDRNOTAVAIL and _lacks_source_address(host, port)
+        ):
+            raise NoRouteToServerError(errno.ENETUNREACH, f"this machine has no route to {host}") from None
+        raise
+    return transport
+
+
+def _lacks_source_address(host: str, port: int) -> bool:
+    """Ask the kernel with a UDP socket, which needs no TCP port and sends nothing when it connects."""
+    if not is_ip_address(host):
+        return False  # Connecting would resolve the name and block the event loop.
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM) as probe:
+            probe.connect((host, port))
+    except OSError as error:
+        return error.errno in (errno.EADDRNOTAVAIL, errno.ENETUNREACH)
+    return False
 
 
 def describe_tls_error(error: ssl.SSLError) -> str:

@@ -18,12 +18,14 @@ import structlog
 
 from loadbalancer.config.option_types import parse_statuses
 from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import is_resource_exhaustion
 from loadbalancer.fleet.health.probe_http1 import HeartbeatProtocol
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.log_codes import LogCode
-from loadbalancer.net.upstream_tls import connect, describe_tls_error
+from loadbalancer.net.loop_detection import LOOP_HEADER, format_heartbeat_markers
+from loadbalancer.net.upstream_tls import NoRouteToServerError, connect, describe_tls_error
 from loadbalancer.routing.origin import Origin
 from loadbalancer.routing.upstream import authority
 
@@ -43,12 +45,14 @@ class HeartbeatMiss:
         timed_out: Whether the replica did not respond in time.
         refused: Whether the replica refused the connection.
         hint: Troubleshooting advice to show if the replica has never responded. May be empty.
+        unreachable: Whether this machine has no route to the address. That also counts as `refused`.
     """
 
     reason: str
     timed_out: bool = False
     refused: bool = False
     hint: str = ""
+    unreachable: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +105,11 @@ class HeartbeatConfig:
     statuses: tuple[int, int] = (100, 499)
     origin: Origin | None = None
 
+    @property
+    def extra_headers(self) -> list[tuple[str, str]]:
+        """The headers that only a heartbeat to an external server has."""
+        return [] if self.origin is None else [(LOOP_HEADER, format_heartbeat_markers(self.origin.url))]
+
     def for_spec(self, spec: ServiceSpec | None) -> "HeartbeatConfig":
         """Return these settings with the heartbeat path, host and statuses of `spec`. If `spec` has no
         heartbeat path, return them unchanged.
@@ -132,9 +141,10 @@ class HeartbeatProber:
     async def probe(self, host: str, port: int, spec: ServiceSpec | None = None) -> HeartbeatOutcome:
         """Send one heartbeat. The heartbeat settings in `spec` override the prober's configuration."""
         config = self._config.for_spec(spec)
+        extra = "".join(f"{name}: {value}\r\n" for name, value in config.extra_headers)
         exchange = HeartbeatProtocol(
             f"GET {config.path} HTTP/1.1\r\nHost: {config.host or authority(host, port)}\r\n"
-            f"User-Agent: {USER_AGENT}\r\nAccept: */*\r\nConnection: close\r\n\r\n".encode()
+            f"User-Agent: {USER_AGENT}\r\nAccept: */*\r\nConnection: close\r\n{extra}\r\n".encode()
         )
         try:
             async with self.make_timeout():
@@ -145,14 +155,16 @@ class HeartbeatProber:
         except ssl.SSLError as error:
             return make_tls_miss(error)
         except OSError as error:
-            return report_unsent(error) if is_resource_exhaustion(error) else make_refused_miss(host, port)
+            if is_resource_exhaustion(error):
+                return report_unsent(error)
+            return make_refused_miss(host, port, error)
         finally:
             exchange.close()
         if (response := exchange.response) is None:
             return make_timeout_miss(config)
         if isinstance(response, str):
             return HeartbeatMiss(Reason(f"heartbeat broken: {response}", ReasonCode.HEALTH_CHECK_BROKEN))
-        return classify_response(config, response.status, response.load)
+        return classify_response(config, response.status, response.load, response.error_code)
 
 
 def report_unsent(error: OSError) -> HeartbeatUnsent:
@@ -164,8 +176,15 @@ def report_unsent(error: OSError) -> HeartbeatUnsent:
     return HeartbeatUnsent(reason)
 
 
-def classify_response(config: HeartbeatConfig, status: int, load: str) -> HeartbeatOutcome:
-    """Classify a heartbeat response by its status and its `X-Load` header, which may be empty."""
+def classify_response(
+    config: HeartbeatConfig, status: int, load: str, error_code: str = ""
+) -> HeartbeatOutcome:
+    """Classify a heartbeat response by its status and its `X-Load` and `X-LB-Error-Code` headers."""
+    if error_code == ErrorCode.UPSTREAM_LOOP and config.origin is not None:
+        message = (
+            "its address leads back to the load balancer; set upstream to the server's own name or address"
+        )
+        return HeartbeatMiss(Reason(message, ErrorCode.UPSTREAM_LOOP))
     first, last = config.statuses
     if first <= status <= last:
         return _LOAD_BY_HEADER_VALUE.get(load.strip().lower())
@@ -192,8 +211,11 @@ def make_tls_miss(error: ssl.SSLError) -> HeartbeatMiss:
     return HeartbeatMiss(Reason(describe_tls_error(error), ReasonCode.TLS_FAILED))
 
 
-def make_refused_miss(host: str, port: int) -> HeartbeatMiss:
-    """Return the `HeartbeatMiss` for a refused connection, with a troubleshooting hint."""
+def make_refused_miss(host: str, port: int, error: OSError | None = None) -> HeartbeatMiss:
+    """Return the `HeartbeatMiss` for a connection that failed with `error`, with a troubleshooting hint."""
+    if isinstance(error, NoRouteToServerError):
+        reason = Reason(f"heartbeat failed: {error.strerror}", ReasonCode.HEALTH_CHECK_REFUSED)
+        return HeartbeatMiss(reason, refused=True, unreachable=True)
     if host == "::1" or host.startswith("127."):
         hint = "it must listen on the port in the PORT environment variable ($PORT in --command)"
     else:

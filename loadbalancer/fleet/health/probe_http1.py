@@ -20,6 +20,7 @@ _HEAD_END = re.compile(rb"\n\r?\n")
 _STATUS_LINE = re.compile(rb"HTTP/\d\.\d +(\d{3})\s")
 _MALFORMED_HEADER = re.compile(rb"\n[^\s:][^:\n]*\n")
 _LOAD_HEADER = re.compile(rb"\nx-load:([^\n]*)", re.IGNORECASE)
+_ERROR_CODE_HEADER = re.compile(rb"\nx-lb-error-code: *(\w+)", re.IGNORECASE)
 _CONTENT_LENGTH = re.compile(rb"\ncontent-length: *(\d{1,18})", re.IGNORECASE)
 
 _HTTP2_SETTINGS_FRAME = b"\x04\x00\x00\x00\x00\x00"
@@ -31,13 +32,14 @@ _TLS_ALERT = b"\x15\x03"
 
 
 class HeartbeatResponse(NamedTuple):
-    """The parsed response to a heartbeat: its status, its `X-Load` header, and whether the whole body is
-    known to have arrived.
+    """The parsed response to a heartbeat: its status, its `X-Load` header, whether the whole body is known
+    to have arrived, and the error code of a load balancer that responded instead of a server.
     """
 
     status: int
     load: str
     is_complete: bool
+    error_code: str = ""
 
 
 def parse_response_head(data: bytes) -> HeartbeatResponse | str | None:
@@ -56,7 +58,13 @@ def parse_response_head(data: bytes) -> HeartbeatResponse | str | None:
         if (status := int(line[1])) >= 200 or status == 101:  # Skip interim responses.
             load, length = _LOAD_HEADER.search(head), _CONTENT_LENGTH.search(head)
             is_complete = length is not None and len(data) >= int(length[1])
-            return HeartbeatResponse(status, load[1].decode("latin-1") if load else "", is_complete)
+            error = _ERROR_CODE_HEADER.search(head) if status >= 500 else None
+            return HeartbeatResponse(
+                status,
+                load[1].decode("latin-1") if load else "",
+                is_complete,
+                error[1].decode() if error else "",
+            )
 
 
 def _describe_wrong_protocol(data: bytes) -> str:

@@ -8,13 +8,21 @@ import socket
 from concurrent.futures import Future, ThreadPoolExecutor
 
 from loadbalancer.fleet.health.monitor import HealthProbe
-from loadbalancer.fleet.health.probe import HeartbeatMiss, HeartbeatOutcome
+from loadbalancer.fleet.health.probe import (
+    HeartbeatMiss,
+    HeartbeatNotReady,
+    HeartbeatOutcome,
+    HeartbeatUnsent,
+)
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.model.replica import Replica
+from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.net.hostnames import is_ip_address
 from loadbalancer.routing.origin import Origin
+
+HeartbeatFailure = HeartbeatMiss | HeartbeatNotReady | HeartbeatUnsent
 
 LOOKUP_INTERVAL_SECONDS = 5.0
 """Time between lookups of a serving instance's name. The system's resolver does not report a TTL."""
@@ -49,27 +57,42 @@ async def resolve_name(name: str) -> list[str]:
 
 
 async def probe_addresses(probe: HealthProbe, instance: Instance, origin: Origin) -> HeartbeatOutcome:
-    """Send a heartbeat to each address of a starting instance until one responds. That address becomes the
-    instance's.
+    """Send a heartbeat to each address of a starting instance until one passes. That address becomes the
+    instance's. If none passes, return the failure that says the most.
     """
     try:
         addresses = [origin.name] if is_ip_address(origin.name) else await resolve_name(origin.name)
     except OSError as error:
         reason = f"cannot resolve {origin.name}: {error.strerror or 'the name server did not respond'}"
         return HeartbeatMiss(Reason(reason, ReasonCode.NAME_NOT_RESOLVED))
-    miss = HeartbeatMiss(Reason(f"{origin.name} has no address", ReasonCode.NAME_NOT_RESOLVED))
-    for index, address in enumerate(addresses):
+    failures: list[HeartbeatFailure] = []
+    for address in addresses:
         outcome = await probe.probe(address, origin.port, instance.probe_spec)
-        if not isinstance(outcome, HeartbeatMiss):
+        if not isinstance(outcome, HeartbeatFailure):
             instance.switch_host(address)
             return outcome
-        if not index or miss.refused:  # Any other failure says more than a refusal.
-            miss = outcome
-    return HeartbeatMiss(Reason.from_source(miss.reason).wrap(f"{origin.url}: "))
+        failures.append(outcome)
+    no_address = HeartbeatMiss(Reason(f"{origin.name} has no address", ReasonCode.NAME_NOT_RESOLVED))
+    failure = max(failures, key=_rank_failure, default=no_address)
+    return type(failure)(Reason.from_source(failure.reason).wrap(f"{origin.url}: "))
 
 
-async def watch_dns_changes(replica_set: ReplicaSet, replica: Replica, instance: Instance) -> None:
-    """Replace a serving instance once its name no longer has its address.
+def _rank_failure(failure: HeartbeatFailure) -> int:
+    """Rank the failures of a name's addresses. The further a heartbeat got, the more it says."""
+    if isinstance(failure, HeartbeatUnsent):
+        return 4  # That address may be healthy, so the start must not time out.
+    if isinstance(failure, HeartbeatNotReady):
+        return 3
+    if failure.unreachable:
+        return 0
+    return 1 if failure.refused else 2
+
+
+async def watch_dns_changes(
+    probe: HealthProbe, replica_set: ReplicaSet, replica: Replica, instance: Instance
+) -> None:
+    """Replace a serving instance once its name no longer has its address, or once it is not ready while
+    another address is.
 
     The old address serves until the new one has passed a heartbeat. It is also kept while lookups fail.
     """
@@ -77,15 +100,29 @@ async def watch_dns_changes(replica_set: ReplicaSet, replica: Replica, instance:
     while origin is not None and not is_ip_address(origin.name):
         await asyncio.sleep(LOOKUP_INTERVAL_SECONDS)
         try:
-            stale_count = 0 if instance.host in await resolve_name(origin.name) else stale_count + 1
+            addresses = await resolve_name(origin.name)
         except OSError:
             continue
-        if stale_count < STALE_LOOKUPS:
+        stale_count = 0 if instance.host in addresses else stale_count + 1
+        if stale_count >= STALE_LOOKUPS:
+            cause = f"{origin.name} no longer resolves to {instance.host}"
+        elif replica.load is ReportedLoad.UNREADY and await _has_ready_address(probe, instance, addresses):
+            cause = f"{instance.host} is not ready, but another address of {origin.name} is"
+        else:
             continue
-        cause = Reason(f"{origin.name} no longer resolves to {instance.host}", ReasonCode.ADDRESS_CHANGED)
-        with instance.moving(cause):
+        with instance.moving(Reason(cause, ReasonCode.ADDRESS_CHANGED)):
             async with replica_set.lock.write():
                 if replica.serving_instance is instance and replica.successor_version is None:
                     replica.request_restart()
                     replica_set.request_reconcile()
             await replica_set.wait_until(lambda: replica.successor_version is None)
+
+
+async def _has_ready_address(probe: HealthProbe, instance: Instance, addresses: list[str]) -> bool:
+    """Return whether one of the addresses, other than the instance's own, passes a heartbeat."""
+    for address in addresses:
+        if address != instance.host:
+            outcome = await probe.probe(address, instance.port, instance.probe_spec)
+            if not isinstance(outcome, HeartbeatFailure):
+                return True
+    return False

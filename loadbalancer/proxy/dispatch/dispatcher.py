@@ -21,12 +21,14 @@ from loadbalancer.errors import (
     UpstreamConnectTimeoutError,
     UpstreamDeclinedError,
     UpstreamError,
+    UpstreamLoopError,
     UpstreamProtocolError,
     UpstreamRefusedError,
     UpstreamRemovedError,
     UpstreamStaleError,
     UpstreamUnprocessedError,
 )
+from loadbalancer.net.loop_detection import has_looped
 from loadbalancer.proxy.dispatch.concurrency_queue import ConcurrencyQueue
 from loadbalancer.proxy.dispatch.retry import RetryBudget
 from loadbalancer.proxy.dispatch.retry_state import RetryState
@@ -69,6 +71,7 @@ class Dispatcher:
         hsts: The HSTS `max-age` in seconds, or 0 to omit the header.
         busy_timeout: Maximum seconds that a request waits while all replicas are busy.
         http3_port: The port advertised for HTTP/3, or 0 if HTTP/3 is disabled.
+        external_urls: The configured URLs of servers that run elsewhere.
     """
 
     def __init__(
@@ -84,11 +87,14 @@ class Dispatcher:
         hsts: int = 0,
         busy_timeout: float = 0.0,
         http3_port: int = 0,
+        external_urls: tuple[str, ...] = (),
     ) -> None:
         self.source = source
         self._lookup: RingLookup | None = None
         self._lookup_snapshot: object = None
         """The snapshot for which `_lookup` was made."""
+        self.external_urls = set(external_urls)
+        """The configured URLs, and those that have been in rotation. A rollback can make them differ."""
         self.sticky = sticky
         self.hsts = (b"strict-transport-security", b"max-age=%d" % hsts) if hsts else None
         """The HSTS header (RFC 6797) for HTTPS responses, or None if it is disabled."""
@@ -123,7 +129,17 @@ class Dispatcher:
             settings.hsts,
             busy_timeout=settings.response_timeout,
             http3_port=(settings.http3_port or settings.port) if settings.http3 else 0,
+            external_urls=tuple(settings.upstream),
         )
+
+    def check_for_loop(self, head: bytes) -> None:
+        """Raise `UpstreamLoopError` if a request has returned from one of `external_urls`."""
+        for url in self.external_urls:
+            if has_looped(head, url):
+                raise UpstreamLoopError(
+                    "the service's upstream leads back to the load balancer; give it the server's own name "
+                    "or address"
+                )
 
     def pick_first(self, retry_state: RetryState) -> Upstream | None:
         """Return the upstream for a request's first attempt, or None if the request has to wait.
@@ -134,11 +150,14 @@ class Dispatcher:
         if retry_state.cookies or retry_state.preferred is not None or self._concurrency_queue.queued:
             return self.pick(retry_state)
         snapshot = self.source.snapshot
-        if IS_COMPILED:
-            if snapshot is not self._lookup_snapshot:
-                self._lookup, self._lookup_snapshot = make_ring_lookup(snapshot), snapshot
-            if self._lookup is not None:
-                return self._lookup.pick(retry_state.key)
+        if snapshot is not self._lookup_snapshot:
+            self._lookup_snapshot = snapshot
+            self._lookup = make_ring_lookup(snapshot) if IS_COMPILED else None
+            self.external_urls.update(
+                [upstream.origin.url for upstream in snapshot.upstreams if upstream.origin]
+            )
+        if self._lookup is not None:
+            return self._lookup.pick(retry_state.key)
         return snapshot.pick(retry_state.key)
 
     def pick(self, retry_state: RetryState) -> Upstream | None:

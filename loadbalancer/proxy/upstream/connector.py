@@ -82,6 +82,9 @@ class UpstreamConnector(ABC, Generic[ConnectionT, ChannelT]):
     def on_closed_while_idle(self, connection: ConnectionT) -> None:
         """Called when the replica has closed a connection that carried no request."""
 
+    def on_closed_before_response(self, connection: ConnectionT) -> None:
+        """Called when the replica has closed a connection instead of responding to a request."""
+
     @abstractmethod
     def release(self, connection: ConnectionT) -> None:
         """Make a connection available for another request."""

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from loadbalancer.errors import UpstreamClosedError, UpstreamError, UpstreamStaleError
+from loadbalancer.net.loop_detection import LOOP_HEADER, get_loop_marker
 from loadbalancer.net.tls_transport import TlsTransport
 from loadbalancer.proxy.http1.chunked import encode_chunk
 from loadbalancer.proxy.http1.client import (
@@ -30,6 +31,12 @@ MAX_EARLY_RESPONSE_BYTES: Final = 1 << 20
 """The maximum number of bytes that are read of an early response. A response is early if the replica sends it
 and closes the connection while the request body is still being sent.
 """
+
+
+def _adapt_head(head: bytes, origin: Origin) -> bytes:
+    """Return a request head as an external server gets it."""
+    fields = origin.rewrite_host(head).removesuffix(b"\r\n")
+    return b"%b%b: %b\r\n\r\n" % (fields, LOOP_HEADER.encode(), get_loop_marker(origin.url))
 
 
 class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
@@ -154,7 +161,7 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
         self._driver, self._chunked = driver, request.chunked
         if request.info.has_connection_auth:
             self.is_authenticated = True
-        head = request.outgoing if self._origin is None else self._origin.rewrite_host(request.outgoing)
+        head = request.outgoing if self._origin is None else _adapt_head(request.outgoing, self._origin)
         data = head + (encode_chunk(body, trailers) if request.chunked else body)
         if trailers is None:
             self._duplicate_socket()
@@ -221,17 +228,13 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
         head = chunk.head
         if head is not None:
             self.is_authenticated = self.is_authenticated or head.info.has_connection_auth
-            if (
-                head.info.status == 408
-                and not head.info.keep_alive
-                and self.is_reused
-                and driver.is_retryable
-            ):
+            if head.info.status == 408 and not head.info.keep_alive and self.is_reused:
                 # A replica may send a 408 when it closes an idle connection (RFC 9110, section 15.5.9).
-                # Requests that cannot be retried never use a connection that is near its idle timeout.
-                return ResponseChunk(
-                    error=UpstreamStaleError(f"{self.name} closed an idle connection with a 408")
-                )
+                self.pool.on_closed_before_response(self)
+                if driver.is_retryable:
+                    return ResponseChunk(
+                        error=UpstreamStaleError(f"{self.name} closed an idle connection with a 408")
+                    )
         return chunk
 
     def _build_final_chunk(self, driver: HandlerRunner, error: Exception | None) -> ResponseChunk:
@@ -257,6 +260,7 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
             message = f"{self.name} closed the connection in the middle of its response: {reason}"
         else:
             error_type = UpstreamStaleError if self.is_reused else UpstreamClosedError
+            self.pool.on_closed_before_response(self)
             message = f"{self.name} closed the connection before responding: {reason}"
         return ResponseChunk(error=error_type(message))
 

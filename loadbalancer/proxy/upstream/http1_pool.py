@@ -132,6 +132,11 @@ class Http1Pool(UpstreamConnector[Http1UpstreamConnection, Http1UpstreamConnecti
             clock = self._clock
             self._replica_timeout.record_closed(clock.previous_tick - connection.idle_since, clock.now)
 
+    def on_closed_before_response(self, connection: Http1UpstreamConnection) -> None:
+        if connection.is_reused and not connection.is_authenticated:
+            clock = self._clock
+            self._replica_timeout.record_lost_race(clock.previous_tick - connection.idle_since, clock.now)
+
     def close_idle(self, now: float) -> None:
         """Close the connections that have exceeded the idle timeout at time `now`."""
         idle = self._idle

@@ -23,6 +23,11 @@ CLOSE_MEMORY_SECONDS: Final = 60.0
 of one of the replica's workers.
 """
 
+RACE_MEMORY_SECONDS: Final = 3600.0
+"""How long a close that met a request counts as evidence. A replica may have several timeouts, and learning
+the shortest one again can cost another request.
+"""
+
 
 class IdleTimeoutEstimate:
     """What the idle connections to one replica have shown about its idle timeout."""
@@ -33,6 +38,8 @@ class IdleTimeoutEstimate:
         self._longest_open = 0.0
         self._shortest_closed = math.inf
         self._forget_at = math.inf
+        self._shortest_race = math.inf
+        self._forget_race_at = math.inf
 
     def record_open(self, idle_seconds: float, now: float) -> None:
         """Record that a connection is still open after being idle for `idle_seconds`."""
@@ -47,11 +54,24 @@ class IdleTimeoutEstimate:
             self._shortest_closed, self._forget_at = idle_seconds, now + CLOSE_MEMORY_SECONDS
         self._update()
 
+    def record_lost_race(self, idle_seconds: float, now: float) -> None:
+        """Record that the replica closed a connection instead of responding, `idle_seconds` after its
+        previous response.
+        """
+        self._forget_old_close(now)
+        # No idle timeout is as short as `FRESH_SECONDS`, so such a close has another cause.
+        if FRESH_SECONDS < idle_seconds <= self._shortest_race:
+            self._shortest_race = idle_seconds
+            self._forget_race_at = now + RACE_MEMORY_SECONDS
+        self._update()
+
     def _forget_old_close(self, now: float) -> None:
+        if now >= self._forget_race_at:
+            self._shortest_race = self._forget_race_at = math.inf
         if now >= self._forget_at:
             self._longest_open, self._shortest_closed, self._forget_at = 0.0, math.inf, math.inf
 
     def _update(self) -> None:
         # Some servers check their timeouts only periodically, so a close can come well after the timeout.
-        known = min(self._longest_open - MARGIN_SECONDS, self._shortest_closed / 2)
+        known = min(self._longest_open - MARGIN_SECONDS, self._shortest_closed / 2, self._shortest_race / 2)
         self.safe_seconds = max(FRESH_SECONDS, known)

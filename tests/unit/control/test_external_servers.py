@@ -10,7 +10,7 @@ from unittest import mock
 import pytest
 
 from loadbalancer.error_codes import ErrorCode
-from loadbalancer.fleet.health.probe import HeartbeatOutcome, make_refused_miss
+from loadbalancer.fleet.health.probe import HeartbeatNotReady, HeartbeatOutcome, make_refused_miss
 from loadbalancer.fleet.health.probe_http2 import MultiProtocolProber
 from loadbalancer.fleet.reconcile import external_servers
 from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
@@ -25,11 +25,14 @@ class Network:
     def __init__(self, world: ControlPlaneRig) -> None:
         self._world = world
         self.up = {A, B, C}
+        self.unready: set[str] = set()
         self.names: dict[str, list[str]] = {}
 
     async def probe(self, host: str, port: int, spec: Any) -> HeartbeatOutcome:
         if not spec.upstream:
             return await self._world.probe(host, port, spec)
+        if host in self.unready:
+            return HeartbeatNotReady("heartbeat returned 503")
         return None if host in self.up else make_refused_miss(host, port)
 
     async def resolve(self, name: str) -> list[str]:
@@ -146,6 +149,17 @@ async def test_follows_the_addresses_of_a_name(world: ControlPlaneRig) -> None:
         network.names["shop.test"], network.up = [C], {C}
         await wait_until(lambda: in_rotation(world) == [C], within=5)
         assert world.controllers["shop"].fleet.store.desired.last_version == 1
+
+
+@scenario
+async def test_address_that_is_not_ready_gives_way_to_a_healthy_one(world: ControlPlaneRig) -> None:
+    with simulate_network(world) as network:
+        network.names["shop.test"] = [A, B]
+        network.unready = {A}
+        await world.start(table("shop.test"))
+        await wait_until(lambda: in_rotation(world) == [B], within=2)
+        network.unready = {B}
+        await wait_until(lambda: in_rotation(world) == [A], within=10)
 
 
 @scenario

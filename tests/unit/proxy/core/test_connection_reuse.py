@@ -163,3 +163,36 @@ async def test_authenticated_connection_that_the_replica_has_closed_is_replaced(
         lane.upstream_transports[1].send(OK)
         await lane.settle()
         assert parse_statuses(client.written) == [200, 200]
+
+
+@pytest.mark.parametrize("close", ["FIN", "408"])
+def test_only_the_first_post_races_with_a_shorter_idle_timeout(close: str) -> None:
+    """The replica closes idle connections after one second on one route, and later on the others."""
+
+    async def main() -> None:
+        async with proxy_rig() as lane:
+            await post(lane)
+            await advance_time(2)
+            closing = await post(lane)
+            await advance_time(1)
+            client = lane.connect_client()
+            client.send(POST)
+            await lane.settle()
+            assert closing.written
+            closing.written = b""
+            if close == "FIN":
+                closing.send_eof()
+            else:
+                closing.send(b"HTTP/1.1 408 Request Timeout\r\nConnection: close\r\n\r\n")
+                closing.send_eof()
+            await advance_time(0.2)
+            assert parse_statuses(client.written) == [502 if close == "FIN" else 408]
+            for _ in range(2):
+                latest = await post(lane)
+                await advance_time(1)
+                assert await post(lane) is not latest
+                await advance_time(2 * CLOSE_MEMORY_SECONDS)
+                await post(lane)  # This connection survives longer again.
+                await advance_time(2)
+
+    run(main())
