@@ -179,6 +179,7 @@ class ErrorCode(StrEnum):
     UPSTREAM_CONNECTION_REFUSED = "upstream_connection_refused"
     UPSTREAM_ERROR = "upstream_error"
     UPSTREAM_INVALID_RESPONSE = "upstream_invalid_response"
+    UPSTREAM_LOOP = "upstream_loop"
     UPSTREAM_REMOVED = "upstream_removed"
     UPSTREAM_REQUEST_UNPROCESSED = "upstream_request_unprocessed"
     UPSTREAM_STALE_CONNECTION = "upstream_stale_connection"

@@ -86,8 +86,8 @@ async def probe_http2(config: HeartbeatConfig, service: str, host: str, port: in
             response = await _send_request(host, port, config, service)
     except TimeoutError:
         return make_timeout_miss(config, "--heartbeat-grpc" if service else "--heartbeat-path")
-    except ConnectionRefusedError:
-        return make_refused_miss(host, port)
+    except ConnectionRefusedError as error:
+        return make_refused_miss(host, port, error)
     except ssl.SSLError as error:
         return make_tls_miss(error)
     except h2.exceptions.ProtocolError:
@@ -107,7 +107,10 @@ async def probe_http2(config: HeartbeatConfig, service: str, host: str, port: in
         return _classify_grpc_health(response, service)
     if response.reset_code is not None:
         return _classify_reset(response.reset_code, config)
-    return classify_response(config, int(response.headers[":status"]), response.headers.get("x-load", ""))
+    headers = response.headers
+    return classify_response(
+        config, int(headers[":status"]), headers.get("x-load", ""), headers.get("x-lb-error-code", "")
+    )
 
 
 async def _send_request(host: str, port: int, config: HeartbeatConfig, service: str) -> _ProbeResponse:
@@ -127,6 +130,7 @@ async def _send_request(host: str, port: int, config: HeartbeatConfig, service: 
         host_header = config.host or authority(host, port)
         scheme = config.origin.scheme if config.origin else "http"
         common_headers = [(":scheme", scheme), (":authority", host_header), ("user-agent", USER_AGENT)]
+        common_headers += config.extra_headers
         if service:
             path = "/grpc.health.v1.Health/Check"
             headers = [("content-type", "application/grpc"), ("te", "trailers")]

@@ -306,7 +306,7 @@ class InstanceRunner:
             else:
                 health = HealthMonitor(replica, instance, self._probe, self._replica_set)
                 reason = await health.watch(
-                    watch_dns_changes(self._replica_set, replica, instance)
+                    watch_dns_changes(self._probe, self._replica_set, replica, instance)
                     if instance.origin
                     else self._assign_hostname(instance)
                 )

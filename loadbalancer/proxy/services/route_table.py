@@ -107,7 +107,10 @@ class ProxiedService:
 
         Raises:
             PrivatePathError: The path is private.
+            UpstreamLoopError: The request has returned from one of the service's external servers.
         """
+        if self.dispatcher.external_urls:
+            self.dispatcher.check_for_loop(request.head)
         if (
             self.private_paths is not None
             and (rejection := self.private_paths.get_rejection(request.target)) is not None

@@ -15,6 +15,7 @@ from loadbalancer.errors import (
     UpstreamUnprocessedError,
 )
 from loadbalancer.log_codes import LogCode
+from loadbalancer.net.loop_detection import LOOP_HEADER, get_loop_marker
 from loadbalancer.proxy.http2.client import Http2ClientState
 from loadbalancer.proxy.http2.connection import CLOSED, DRAINING, Http2Phase
 from loadbalancer.proxy.http2.header_fields import CONNECTION_SPECIFIC_FIELDS
@@ -333,4 +334,6 @@ def _build_request_fields(request: ProxyRequest, is_websocket: bool, origin: Ori
             and not (is_websocket and name == b"sec-websocket-key")
         ):
             head.append((name, content))
+    if origin is not None:
+        head.append((LOOP_HEADER.encode(), get_loop_marker(origin.url)))
     return head
