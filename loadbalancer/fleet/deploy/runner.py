@@ -143,7 +143,7 @@ class RolloutRunner:
 
     def merge_observed_state(self, desired: DesiredFleet) -> DesiredFleet:
         """Return the desired state updated with the version that each replica runs, the rollout's current
-        stage, and whether the current version has started serving.
+        stage, whether the current version has started serving, and the request headers of own replicas.
         """
         now = to_datetime(self._wall_clock())
         stored_versions = {member.hostname: member.version for member in desired.members or ()}
@@ -161,6 +161,8 @@ class RolloutRunner:
                 desired = desired.record(record.update(now, **progress))
         if desired.current != next(reversed(desired.served), None) and self._is_serving(desired):
             desired = desired.mark_served(desired.current, now)
+        if desired.replica_headers != (headers := self._replica_set.replica_headers):
+            desired = desired.model_copy(update={"replica_headers": headers})
         return desired.keep_latest(self._replica_set.options.keep_versions)
 
     def _is_serving(self, desired: DesiredFleet) -> bool:

@@ -447,6 +447,7 @@ class Instance:
                 http2=self.version.spec.is_http2,
                 version=self.version.number,
                 origin=self.origin,
+                request_headers=self.version.spec.upstream_headers,
             )
         self._set_phase(InstancePhase.SERVING)
         self.serving_since, self.last_heartbeat_at = now, self.last_heartbeat_at or now

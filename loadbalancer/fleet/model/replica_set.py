@@ -74,6 +74,7 @@ class ReplicaSet:
         self.publisher = SnapshotPublisher(
             options.make_snapshot(()), lambda: self.size > 0, self._on_request_waiting
         )
+        self._last_replica_headers: tuple[str, ...] = ()
         self.outliers = OutlierDetector()
         self.on_change: list[Callable[[], None]] = []
         """Callbacks that run after every change to a replica or an instance."""
@@ -140,6 +141,17 @@ class ReplicaSet:
     def size(self) -> int:
         """The desired number of replicas."""
         return sum(replica.is_member for replica in self.replicas)
+
+    @property
+    def replica_headers(self) -> tuple[str, ...]:
+        """The `--request-header` values for our own replicas: those that were last configured without an
+        `upstream`. They belong to no version, because changing them must not restart a replica.
+        """
+        return self._last_replica_headers if self.options.service.upstream else self.options.request_headers
+
+    def restore_replica_headers(self, saved: tuple[str, ...]) -> None:
+        """Take over the `replica_headers` of the previous load balancer process."""
+        self._last_replica_headers = saved
 
     @property
     def problem(self) -> str:
@@ -326,7 +338,12 @@ class ReplicaSet:
         is_busy = not serving and any(
             replica.should_run and replica.load is ReportedLoad.BUSY for replica in self.replicas
         )
-        self.publisher.publish(replace(snapshot, busy=is_busy, fallbacks=self._list_fallbacks(upstreams)))
+        fallbacks = self._list_fallbacks(upstreams)
+        self._last_replica_headers = self.replica_headers
+        for upstream in (*upstreams, *fallbacks):
+            if upstream.origin is None:
+                upstream.request_headers = self._last_replica_headers
+        self.publisher.publish(replace(snapshot, busy=is_busy, fallbacks=fallbacks))
 
     def _list_fallbacks(self, in_rotation: list[Upstream]) -> tuple[Upstream, ...]:
         """Return `Snapshot.fallbacks`: the upstreams in rotation and those that linger, if their versions

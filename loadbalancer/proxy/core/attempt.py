@@ -30,6 +30,7 @@ from loadbalancer.proxy.dispatch.skew import (
 from loadbalancer.proxy.dispatch.sticky import StickyHeader
 from loadbalancer.proxy.message.grpc import GrpcCall
 from loadbalancer.proxy.message.response import ResponseChunk, ResponseHead
+from loadbalancer.proxy.middleware.headers import replace_configured_headers
 from loadbalancer.proxy.services.request_recorder import RequestStats
 from loadbalancer.proxy.services.route_table import ProxiedService
 from loadbalancer.proxy.upstream.channel import HandlerSteps, UpstreamChannel
@@ -65,7 +66,7 @@ def try_upstream(
         if channel is None:
             ensure_timeline(service, retry_state, stats, upstream, started_at)
             channel = yield from acquire_channel(session, pool, stats, upstream)
-        session.send_upstream(channel, upstream)
+        _send_request(session, channel, upstream, stats)
         chunk: ResponseChunk = yield
         while (head := session.process_heads(chunk)) is None:
             chunk = yield
@@ -223,6 +224,25 @@ def _take_open_channel(
     if retry_state.needs_new_connection:
         return None
     return pool.take_idle(not session.is_retryable)
+
+
+def _send_request(
+    session: DownstreamSession, channel: UpstreamChannel, upstream: Upstream, stats: RequestStats
+) -> None:
+    """Send the request with the configured headers of `upstream`, and with no others."""
+    own = upstream.request_headers
+    context = stats.middleware_context
+    if own is None or (not own if context is None else own == context.configured_headers):
+        session.send_upstream(channel, upstream)
+        return
+    # The next attempt may go to a server of yet another version, so the change is for this one only.
+    request = session.request
+    head = request.outgoing
+    request.outgoing = replace_configured_headers(request, context, own)
+    try:
+        session.send_upstream(channel, upstream)
+    finally:
+        request.outgoing = head
 
 
 def _add_response_headers(
