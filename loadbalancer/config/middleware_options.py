@@ -26,6 +26,7 @@ from loadbalancer.config.option_traits import (
     HoldsPath,
     NeedsOption,
     SecretMarker,
+    Versioned,
 )
 from loadbalancer.config.option_types import Networks, split_lines
 from loadbalancer.net.hostnames import normalize_hostname
@@ -212,9 +213,9 @@ class MiddlewareOptions(BaseModel):
     skip_auth_preflight: Annotated[bool, Exemption(("basic_auth", "forward_auth"))] = Field(
         False, description="let CORS preflight requests bypass --basic-auth and --forward-auth"
     )
-    request_header: Annotated[RequestHeaders, NotAccessControl()] = Field(
-        (), description="request header to set, as 'Name: value'; 'Name:' removes it"
-    )
+    request_header: Annotated[
+        RequestHeaders, NotAccessControl(), Versioned("upstream_headers", belongs_to="upstream")
+    ] = Field((), description="request header to set, as 'Name: value'; 'Name:' removes it")
     answer_header: Annotated[ResponseHeaders, NotAccessControl()] = Field(
         (), description="response header to set, as 'Name: value'; 'Name:' removes it"
     )

@@ -28,6 +28,8 @@ class Versioned:
         has_pairs: Whether the field holds name-value pairs. A change then replaces only the pairs that it
             names, and keeps those that `deploy` has set.
         needs_deployment: Whether a changed value is reason enough for a new version.
+        belongs_to: Another option without which this one is not part of a version. A change to either takes
+            both from the configuration, so a version never combines values that were not configured together.
     """
 
     field: str = ""
@@ -35,6 +37,7 @@ class Versioned:
     _: KW_ONLY
     has_pairs: bool = False
     needs_deployment: bool = True
+    belongs_to: str = ""
 
 
 @dataclass(frozen=True)

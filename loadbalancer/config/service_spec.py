@@ -142,6 +142,10 @@ class ServiceSpec(VersionOptions):
     upstream_host: str = ""
     upstream_ca: str = Field(default="", repr=False)
     """The CA certificates for those servers in PEM format, or empty for the system's."""
+    upstream_headers: tuple[str, ...] = Field(default=(), repr=False)
+    """The `--request-header` values for those servers. They may be credentials, so they never appear in a
+    label, a log or an error.
+    """
     upstream_protocol: Literal["", "http1", "h2c"] = ""
     """The protocol that replicas speak, or empty if an earlier release saved this version without one."""
     update_order: UpdateOrder = "start-first"
@@ -265,7 +269,7 @@ class ServiceVersion(BaseModel):
         """Encode the version as JSON for a container label. The names of environment variables are included,
         but not their values.
         """
-        fields = self.model_dump(mode="json", exclude_defaults=True)
+        fields = self.model_dump(mode="json", exclude_defaults=True, exclude={"spec": {"upstream_headers"}})
         if self.spec.env:
             fields["spec"]["env"] = [name for name, _ in self.spec.env]
         for process in fields.get("spec", {}).get("processes", ()):

@@ -69,6 +69,8 @@ class Settings(GlobalOptions, ServiceOptions):
         """Return whether the backend and the other options let the option `name` take effect."""
         if self.upstream and name in OWN_REPLICA_OPTIONS:
             return False
+        if (owner := VERSION_OPTIONS[name].belongs_to) and not getattr(self, owner):
+            return False
         if name in BACKEND_OPTIONS and self.effective_backend() not in BACKEND_OPTIONS[name].backends:
             return False
         return name not in DEPENDENT_OPTIONS or bool(getattr(self, DEPENDENT_OPTIONS[name].name))

@@ -491,6 +491,7 @@ def build_fleet_options(settings: Settings, rng: random.Random) -> FleetOptions:
         build_command=settings.build_command or "",
         release_command=settings.release_command or "",
         keep_versions=settings.keep_versions,
+        request_headers=settings.request_header,
         copies_state=bool(settings.members_path),
         start_first=settings.start_first_types,
     )

@@ -16,6 +16,7 @@ from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.replica_count import check_capacity, compute_replica_count
 from loadbalancer.fleet.state import adoption
 from loadbalancer.fleet.state.desired import DesiredFleet
+from loadbalancer.fleet.state.request_headers import complete_request_headers
 from loadbalancer.fleet.static_files import MISSING_STATIC_FILES_ERRORS
 from loadbalancer.util.clock_and_random import WallClock, to_datetime
 
@@ -63,7 +64,8 @@ class FleetStartup:
         self._was_waiting = stored is not None and is_discarded and not stored.current
         if fresh or is_discarded or (stored is None and not found):
             return None
-        stored = stored or DesiredFleet()
+        stored = complete_request_headers(stored or DesiredFleet(), options.service)
+        self._replica_set.restore_replica_headers(stored.replica_headers or ())
         for instance in found:
             instance.complete_version(adoption.restore_process_types(instance, stored))
             instance.complete_version(adoption.complete_version(instance.version, stored, options.service))

@@ -87,6 +87,9 @@ class FallbackDiscovery:
             instance.id: previous.get(instance.id) or next(self._lease_ids) for instance in chosen
         }
         weights = parse_weights(settings.weights)
+        # The service's headers are not for these replicas if they were configured with an `upstream`.
+        known = next((upstream.request_headers for upstream in snapshot.upstreams), None)
+        request_headers = (known or ()) if settings.upstream else None
         members = [
             RotationMember(
                 id=leases[instance.id],
@@ -97,6 +100,7 @@ class FallbackDiscovery:
                 weight=weights.get(instance.spec.hostname, 1),
                 share=1.0,
                 http2=specs[instance].is_http2,
+                request_headers=request_headers,
             )
             for instance in chosen
         ]

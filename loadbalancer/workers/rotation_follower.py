@@ -228,6 +228,7 @@ class RotationFollower:
             upstream = self._leases[member.id].upstream
             changed |= upstream.weight != member.weight
             upstream.share, upstream.weight, upstream.version = member.share, member.weight, member.version
+            upstream.request_headers = member.request_headers
         self._blocked = rotation.blocked
         if changed:
             self._in_rotation, self._fallbacks = in_rotation, fallbacks

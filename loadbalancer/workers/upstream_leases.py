@@ -197,6 +197,7 @@ class ServiceLeases:
             http2=upstream.http2,
             version=upstream.version,
             origin=upstream.origin,
+            request_headers=upstream.request_headers,
         )
 
     def apply_report(self, report: WorkerReport) -> None:

@@ -27,6 +27,7 @@ class FleetOptions:
         build_command: Command that runs once in each new folder. May be empty.
         release_command: Command that runs once for each new version. May be empty. It is not part of a
             version, so that a rollback cannot make later deployments skip it.
+        request_headers: The configured `--request-header` values.
         copies_state: Whether the replicas hold replicated state in memory.
         keep_versions: How many of the versions that have served are retained, including the current one.
         start_first: The process types for which the user has chosen `start-first`. A version cannot tell that
@@ -46,6 +47,7 @@ class FleetOptions:
     build_command: str = ""
     release_command: str = ""
     start_first: frozenset[str] = frozenset()
+    request_headers: tuple[str, ...] = field(default=(), repr=False)
 
     @property
     def size(self) -> int:

@@ -4,6 +4,7 @@ The modules, in reading order:
 
 - `desired`: the desired state, its version history and their transitions. No I/O.
 - `migration`: converts the saved state from and to the format of earlier releases. No I/O.
+- `request_headers`: gives the versions of earlier releases their request headers. No I/O.
 - `cron`: the state of cron jobs, and the decisions about which times fire. No I/O.
 - `store`: persists each update before it takes effect.
 - `config_merge`: merges changed options into the running version. No I/O.

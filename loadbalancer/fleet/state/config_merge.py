@@ -185,6 +185,10 @@ def merge_spec(previous: ServiceSpec, current: ServiceSpec, running: ServiceSpec
     for trait in VERSION_OPTIONS.values():
         if not trait.needs_deployment:
             changes[trait.field] = getattr(current, trait.field)
+        # After a rollback, an edit to one of the two would otherwise send one server's key to another.
+        pair = (trait.field, VERSION_OPTIONS[trait.belongs_to].field) if trait.belongs_to else ()
+        if not changes.keys().isdisjoint(pair):
+            changes.update({field: getattr(current, field) for field in pair})
     return running.model_copy(update=changes)
 
 

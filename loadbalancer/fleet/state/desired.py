@@ -12,7 +12,7 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any, Self
 
-from pydantic import BaseModel, ConfigDict, ValidationInfo, model_serializer, model_validator
+from pydantic import BaseModel, ConfigDict, Field, ValidationInfo, model_serializer, model_validator
 
 from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS, DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
@@ -195,6 +195,8 @@ class DesiredFleet(StoredState):
             count of its `ProcessSpec`. The workers themselves are not stored, because their names follow from
             the counts.
         applied_worker_counts: The configured counts that have taken effect.
+        replica_headers: See `ReplicaSet.replica_headers`. None if an earlier release saved the state, whose
+            versions then lack their `upstream_headers` too.
         incomplete: The versions whose environment an older release did not store.
         maintenance: Whether requests are rejected until a user resumes them.
         cron: The state of each cron job, by name.
@@ -212,6 +214,7 @@ class DesiredFleet(StoredState):
     applied_replicas: int = 0
     worker_counts: dict[str, int] = {}  # noqa: RUF012
     applied_worker_counts: dict[str, int] = {}  # noqa: RUF012
+    replica_headers: tuple[str, ...] | None = Field(default=None, repr=False)
     incomplete: tuple[int, ...] = ()
     maintenance: bool = False
     cron: dict[str, CronState] = {}  # noqa: RUF012 (pydantic copies it)

@@ -44,6 +44,14 @@ class HeaderNameSet:
         return self._pattern.sub(b"", head)
 
 
+def insert_header_lines(head: bytes, header_lines: bytes) -> bytes:
+    """Insert header lines before the last header of an upstream head. `traceparent` must stay last, because
+    `get_outgoing_traceparent` reads it there.
+    """
+    last_line_start = head.rindex(b"\n", 0, -4) + 1
+    return b"".join((head[:last_line_start], header_lines, head[last_line_start:]))
+
+
 class MiddlewareContext:
     """Middleware state for one request and its response.
 
@@ -59,8 +67,10 @@ class MiddlewareContext:
         "_response_middleware",
         "_stripped",
         "auth_client",
+        "configured_headers",
         "cookies",
         "encode",
+        "head_without_configured",
         "is_generated",
         "is_static",
         "pages",
@@ -83,6 +93,10 @@ class MiddlewareContext:
         self.pages = pages
         self.cookies: Sequence[Header] = ()
         """The cookies that an authentication service has set for the client."""
+        self.configured_headers: tuple[str, ...] = ()
+        """The `--request-header` values that have been applied to the request."""
+        self.head_without_configured = b""
+        """The upstream head as it was before that."""
         self.encode: Callable[[bytes, bool], bytes] | None = None
         """The encoder for the remaining body chunks, or None if the response is not being compressed."""
         self.is_generated = False
@@ -119,12 +133,7 @@ class MiddlewareContext:
             self._insert_lines(names.extract_lines(self._original_head))
 
     def _insert_lines(self, header_lines: bytes) -> None:
-        """Insert header lines before the last header of the upstream head. `traceparent` must stay last,
-        because `get_outgoing_traceparent` reads it there.
-        """
-        head = self.request.outgoing
-        last_line_start = head.rindex(b"\n", 0, -4) + 1
-        self.request.outgoing = b"".join((head[:last_line_start], header_lines, head[last_line_start:]))
+        self.request.outgoing = insert_header_lines(self.request.outgoing, header_lines)
 
     def process_response(self, chunk: ResponseChunk) -> None:
         """Modify a response chunk in place. If the chunk contains the response head, run the response

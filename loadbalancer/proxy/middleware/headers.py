@@ -5,16 +5,19 @@ Existing headers with a configured name are removed, and then each configured va
 
 import re
 from collections.abc import Iterable, Sequence
+from functools import lru_cache
 
 from loadbalancer.config.middleware_options import parse_header
 from loadbalancer.local_response import LocalResponse, encode_response_headers
 from loadbalancer.proxy.message.raw_head import Header, format_headers, parse_headers
+from loadbalancer.proxy.message.request import ProxyRequest
 from loadbalancer.proxy.message.response import ResponseChunk, ResponseHead
 from loadbalancer.proxy.middleware.base import (
     HeaderNameSet,
     MiddlewareContext,
     RequestMiddleware,
     ResponseMiddleware,
+    insert_header_lines,
 )
 
 _match_freshness_header = re.compile(
@@ -37,11 +40,37 @@ class RequestHeaderEditor(RequestMiddleware):
     name = "request-header"
 
     def __init__(self, options: Iterable[str]) -> None:
-        self._names, self._headers = _parse_header_options(options)
+        self._options = tuple(options)
+        self._names, self._headers = _parse_header_options(self._options)
 
     def on_request(self, context: MiddlewareContext) -> None:
+        context.configured_headers = self._options
+        context.head_without_configured = context.request.outgoing
         context.strip_headers(self._names)
         context.add_headers(self._headers)
+
+
+_parse_request_headers = lru_cache(maxsize=1024)(_parse_header_options)
+
+
+def replace_configured_headers(
+    request: ProxyRequest, context: MiddlewareContext | None, options: tuple[str, ...]
+) -> bytes:
+    """Return the upstream head with the `--request-header` values `options` instead of the service's.
+
+    The two differ for a server of another configuration, as during a rollout or after a rollback.
+    """
+    head = request.outgoing
+    if context is not None and context.configured_headers:
+        # The client's own headers of these names return, because this server may depend on them.
+        names, _ = _parse_request_headers(context.configured_headers)
+        head = insert_header_lines(
+            names.remove_from(head), names.extract_lines(context.head_without_configured)
+        )
+    names, headers = _parse_request_headers(options)
+    if request.body is not None:
+        request.body.strip_trailers(names)
+    return insert_header_lines(names.remove_from(head), format_headers(headers))
 
 
 class ResponseHeaderEditor(ResponseMiddleware):
