@@ -15,5 +15,6 @@ The modules, in reading order:
 - `folder_manager`: creates, deduplicates and removes version folders.
 - `static_tree`: reads a directory of static files, and resolves its symlinks.
 - `static_store`: the on-disk layout of static files and their manifests.
+- `static_checks`: finds stale precompressed files, and pages that declare their own charset.
 - `static_manager`: copies the static files of versions into the store, and removes them.
 """

@@ -85,9 +85,11 @@ class FolderManager:
         """Per-folder locks, which prevent the cleanup of a folder while a replica is starting in it."""
         self._cleanup_jobs = JobGroup()
 
-    async def import_upload(self, upload: FolderUpload, uploads: UploadStore) -> FolderUploadResult:
+    async def import_upload(
+        self, upload: FolderUpload, uploads: UploadStore, *, is_idle: bool = False
+    ) -> FolderUploadResult:
         """Create a version folder if all files in the uploaded manifest are available. Otherwise return the
-        indices of the missing files. May raise `LoadBalancerError`.
+        indices of the missing files. `is_idle` is as in `copy`. May raise `LoadBalancerError`.
         """
 
         def build() -> FolderUploadResult:
@@ -100,7 +102,7 @@ class FolderManager:
             if missing := self._store.find_missing(entries):
                 return FolderUploadResult(missing)
             uploads.remove([upload.listing])
-            return FolderUploadResult([], self._create_folder(entries))
+            return FolderUploadResult([], self._create_folder(entries, is_idle))
 
         async with self._change_lock:
             result = await run_disk_io(self.root, build)
@@ -108,9 +110,12 @@ class FolderManager:
                 self._mark_pending(result.folder)
         return result
 
-    async def copy(self, folder: Path) -> str:
+    async def copy(self, folder: Path, *, is_idle: bool = False) -> str:
         """Copy a local folder into a new version folder, and return the new folder's name. May raise
         `BackendError`.
+
+        Args:
+            is_idle: The version should have no replicas, so its files are copied only if `use` is called.
         """
 
         def build() -> str:
@@ -120,7 +125,7 @@ class FolderManager:
             entries = selection.entries
             missing = (entries[index] for index in self._store.find_missing(entries))
             self._store.add((entry, file_selection.read_contents(folder, entry)) for entry in missing)
-            return self._create_folder(entries)
+            return self._create_folder(entries, is_idle)
 
         if self._retained is None:  # Each retry of a failed first `--before` makes a new copy.
             await self._drop_pending()
@@ -187,9 +192,9 @@ class FolderManager:
             if unused:
                 await self._try_cleanup(self._store.collect_garbage)
 
-    def _create_folder(self, entries: Sequence[ManifestEntry]) -> str:
+    def _create_folder(self, entries: Sequence[ManifestEntry], is_idle: bool) -> str:
         name = f"{to_datetime(wall_time()):%Y%m%d-%H%M%S}-{new_token(4)}"
-        self._store.create(name, entries)
+        self._store.create(name, entries, is_idle=is_idle)
         return name
 
     def _mark_pending(self, name: str) -> None:

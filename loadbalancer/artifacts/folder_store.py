@@ -7,7 +7,7 @@
 
 Programs modify their files: `npm install` its lock file, SQLite its database. With hard links, such a write
 would change every version. A folder therefore has private copies while in use, and hard links only while
-idle.
+idle. The folder of a service that only serves static files starts out idle.
 """
 
 import errno
@@ -53,6 +53,11 @@ class FolderStore:
         }
         return [index for content, index in indices.items() if not os.path.exists(content)]
 
+    def find_content(self, sha256: str) -> str | None:
+        """Return the path of the stored file with this hexadecimal digest, or None. It is never written."""
+        paths = (f"{self._contents}/{sha256}.{kind}" for kind in ("file", "program"))
+        return next(filter(os.path.exists, paths), None)
+
     def add(self, files: Iterable[tuple[ManifestEntry, Iterable[bytes]]]) -> None:
         """Verify the contents of each file against its digest, and add them to the store.
 
@@ -73,7 +78,7 @@ class FolderStore:
         finally:
             temp_file.unlink(missing_ok=True)
 
-    def create(self, name: str, entries: Sequence[ManifestEntry]) -> None:
+    def create(self, name: str, entries: Sequence[ManifestEntry], *, is_idle: bool = False) -> None:
         """Create a version folder from validated manifest entries. The contents of all files must already be
         stored.
 
@@ -81,17 +86,24 @@ class FolderStore:
         valid. Any other file gets the current time, even if an older folder has the same contents.
 
         Raises the same errors as `add`, and leaves no partial folder behind.
+
+        Args:
+            is_idle: No program is expected to run in the folder, so it gets hard links instead of copies.
         """
         private_files.make_folder(self.root)
+        # An idle folder needs this space too, as soon as a build command runs in it.
         check_free_space(self.root, sum(entry.size for entry in entries))
         previous_times = self._read_latest_times()
         top = self.root / name
         top.mkdir()
         try:
+            if is_idle:
+                private_files.write_atomically(self._get_marker_path(name), b"")
             for folder in list_folders(entries):
                 os.mkdir(f"{top}/{folder}")
             files = {f"{top}/{entry.path}": entry for entry in entries if entry.is_file}
-            if damaged := [entry for path, entry in files.items() if not self._copy(entry, path)]:
+            create_file = self._link if is_idle else self._copy
+            if damaged := [entry for path, entry in files.items() if not create_file(entry, path)]:
                 for content in {*map(self._get_content_path, damaged)}:
                     os.unlink(content)
                 raise CorruptedUploadError(
@@ -101,7 +113,8 @@ class FolderStore:
                 if entry.kind == "link":
                     os.symlink(entry.target, f"{top}/{entry.path}")
             times: dict[str, int] = {}
-            for path, entry in files.items():
+            # Links have no times of their own. `unshare` will give their copies the current time.
+            for path, entry in () if is_idle else files.items():
                 if mtime_ns := previous_times.get((entry.path, entry.digest)):
                     os.utime(path, ns=(mtime_ns, mtime_ns))
                 times[entry.path] = mtime_ns or os.stat(path).st_mtime_ns
@@ -189,6 +202,21 @@ class FolderStore:
         with open(self._get_content_path(entry), "rb") as file:
             return _write_verified(path, entry, read_blocks(file, entry.size))
 
+    def _link(self, entry: ManifestEntry, path: str) -> bool:
+        """Like `_copy`, but make a hard link if the stored file has the mode that a copy would get."""
+        content = self._get_content_path(entry)
+        permitted = os.stat(os.path.dirname(path)).st_mode  # The new directory shows what the umask allows.
+        if stat.S_IMODE(os.stat(content).st_mode) != _get_mode(entry) & permitted:
+            return self._copy(entry, path)
+        try:
+            os.link(content, path)
+        except OSError as error:
+            if error.errno not in _LINK_UNSUPPORTED_ERRNOS:
+                raise
+            return self._copy(entry, path)
+        with open(path, "rb") as file:
+            return compute_blob(read_blocks(file, entry.size + 1)).digest == entry.digest
+
     def _read_entries(self, name: str) -> Iterator[ManifestEntry]:
         with self._get_manifest_path(name).open("rb") as file:
             yield from (entry for entry in read_manifest(file) if entry.is_file)
@@ -221,14 +249,16 @@ class FolderStore:
         return path
 
 
+def _get_mode(entry: ManifestEntry) -> int:
+    mode = 0o755 if entry.kind == "program" else 0o644
+    return mode & stat.S_IRWXU if entry.private else mode
+
+
 def _write_verified(path: Path | str, entry: ManifestEntry, contents: Iterable[bytes]) -> bool:
     """Write `contents` to a new file, and return whether they match the digest in the manifest entry."""
 
     def write_blocks() -> Iterator[bytes]:
-        mode = 0o755 if entry.kind == "program" else 0o644
-        if entry.private:
-            mode &= stat.S_IRWXU
-        with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
+        with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _get_mode(entry)), "wb") as file:
             for block in contents:
                 file.write(block)
                 yield block

@@ -1,7 +1,7 @@
 """Copies the static files of a service's versions into a `StaticStore`, and removes those of old versions.
 
 Each load balancer has stores of its own. They are a cache: files that are missing, as on a new standby, are
-copied again from the version's image or folder.
+copied again from the version's image or folder. A version that is stored is never copied again.
 """
 
 import asyncio
@@ -20,8 +20,23 @@ from typing import IO
 import structlog
 
 from loadbalancer.artifacts.disk import run_disk_io
-from loadbalancer.artifacts.static_store import StaticManifest, StaticStore
-from loadbalancer.artifacts.static_tree import StaticTree, TooManyLinksError, read_archive, read_directory
+from loadbalancer.artifacts.folder_store import FolderStore
+from loadbalancer.artifacts.static_checks import find_own_charsets, find_stale_copies
+from loadbalancer.artifacts.static_store import (
+    OWN_CHARSET_MARK,
+    STALE_MARK,
+    StaticManifest,
+    StaticStore,
+    compute_value,
+)
+from loadbalancer.artifacts.static_tree import (
+    StaticTree,
+    StoreFile,
+    TooManyLinksError,
+    read_archive,
+    read_directory,
+)
+from loadbalancer.config.admin_paths import is_admin_target
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.log_codes import LogCode
@@ -46,10 +61,12 @@ class StaticCache:
     Args:
         preferred: The directory to use. If another running load balancer uses it, as when two containers
             share a volume, a number is appended.
+        lb_prefix_only: Whether the admin API leaves `/add`, `/rm` and `/rep` to the services.
     """
 
-    def __init__(self, preferred: Path) -> None:
+    def __init__(self, preferred: Path, *, lb_prefix_only: bool = False) -> None:
         self._preferred = preferred
+        self.lb_prefix_only = lb_prefix_only
         self._stack = ExitStack()
         self.locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         """Serializes the changes to each service's store."""
@@ -98,17 +115,26 @@ class StaticFileManager:
     def store(self) -> StaticStore:
         return StaticStore(self._cache.root / self._service)
 
-    async def prepare(self, version: StaticVersion, *, refresh: bool = False) -> None:
+    async def prepare(self, version: StaticVersion) -> None:
         """Store the files of a version that is about to be served.
-
-        Args:
-            refresh: Copy the files again even if the version is already stored.
 
         Raises:
             BackendError: A directory is missing or empty, or its files cannot be stored.
         """
         self._prepared = version.key
-        await self._store_version(version, refresh=refresh)
+        await self._store_version(version)
+
+    async def has_changed(self, version: StaticVersion) -> bool:
+        """Return whether the directories of a stored version now hold other files. Errors are raised as in
+        `prepare`.
+        """
+        store = self.store
+        async with self._cache.locks[self._service]:
+            if not await run_disk_io(store.root, partial(store.has, version.key)):
+                return False
+            stored = await run_disk_io(store.root, partial(store.read_manifest, version.key, {}))
+            present = await self._read_files(version, compute_value)
+        return present != {path: value for path, value in stored.items() if path.startswith(b"/")}
 
     def retain(self, plan: StaticPlan | None) -> None:
         """In the background, store the versions that `plan` serves and remove those that it does not list."""
@@ -135,7 +161,12 @@ class StaticFileManager:
             plan, failed = self._plan, []
             for version in plan.versions if plan else ():
                 try:
-                    await self._store_version(version)
+                    if await self._store_version(version) and not (version.image or version.folder):
+                        log.warning(
+                            "a version's static files were lost",
+                            code=LogCode.STATIC_FILES_UNAVAILABLE,
+                            reason=f"{self.store.root} lacked them; the working directory's replace them",
+                        )
                 except LoadBalancerError as error:
                     failed.append(version)
                     log.warning(
@@ -163,33 +194,61 @@ class StaticFileManager:
                     reason=str(error),
                 )
 
-    async def _store_version(self, version: StaticVersion, *, refresh: bool = False) -> None:
+    async def _store_version(self, version: StaticVersion) -> bool:
+        """Store a version's files unless they are stored already, and return whether they were missing."""
         store = self.store
+        find_copy = FolderStore(Path(version.folder).parent).find_content if version.folder else None
         async with self._cache.locks[self._service]:
-            if not refresh and await run_disk_io(store.root, partial(store.has, version.key)):
-                return
+            if await run_disk_io(store.root, partial(store.has, version.key)):
+                return False
             await run_disk_io(store.root, store.create)
             try:
-                manifest = await self._copy_files(version)
-                await run_disk_io(store.root, partial(store.write_manifest, version.key, manifest))
+                files = await self._read_files(version, partial(store.add, find_copy=find_copy))
+                marks = await run_disk_io(store.root, partial(self._check_files, files))
+                await run_disk_io(store.root, partial(store.write_manifest, version.key, files | marks))
             except LoadBalancerError:
                 with suppress(LoadBalancerError):  # The partial copy may be what fills the disk.
                     await run_disk_io(store.root, store.remove_unused_files)
                 raise
-        log.info("static files stored", code=LogCode.STATIC_FILES_STORED, files=len(manifest))
+        log.info("static files stored", code=LogCode.STATIC_FILES_STORED, files=len(files))
+        return True
 
-    async def _copy_files(self, version: StaticVersion) -> StaticManifest:
+    def _check_files(self, files: StaticManifest) -> StaticManifest:
+        """Warn about files that are not served as their author expects, and return the manifest's marks."""
+        stale = list(find_stale_copies(self.store, files))
+        if stale:
+            log.warning(
+                "precompressed files are not used",
+                code=LogCode.STATIC_COPIES_STALE,
+                files=len(stale),
+                first=repr(os.fsdecode(min(stale))),
+                reason="they differ from their originals; compress them again in the build",
+            )
+        if shadowed := [path for path in files if _is_shadowed(path, self._cache.lb_prefix_only)]:
+            log.warning(
+                "the admin API has the paths of static files",
+                code=LogCode.STATIC_FILES_SHADOWED,
+                files=len(shadowed),
+                first=repr(os.fsdecode(min(shadowed))),
+                reason="--admin-paths lb leaves /add, /rm and /rep to the site; /lb is always reserved",
+            )
+        marks = {STALE_MARK + path: files[path] for path in stale}
+        return marks | {OWN_CHARSET_MARK + path: files[path] for path in find_own_charsets(self.store, files)}
+
+    async def _read_files(self, version: StaticVersion, store_file: StoreFile) -> StaticManifest:
         root = self.store.root
         manifest: StaticManifest = {}
         for prefix, directory in sorted(version.mounts):  # A longer prefix overrides a shorter one.
             if version.image:
-                tree = await self._read_image(version, directory)
+                tree = await self._read_image(version, directory, store_file)
             else:
-                tree = await run_disk_io(root, partial(self._read_folder, version, directory))
+                tree = await run_disk_io(root, partial(self._read_folder, version, directory, store_file))
             await run_disk_io(root, partial(_add_tree, manifest, prefix, tree, version, directory))
         return manifest
 
-    def _read_folder(self, version: StaticVersion, directory: str) -> StaticTree | None:
+    def _read_folder(
+        self, version: StaticVersion, directory: str, store_file: StoreFile
+    ) -> StaticTree | None:
         path = os.path.realpath(os.path.join(version.folder, directory))
         if version.folder and not Path(path).is_relative_to(os.path.realpath(version.folder)):
             raise BackendError(
@@ -197,7 +256,7 @@ class StaticFileManager:
                 code=ErrorCode.STATIC_DIRECTORY_NOT_FOUND,
             )
         try:
-            return read_directory(path, self.store.add) if os.path.isdir(path) else None
+            return read_directory(path, store_file) if os.path.isdir(path) else None
         except OSError as error:
             if not isinstance(error.filename, bytes):  # The store failed, not the source.
                 raise
@@ -206,13 +265,15 @@ class StaticFileManager:
                 code=ErrorCode.STORAGE_ERROR,
             ) from None
 
-    async def _read_image(self, version: StaticVersion, directory: str) -> StaticTree | None:
+    async def _read_image(
+        self, version: StaticVersion, directory: str, store_file: StoreFile
+    ) -> StaticTree | None:
         store = self.store
 
         def read(source: str) -> StaticTree | None:
             archive.seek(0)
             try:
-                return read_archive(archive, source, store.add)
+                return read_archive(archive, source, store_file)
             except tarfile.TarError as error:
                 raise BackendError(
                     f"--static: cannot copy '{directory}' from the image: {error}",
@@ -225,6 +286,12 @@ class StaticFileManager:
             return None if source is None else await run_disk_io(store.root, partial(read, source))
         finally:
             await run_disk_io(store.root, archive.close)
+
+
+def _is_shadowed(path: bytes, lb_prefix_only: bool) -> bool:
+    """Return whether the usual link to a file leads to the admin API, as `/add` does for `/add.html`."""
+    link = path.removesuffix(b"/index.html").removesuffix(b".html")
+    return is_admin_target(link, lb_prefix_only=lb_prefix_only)
 
 
 def _add_tree(

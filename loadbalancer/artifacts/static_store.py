@@ -3,15 +3,20 @@
     objects/DIGEST    one copy of each file that any version has
     KEY.manifest      a version's files, one per line: `DIGEST SIZE URL-PATH`, with the path percent-encoded
 
+A line whose path has a mark in front, such as `stale:/app.js.gz`, records a fact about that file. Request
+paths start with a slash, so no request can name such a line.
+
 Requests are served from these copies and never from a version's own directory. A request path is only looked
 up in a manifest, so it cannot name any other file, and a replica cannot change a file behind its ETag.
+An object may be a hard link into the `contents/` of a `FolderStore`, which no program writes either.
 Everything here blocks and may raise `OSError`.
 """
 
 import hashlib
 import os
 import shutil
-from collections.abc import Collection, Iterator, Mapping
+import unicodedata
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from itertools import chain
 from pathlib import Path
@@ -28,6 +33,43 @@ does not have to visit them.
 
 DIGEST_CHARACTERS = 32
 """The number of hexadecimal digits of a file's SHA-256 that form its name and its ETag."""
+
+STALE_MARK = b"stale:"
+"""Marks a precompressed file whose contents are not those of its original."""
+
+OWN_CHARSET_MARK = b"own-charset:"
+"""Marks a file that declares a charset other than UTF-8."""
+
+FindCopy = Callable[[str], str | None]
+"""Returns the path of an immutable file that has this hexadecimal SHA-256, or None."""
+
+
+def compute_value(file: IO[bytes]) -> bytes:
+    """Return the manifest value of a file's contents, without storing them."""
+    return _format_value(*_hash_file(file))
+
+
+def _hash_file(file: IO[bytes]) -> tuple[str, int]:
+    hasher = hashlib.sha256()
+    size = 0
+    while block := file.read(READ_BLOCK_BYTES):
+        hasher.update(block)
+        size += len(block)
+    return hasher.hexdigest(), size
+
+
+def _format_value(sha256: str, size: int) -> bytes:
+    return f"{sha256[:DIGEST_CHARACTERS]} {size}".encode()
+
+
+def add_composed_names(manifest: StaticManifest) -> None:
+    """Make each file whose name is decomposed, as macOS stores `é`, available under its NFC name too.
+
+    The opposite direction would give every name a second spelling, which a `forward-auth` rule would miss.
+    """
+    for path in [path for path in manifest if not path.isascii()]:
+        composed = unicodedata.normalize("NFC", path.decode(errors="surrogateescape"))
+        manifest.setdefault(composed.encode(errors="surrogateescape"), manifest[path])
 
 
 class StaticStore:
@@ -46,30 +88,25 @@ class StaticStore:
         """Create the store's directories if they are missing."""
         private_files.make_folder(Path(self.objects))
 
-    def add(self, file: IO[bytes]) -> bytes:
-        """Store the contents of a file, and return its manifest value.
+    def add(self, file: IO[bytes], find_copy: FindCopy | None = None) -> bytes:
+        """Store the contents of a seekable file if they are new, and return its manifest value.
+
+        Args:
+            find_copy: Finds a file to link to, instead of writing another copy.
 
         Raises:
             DiskFullError: The file does not fit on the disk.
         """
-        first, second = file.read(READ_BLOCK_BYTES), file.read(READ_BLOCK_BYTES)
-        hasher, size, temp_path = hashlib.sha256(first), len(first) + len(second), f"{self.objects}/new"
-        hasher.update(second)
-        if not second and self._has_object(digest := hasher.hexdigest()[:DIGEST_CHARACTERS], size):
-            return f"{digest} {size}".encode()
-        with open(temp_path, "wb") as copy:
-            self._write(copy, first + second)
-            while block := file.read(READ_BLOCK_BYTES):
-                hasher.update(block)
-                size += len(block)
-                self._write(copy, block)
-            copy.truncate(size)
-        if self._has_object(digest := hasher.hexdigest()[:DIGEST_CHARACTERS], size):
-            os.unlink(temp_path)
-        else:
-            os.replace(temp_path, path := f"{self.objects}/{digest}")
-            self._unflushed.append(path)
-        return f"{digest} {size}".encode()
+        sha256, size = _hash_file(file)
+        source = None if find_copy is None else find_copy(sha256)
+        if (source is not None and self._link(source, sha256)) or self._has_object(sha256, size):
+            return _format_value(sha256, size)
+        file.seek(0)
+        return self._copy(file)
+
+    def open(self, value: bytes) -> IO[bytes]:
+        """Open the stored file that a manifest value names."""
+        return open(self._get_object_path(value.decode()), "rb")
 
     def write_manifest(self, key: str, manifest: Mapping[bytes, bytes]) -> None:
         """Complete a version whose files have been added."""
@@ -106,6 +143,49 @@ class StaticStore:
                 if entry.name not in used:
                     os.unlink(entry)
 
+    def _link(self, source: str, sha256: str) -> bool:
+        """Make an object a hard link to `source`, and return whether that was possible."""
+        path = self._get_object_path(sha256)
+        with suppress(FileNotFoundError):
+            if os.path.samefile(source, path):
+                return True
+        temp_path = self._reserve_temp_path()
+        try:
+            os.link(source, temp_path)
+        except OSError:  # It is on another file system, or has just been removed. A copy will do.
+            return False
+        with open(temp_path, "rb") as linked:
+            if _hash_file(linked)[0] != sha256:
+                return False
+        os.replace(temp_path, path)
+        self._unflushed.append(path)
+        return True
+
+    def _copy(self, file: IO[bytes]) -> bytes:
+        """Store a file under the digest of what is written, because a replica may just have changed it."""
+        hasher = hashlib.sha256()
+        size = 0
+        temp_path = self._reserve_temp_path()
+        with open(temp_path, "xb") as copy:
+            while block := file.read(READ_BLOCK_BYTES):
+                hasher.update(block)
+                size += len(block)
+                self._write(copy, block)
+            copy.truncate(size)
+        path = self._get_object_path(hasher.hexdigest())
+        os.replace(temp_path, path)
+        self._unflushed.append(path)
+        return _format_value(hasher.hexdigest(), size)
+
+    def _reserve_temp_path(self) -> str:
+        path = f"{self.objects}/new"
+        with suppress(FileNotFoundError):  # A leftover may be a hard link, which must not be written through.
+            os.unlink(path)
+        return path
+
+    def _get_object_path(self, digest: str) -> str:
+        return f"{self.objects}/{digest[:DIGEST_CHARACTERS]}"
+
     def _write(self, copy: IO[bytes], block: bytes) -> None:
         if block == bytes(len(block)):  # A sparse file stays sparse.
             copy.seek(len(block), os.SEEK_CUR)
@@ -115,7 +195,7 @@ class StaticStore:
 
     def _has_object(self, digest: str, size: int) -> bool:
         try:  # A power failure may have truncated a file that was not flushed yet.
-            return os.stat(f"{self.objects}/{digest}").st_size == size
+            return os.stat(self._get_object_path(digest)).st_size == size
         except FileNotFoundError:
             return False
 

@@ -1,6 +1,7 @@
 """Decides which versions' static files a service serves, stores them, and publishes the resulting plan."""
 
 import hashlib
+from collections.abc import Awaitable, Callable
 from typing import IO
 
 import structlog
@@ -9,8 +10,9 @@ from loadbalancer.artifacts.static_manager import StaticCache, StaticFileManager
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.error_codes import ErrorCode
-from loadbalancer.errors import BackendError
+from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.fleet.model.names import cli_hint
 from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.log_codes import LogCode
 from loadbalancer.routing.static_plan import StaticPlan, StaticVersion
@@ -59,6 +61,7 @@ class StaticFilePublisher:
     ) -> None:
         self._backend = backend
         self._publisher = publisher
+        self._name = name
         self._manager = (
             None
             if cache is None
@@ -79,17 +82,32 @@ class StaticFilePublisher:
             )
         await self._manager.prepare(files)
 
-    async def resume(self, version: ServiceVersion) -> None:
-        """At startup, copy the current version's files again if they come from the working directory. Its
-        replicas run whatever is there now, and the files have to match them.
+    async def deploy_edits(self, desired: DesiredFleet, deploy: Callable[[], Awaitable[object]]) -> None:
+        """At startup, make a new version if the current one's files came from the working directory and have
+        been edited since. Its replicas run whatever is there now, and the files have to match them.
+
+        Args:
+            deploy: Starts the deployment of a version that differs only in its static files.
         """
-        if self._manager and (files := self._describe(version)) and not (files.image or files.folder):
-            try:
-                await self._manager.prepare(files, refresh=True)
-            except BackendError as error:
+        files = self._describe(desired.current_version)
+        if self._manager is None or files is None or files.image or files.folder:
+            return
+        try:
+            if not await self._manager.has_changed(files):
+                return
+            if desired.current == desired.last_version:
+                log.info("deploying edited static files", code=LogCode.STATIC_DIRECTORY_CHANGED)
+                await deploy()
+            else:  # The directory probably holds what was rolled back.
+                command = cli_hint("deploy", self._name)
                 log.warning(
-                    "cannot copy static files", code=LogCode.STATIC_FILES_UNAVAILABLE, reason=str(error)
+                    "the static directory differs from the version that is served",
+                    code=LogCode.STATIC_DIRECTORY_CHANGED,
+                    version=desired.current,
+                    reason=f"a later version was rejected; to serve the directory, deploy it ({command})",
                 )
+        except LoadBalancerError as error:
+            log.warning("cannot copy static files", code=LogCode.STATIC_FILES_UNAVAILABLE, reason=str(error))
 
     def apply_state(self, desired: DesiredFleet) -> None:
         """Publish the plan for a desired state."""

@@ -223,6 +223,17 @@ def test_connection_stays_usable_after_an_ignored_upgrade(lb: LoadBalancer) -> N
         assert read_all(client).count(b"\r\n\r\n0123456789") == 3
 
 
+def test_page_at_an_admin_path_names_the_option(lb: LoadBalancer) -> None:
+    assert b"--admin-paths" in request(lb.port, "GET", "/add", None, {"Accept": "text/html"}).body
+    assert b"--admin-paths" not in request(lb.port, "GET", "/add").body
+
+
+def test_wildcard_in_asset_path_gets_a_warning(site: Path) -> None:
+    with serve_static("--static", str(site / "docs"), "--asset-path", "/assets/*") as lb:
+        (warning,) = lb.logged(LogCode.CONFIG_WARNING)
+        assert "'/assets/*'" in str(warning)
+
+
 def test_static_service_is_healthy_without_replicas(lb: LoadBalancer) -> None:
     assert lb.members() == []
     assert lb.call("GET", "/lb/health").status == 200

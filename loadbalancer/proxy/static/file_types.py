@@ -11,6 +11,7 @@ _TEXT_TYPES: Final = {
     "text/markdown": "md",
     "text/csv": "csv",
     "text/calendar": "ics",
+    "text/vcard": "vcf",
     "text/vtt": "vtt",
 }
 _OTHER_TYPES: Final = {
@@ -23,6 +24,7 @@ _OTHER_TYPES: Final = {
     "application/manifest+json": "webmanifest",
     "application/pdf": "pdf",
     "application/rss+xml": "rss",
+    "application/vnd.android.package-archive": "apk",
     "application/vnd.apple.mpegurl": "m3u8",
     "application/dash+xml": "mpd",
     "application/vnd.ms-fontobject": "eot",
@@ -54,12 +56,13 @@ _OTHER_TYPES: Final = {
     "image/jpeg": "jpg jpeg",
     "image/jxl": "jxl",
     "image/png": "png",
-    "image/svg+xml": "svg",
+    "image/svg+xml": "svg svgz",
     "image/tiff": "tif tiff",
     "image/webp": "webp",
     "image/x-icon": "ico",
     "model/gltf+json": "gltf",
     "model/gltf-binary": "glb",
+    "model/vnd.usdz+zip": "usdz",
     "video/mp2t": "ts",
     "video/mp4": "mp4 m4v m4s",
     "video/ogg": "ogv",
@@ -74,6 +77,11 @@ _MEDIA_TYPES: Final = {
 }
 """Media types by extension. `mimetypes` is not used, because its results depend on the machine."""
 
+_LINKED_BROTLI_FILES: Final = (b".js.br", b".mjs.br", b".css.br", b".wasm.br", b".data.br")
+"""Pages link directly to such files, as Unity's do, and rely on the browser to decompress them. Other
+compressed files are downloads, which must arrive as they are.
+"""
+
 _CODE_EXTENSIONS: Final = frozenset(b"js mjs cjs css map wasm".split())
 _MEDIA_EXTENSIONS: Final = frozenset(b"avif gif ico jpeg jpg png svg webp eot otf ttf woff woff2".split())
 """Bundlers also hash images and fonts, but people name most of them, so they need more evidence than code."""
@@ -87,9 +95,25 @@ _find_pieces: Final = re.compile(rb"[A-Z]?[a-z]+|[A-Z]+(?![a-z])|\d+").findall
 _is_words: Final = re.compile(rb"(?:[A-Z]?[a-z]{2,}+|[-_])*+(?:[A-Z]++)?\d*+").fullmatch
 
 
-def get_media_type(name: bytes) -> bytes:
-    """Return the `Content-Type` for a file name without a directory."""
-    return _MEDIA_TYPES.get(name.rpartition(b".")[2].lower(), b"application/octet-stream")
+def get_media_type(name: bytes, *, has_own_charset: bool = False) -> bytes:
+    """Return the `Content-Type` for a file name without a directory.
+
+    Args:
+        has_own_charset: The file declares its charset, which one in the header would override.
+    """
+    name = name.lower()
+    if name.endswith(_LINKED_BROTLI_FILES):
+        name = name.removesuffix(b".br")
+    media_type = _MEDIA_TYPES.get(name.rpartition(b".")[2], b"application/octet-stream")
+    return media_type.partition(b";")[0] if has_own_charset else media_type
+
+
+def get_content_coding(name: bytes) -> bytes:
+    """Return the `Content-Encoding` that a file always has, or empty bytes if it has none."""
+    name = name.lower()
+    if name.endswith(_LINKED_BROTLI_FILES):
+        return b"br"
+    return b"gzip" if name.endswith(b".svgz") else b""
 
 
 def has_content_hash(name: bytes) -> bool:

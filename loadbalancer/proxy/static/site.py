@@ -4,10 +4,11 @@ from collections.abc import Mapping
 from typing import Final
 from urllib.parse import quote_from_bytes
 
-from loadbalancer.artifacts.static_store import StaticManifest
+from loadbalancer.artifacts.static_checks import PRECOMPRESSED
+from loadbalancer.artifacts.static_store import OWN_CHARSET_MARK, STALE_MARK, StaticManifest
 from loadbalancer.proxy.message.raw_head import get_header_values, parse_qualities
 from loadbalancer.proxy.static.conditions import get_ranges
-from loadbalancer.proxy.static.file_types import get_media_type, has_content_hash
+from loadbalancer.proxy.static.file_types import get_content_coding, get_media_type, has_content_hash
 from loadbalancer.routing.static_plan import StaticPlan
 
 INDEX: Final = b"/index.html"
@@ -20,9 +21,6 @@ REVALIDATE: Final = b"no-cache"
 """The `Cache-Control` of a file that a deployment or rollback may change."""
 
 IMMUTABLE: Final = b"max-age=31536000, immutable"
-
-PRECOMPRESSED: Final = ((b"br", b".br"), (b"zstd", b".zst"), (b"gzip", b".gz"))
-"""The content codings of precompressed files with their extensions, in order of preference."""
 
 PRECOMPRESSED_EXTENSIONS: Final = tuple([extension for _, extension in PRECOMPRESSED])
 
@@ -176,12 +174,23 @@ class StaticSite:
         value = manifest.get(path)
         if value is None:
             return None
-        encoded = [(coding, path + suffix) for coding, suffix in PRECOMPRESSED if path + suffix in manifest]
+        file_name = path.rpartition(b"/")[2]
+        media_type = get_media_type(file_name, has_own_charset=OWN_CHARSET_MARK + path in manifest)
+        own_coding = get_content_coding(file_name)
+        encoded = [
+            (coding, path + suffix)
+            for coding, suffix in PRECOMPRESSED
+            if path + suffix in manifest and STALE_MARK + path + suffix not in manifest and not own_coding
+        ]
         cache_lines = b"cache-control: %b\r\n%b" % (caching, b"vary: Accept-Encoding\r\n" if encoded else b"")
-        type_line = b"content-type: %b\r\n" % get_media_type(path.rpartition(b"/")[2])
-        file = StaticFile(self._objects, value, cache_lines, type_line)
+        file = StaticFile(self._objects, value, cache_lines, _format_content_lines(media_type, own_coding))
         file.url_path = quote_path(path)
         for coding, name in encoded:
-            content_lines = b"%bcontent-encoding: %b\r\n" % (type_line, coding)
+            content_lines = _format_content_lines(media_type, coding)
             file.encoded[coding] = StaticFile(self._objects, manifest[name], cache_lines, content_lines)
         return file
+
+
+def _format_content_lines(media_type: bytes, coding: bytes) -> bytes:
+    type_line = b"content-type: %b\r\n" % media_type
+    return b"%bcontent-encoding: %b\r\n" % (type_line, coding) if coding else type_line

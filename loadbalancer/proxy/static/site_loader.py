@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from loadbalancer.artifacts.static_store import StaticManifest, StaticStore
+from loadbalancer.artifacts.static_store import StaticManifest, StaticStore, add_composed_names
 from loadbalancer.proxy.static.site import StaticSite
 from loadbalancer.routing.static_plan import StaticPlan
 from loadbalancer.util.backoff import backoff_delay
@@ -112,5 +112,7 @@ def _read_manifests(plan: StaticPlan, manifests: dict[str, StaticManifest]) -> d
     for version in plan.versions:
         if version.key not in manifests and store.has(version.key):
             with suppress(OSError):  # The next attempt tries again.
-                manifests[version.key] = store.read_manifest(version.key, next(iter(manifests.values()), {}))
+                manifest = store.read_manifest(version.key, next(iter(manifests.values()), {}))
+                add_composed_names(manifest)
+                manifests[version.key] = manifest
     return manifests

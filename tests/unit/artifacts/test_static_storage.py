@@ -1,0 +1,140 @@
+"""Static files share the disk with version folders, and still never change."""
+
+import errno
+import io
+import os
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from loadbalancer.artifacts.folder_manager import FolderManager
+from loadbalancer.artifacts.folder_store import FolderStore
+from loadbalancer.artifacts.static_manager import StaticCache, StaticFileManager
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import BackendError
+from loadbalancer.routing.static_plan import StaticVersion
+from tests.unit.artifacts.test_folders import write_files
+from tests.unit.artifacts.test_static_files import copy_from_disk, make_version, read_files
+from tests.unit.assertions import expect_error
+
+LARGE = "x" * 1_000_000
+
+
+@pytest.fixture
+def manager(tmp_path: Path) -> Iterator[StaticFileManager]:
+    with closing(StaticCache(tmp_path / "state/static")) as cache:
+        yield StaticFileManager(cache, "site", copy_from_disk)
+
+
+@pytest.fixture
+def folders(tmp_path: Path) -> FolderManager:
+    return FolderManager(tmp_path / "state/folders", set)
+
+
+async def deploy(source: Path, folders: FolderManager, manager: StaticFileManager, key: str) -> Path:
+    folders.retain({*FolderStore(folders.root).list_names()})
+    folder = folders.root / await folders.copy(source, is_idle=True)
+    await manager.prepare(StaticVersion(key, (("", "dist"),), folder=str(folder)))
+    return folder
+
+
+def count_written_bytes() -> int:
+    return int(Path("/proc/self/io").read_text().split("wchar:")[1].split()[0])
+
+
+async def test_stored_file_is_not_written_again(tmp_path: Path, manager: StaticFileManager) -> None:
+    site = write_files(tmp_path / "site", {"large": LARGE})
+    await manager.prepare(make_version(site))
+    before = count_written_bytes()
+    await manager.prepare(make_version(site, key="v2"))
+    assert count_written_bytes() - before < len(LARGE) / 2
+    assert read_files(manager, "v2") == {b"/large": LARGE.encode()}
+
+
+@pytest.mark.parametrize("writer", ["first", "second"])
+async def test_program_changes_only_its_own_folder(
+    tmp_path: Path, folders: FolderManager, manager: StaticFileManager, writer: str
+) -> None:
+    source = write_files(tmp_path / "source", {"dist/page": "sent"})
+    versions = {key: await deploy(source, folders, manager, key) for key in ("first", "second")}
+    assert (versions["first"] / "dist/page").samefile(versions["second"] / "dist/page")
+    async with FolderManager(folders.root, set).use(versions[writer].name) as folder:  # As after a restart.
+        write_files(folder, {"dist/page": "edit"})
+    versions["third"] = await deploy(source, folders, manager, "third")
+    for key, folder in versions.items():
+        assert read_files(manager, key) == {b"/page": b"sent"}
+        assert (folder / "dist/page").read_text() == ("edit" if key == writer else "sent")
+
+
+async def test_built_file_is_not_linked_to_its_folder(
+    tmp_path: Path, folders: FolderManager, manager: StaticFileManager
+) -> None:
+    name = await folders.copy(write_files(tmp_path / "source", {"dist/page": "sent"}), is_idle=True)
+    async with folders.use(name) as folder:
+        write_files(folder, {"dist/built": "built"})
+        await manager.prepare(StaticVersion("v1", (("", "dist"),), folder=str(folder)))
+        write_files(folder, {"dist/page": "edit", "dist/built": "again"})
+    assert read_files(manager) == {b"/page": b"sent", b"/built": b"built"}
+
+
+async def test_files_outlive_the_folder_that_they_are_linked_to(
+    tmp_path: Path, folders: FolderManager, manager: StaticFileManager
+) -> None:
+    await deploy(write_files(tmp_path / "source", {"dist/page": "sent"}), folders, manager, "v1")
+    await folders.close()
+    assert not folders.root.exists()
+    assert read_files(manager) == {b"/page": b"sent"}
+
+
+@pytest.mark.parametrize("code", [errno.EPERM, errno.EMLINK])
+async def test_copies_where_links_fail(
+    tmp_path: Path,
+    folders: FolderManager,
+    manager: StaticFileManager,
+    monkeypatch: pytest.MonkeyPatch,
+    code: int,
+) -> None:
+    def fail(*paths: object) -> None:
+        raise OSError(code, os.strerror(code))
+
+    monkeypatch.setattr(os, "link", fail)
+    folder = await deploy(write_files(tmp_path / "source", {"dist/page": "sent"}), folders, manager, "v1")
+    assert ((folder / "dist/page").read_text(), read_files(manager)) == ("sent", {b"/page": b"sent"})
+
+
+async def test_damaged_content_is_neither_linked_nor_served(
+    tmp_path: Path, folders: FolderManager, manager: StaticFileManager
+) -> None:
+    source = write_files(tmp_path / "source", {"dist/page": "sent"})
+    folders.retain({name := await folders.copy(source)})
+    (content,) = folders.root.glob("contents/*")
+    content.write_text("torn")
+    await manager.prepare(StaticVersion("v1", (("", "dist"),), folder=str(folders.root / name)))
+    manager.store.add(io.BytesIO(b"next"))  # It must not be written through the rejected link.
+    assert (read_files(manager), content.read_text()) == ({b"/page": b"sent"}, "torn")
+    with expect_error(BackendError, ErrorCode.UPLOAD_CORRUPTED):
+        await folders.copy(source, is_idle=True)
+
+
+async def test_linked_files_keep_their_modes(tmp_path: Path, folders: FolderManager) -> None:
+    source = write_files(tmp_path / "source", {"a": "same", "key": "same", "run": "same", "z": "same"})
+    (source / "key").chmod(0o600)
+    (source / "run").chmod(0o755)
+    folders.retain(())
+    modes = []
+    for is_idle in (False, True):
+        async with folders.use(await folders.copy(source, is_idle=is_idle)) as folder:
+            modes.append({file.name: file.stat().st_mode for file in folder.iterdir()})
+    assert modes[0] == modes[1]
+    await folders.close()
+
+
+async def test_public_file_is_not_linked_to_a_private_one(tmp_path: Path, folders: FolderManager) -> None:
+    source = write_files(tmp_path / "source", {"page": "same"})
+    (source / "page").chmod(0o600)
+    folders.retain({await folders.copy(source, is_idle=True)})
+    (source / "page").chmod(0o644)
+    linked, copied = [folders.root / await folders.copy(source, is_idle=idle) for idle in (True, False)]
+    assert (linked / "page").stat().st_mode == (copied / "page").stat().st_mode
