@@ -135,7 +135,8 @@ async def _run(configuration: Configuration, port: ListeningPort, shutdown: Shut
     async with AsyncExitStack() as stack:
         udp = stack.enter_context(_open_udp_port(settings, port))
         static_directory = get_state_folder() / "static" / f"{settings.fleet}-{settings.port}"
-        cache = stack.enter_context(closing(StaticCache(static_directory)))
+        lb_prefix_only = settings.admin_paths == "lb"
+        cache = stack.enter_context(closing(StaticCache(static_directory, lb_prefix_only=lb_prefix_only)))
         node = BalancerProcessContext(configuration, settings, registry, shutdown, rng, static_cache=cache)
         await node.open()
         stack.push_async_callback(node.close)

@@ -59,7 +59,7 @@ from loadbalancer.admin.routes.status import StatusInputs, add_status_route
 from loadbalancer.admin.routes.uploads import add_upload_routes
 from loadbalancer.config.services import ConfigWarning
 from loadbalancer.error_codes import ErrorCode
-from loadbalancer.errors import UnknownReplicaError
+from loadbalancer.errors import LoadBalancerError, UnknownReplicaError
 from loadbalancer.local_response import failure_response, response_for_error
 from loadbalancer.log_codes import LogCode
 from loadbalancer.telemetry.counters import UnmatchedRequest
@@ -207,6 +207,9 @@ def add_error_handlers(app: Quart, services: Mapping[str, ManagedService] | None
         if isinstance(error, UnknownReplicaError):
             error = add_owner_hint(error, services or {})
         local_response = response_for_error(error)
+        if isinstance(error, LoadBalancerError) and _is_mistaken_for_a_page():
+            message = f"{error}; if {request.path} is a page of your site, start with --admin-paths lb"
+            local_response = failure_response(error.status, message, error.headers, code=error.code)
         if local_response.status == 500:
             log.error(
                 "request failed",
@@ -232,6 +235,12 @@ def _suggest_methods(error: HTTPException) -> str:
     allowed = error.valid_methods if isinstance(error, MethodNotAllowed) else None
     methods = sorted(set(allowed or ()) - {"HEAD", "OPTIONS"})
     return f"; use {' or '.join(methods)}" if methods else ""
+
+
+def _is_mistaken_for_a_page() -> bool:
+    """Return whether a browser has opened an admin path that `--admin-paths lb` would leave to the site."""
+    is_page_request = not request.query_string and "text/html" in request.headers.get("Accept", "")
+    return is_page_request and request.path in ("/add", "/rm", "/rep")
 
 
 def _relative_location(url: str) -> str:

@@ -174,6 +174,11 @@ class ServiceSpec(VersionOptions):
         """The names of all process types, starting with `web` if there is a web process."""
         return (*([WEB] if self.has_web else []), *(process.name for process in self.processes))
 
+    @property
+    def is_static_only(self) -> bool:
+        """Whether the version consists of static files, and has no replicas."""
+        return bool(self.static) and not self.process_types
+
     def get_process(self, name: str) -> ProcessSpec | None:
         """Return the process type called `name`, or None for `web` and for an unknown name."""
         return next((process for process in self.processes if process.name == name), None)

@@ -125,8 +125,10 @@ def add_upload_routes(app: Quart) -> None:
         folder = validate_fields(
             FolderUpload, parse_json_object(await request.body, example='{"listing": …}')
         )
+        fleet = _get_open_fleet()
+        is_idle = fleet.deployer.version.spec.is_static_only
         return success_response(
-            vars(await _get_open_fleet().folders().import_upload(folder, _get_upload_store()))
+            vars(await fleet.folders().import_upload(folder, _get_upload_store(), is_idle=is_idle))
         )
 
 

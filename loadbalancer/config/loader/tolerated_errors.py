@@ -135,14 +135,15 @@ def check_service(
                 "--admin-listen to move it off this port",
                 is_unprotected=not settings.admin_listen,
             )
-    for path in service.paths:
-        if "*" in path:
-            parent = path.partition("*")[0].rstrip("/.") or "/"
-            yield ConfigWarning(
-                f"{origin('path')}: {path!r} has a wildcard, which is not supported; use {parent}, which "
-                "matches all paths below it",
-                is_unprotected=bool(controls) and parent not in service.paths,
-            )
+    for option, paths in (("path", service.paths), ("asset_path", settings.asset_path)):
+        for path in paths:
+            if "*" in path:
+                parent = path.partition("*")[0].rstrip("/.") or "/"
+                yield ConfigWarning(
+                    f"{origin(option)}: {path!r} has a wildcard, which is not supported; use {parent}, which "
+                    "matches all paths below it",
+                    is_unprotected=option == "path" and bool(controls) and parent not in paths,
+                )
     # LB_IMAGE may be set for all load balancers of a machine, including those that run processes.
     names_image = "image" in origins and origin("image") != to_env_name("image")
     runs_processes = settings.backend == "auto" and settings.effective_backend() == "process"

@@ -213,7 +213,8 @@ async def resolve_version(backend: Backend, version: ServiceVersion) -> ServiceV
         return drop_own_replicas(version)
     spec = strip_procfile(version.spec)
     if spec.needs_folder_copy:
-        spec = spec.model_copy(update={"files": await backend.folders().copy(Path(spec.folder))})
+        files = await backend.folders().copy(Path(spec.folder), is_idle=spec.is_static_only)
+        spec = spec.model_copy(update={"files": files})
     image_override = {"image": version.image_id, "pull": "never"} if version.image_id else {}
     image_id = await backend.resolve(spec.model_copy(update=image_override))
     return await resolve_procfile(backend, version.model_copy(update={"spec": spec, "image_id": image_id}))

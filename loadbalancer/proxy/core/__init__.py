@@ -9,6 +9,7 @@ The modules, in reading order:
 - `responses`: sends an upstream's response, a local response or an error to the client.
 - `session`: the handler's interface to a client's HTTP/1.1 connection or HTTP/2 or HTTP/3 stream.
 - `static_handler`: responds with a static file.
+- `navigation_vary`: sets `Vary` on the URLs of a single-page application.
 - `file_channel`: reads a static file in threads, or sends it with `sendfile`.
 - `tunnel`: relays bytes after a protocol upgrade.
 - `context`: the state that all connections of a proxy server share.
