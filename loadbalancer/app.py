@@ -6,6 +6,7 @@ Importing this module takes most of the startup time, so the caller opens the li
 """
 
 import asyncio
+import math
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager
@@ -321,7 +322,6 @@ async def _run_standalone(node: BalancerProcessContext) -> AsyncIterator[_AdminH
     There is no leader election, because replicas that are child processes cannot be shared with another load
     balancer.
     """
-    host = ProcessSupervisor(node.rng)
     inherited = strip_option_variables(os.environ)
 
     def on_start_failure(reason: str) -> None:
@@ -342,6 +342,8 @@ async def _run_standalone(node: BalancerProcessContext) -> AsyncIterator[_AdminH
 
     own = node.settings
     with claim_state(get_state_folder(), own.fleet, own.host, own.port, node.configuration.file) as location:
+        keep_seconds = math.inf if own.on_exit == "keep" else 0.0
+        host = ProcessSupervisor(node.rng, location.get_shim_address(own.fleet), keep_seconds)
         await host.open()
         control_plane = ControlPlane(node, make_backend, standby_demand=lambda _: RequestDemand())
 
@@ -351,6 +353,7 @@ async def _run_standalone(node: BalancerProcessContext) -> AsyncIterator[_AdminH
 
         try:
             await control_plane.start()
+            await host.keep_for(keep_seconds)
             yield control_plane.admin, begin_shutdown
         finally:
             try:

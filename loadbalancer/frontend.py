@@ -150,8 +150,9 @@ class Frontend:
         admin: str,
         shutdown: ShutdownController,
     ) -> None:
-        # Process replicas exit with the control plane, so its workers must exit too, without a handoff.
-        handoff_socket = get_socket_name(port_lock) if self.settings.effective_backend() != "process" else ""
+        # If the replicas exit with the control plane, its workers must exit too, without a handoff.
+        are_replicas_kept = self.settings.effective_backend() != "process" or self.settings.on_exit == "keep"
+        handoff_socket = get_socket_name(port_lock) if are_replicas_kept else ""
         context = WorkerContext(self.registry, self.settings, admin, handoff_socket, self.certificate)
         async with supervise_workers(context, listeners) as supervisor, AsyncExitStack() as stack:
             if self.recorder is not None:

@@ -9,6 +9,7 @@ import click
 from loadbalancer.cli.config_commands import apply, forget
 from loadbalancer.cli.cron_commands import cron
 from loadbalancer.cli.deploy_commands import deploy, rollback, versions
+from loadbalancer.cli.destroy_command import destroy
 from loadbalancer.cli.inspect_commands import certificates, logs, services, status
 from loadbalancer.cli.job_commands import jobs, run_command
 from loadbalancer.cli.replica_commands import add, rep, restart, rm, scale
@@ -20,7 +21,7 @@ from loadbalancer.cli.traffic_commands import client, get, pause, resume
     commands=[
         *(rep, add, rm, scale, restart),
         *(deploy, rollback, versions),
-        *(apply, forget),
+        *(apply, forget, destroy),
         *(status, services, certificates, logs),
         *(get, client, pause, resume),
         *(run_command, jobs, cron),

@@ -58,7 +58,7 @@ SyslogIdentifier=loadbalancer
 Restart=always
 RestartSec=2
 # The load balancer drains and stops its replicas, and replaces one that runs out of memory.
-KillMode=mixed
+KillMode={kill_mode}
 OOMPolicy=continue
 TimeoutStopSec={stop_timeout}
 
@@ -120,6 +120,8 @@ class SystemdUnit:
             folder=self.folder.replace("%", "%%"),
             environment="\n".join(self._render_environment()),
             command=" \\\n    ".join((program, *self._render_arguments())),
+            # With `mixed`, systemd would kill the kept replicas once the load balancer has exited.
+            kill_mode="process" if settings.on_exit == "keep" and not engine else "mixed",
             stop_timeout=math.ceil(compute_stop_seconds(self.configuration)) + STOP_MARGIN_SECONDS,
         )
 

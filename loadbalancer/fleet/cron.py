@@ -126,6 +126,25 @@ class CronScheduler:
             for name, state in self._store.desired.cron.items()
         ]
 
+    def adopt(self, jobs: Sequence[Job]) -> None:
+        """Await the results of the cron jobs among the `jobs` that the previous load balancer has started."""
+        for job in jobs:
+            if job.request.kind is not JobKind.CRON:
+                continue
+            state = self._store.desired.cron.get(job.request.name)
+            record = state.last_run if state else None
+            if record is not None and record.status == CronStatus.RUNNING:
+                self._track(job, record)
+            elif record is None or record.job != job.id:  # A manual run starts before it is saved.
+                self._track(job, CronRecord(status=CronStatus.RUNNING, time=job.started_at, is_manual=True))
+
+    async def save_results(self) -> None:
+        """Save the runs that have ended since the last step, and start nothing."""
+        async with self._lock:
+            self._collect_results()
+            if self._finished:
+                await self._save_plan(self._get_version().spec.cron, may_start=False)
+
     async def step(self) -> float:
         """Save finished runs, and start the jobs that are due. Return the seconds until the next time."""
         if not (self._get_version().spec.cron or self._store.desired.cron or self._running):
@@ -201,8 +220,11 @@ class CronScheduler:
 
     def _start(self, spec: CronSpec, record: CronRecord) -> None:
         job = self._start_job(JobRequest(JobKind.CRON, spec.command, spec.timeout or None, spec.name))
+        self._track(job, record)
+
+    def _track(self, job: Job, record: CronRecord) -> None:
         details = {"job": job.id, "version": job.instance.version.number}
-        self._running[spec.name] = record.model_copy(update=details), job
+        self._running[job.request.name] = record.model_copy(update=details), job
         job.finished.add_done_callback(lambda _: self._replica_set.control_requested.set())
 
     def _collect_results(self) -> None:

@@ -1,8 +1,9 @@
 """Jobs: commands that run to completion in a version, with the environment and limits of its replicas.
 
 The commands of a deployment, `loadbalancer run` and cron all start jobs. A job is an instance that no replica
-owns, so every backend runs it as it runs a replica. No job outlives its load balancer: a shutdown stops it,
-and after a crash or a failover it is stopped by the process watchdog or by the next leader.
+owns, so every backend runs it as it runs a replica. A cron job or a detached `run` needs nothing from the
+load balancer that started it, so the next one adopts it along with the replicas. The next load balancer stops
+any other job that it finds.
 """
 
 import asyncio
@@ -16,6 +17,7 @@ from enum import StrEnum
 from itertools import islice
 
 import structlog
+from pydantic import BaseModel
 
 from loadbalancer.config.command_line import ASSIGNMENT_PROBLEM, is_assignment
 from loadbalancer.config.service_spec import ServiceVersion
@@ -23,7 +25,7 @@ from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, ConflictError, LoadBalancerError, ShuttingDownError
 from loadbalancer.fleet.model import exit_reasons
 from loadbalancer.fleet.model.api_views import format_timestamp
-from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.fleet.model.backend import Backend, FoundJob
 from loadbalancer.fleet.model.instance import Instance, Lines, ReplicaIdentity
 from loadbalancer.fleet.model.job_streams import Attachment
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
@@ -91,6 +93,22 @@ class JobRequest:
     name: str = ""
     attachment: Attachment | None = None
 
+    @property
+    def is_adoptable(self) -> bool:
+        """Whether the job can continue under another load balancer: no client or deployment waits for it."""
+        return self.kind in (JobKind.RUN, JobKind.CRON) and self.attachment is None
+
+
+class _JobLabel(BaseModel):
+    """The stored form of an adoptable job (`Instance.job_label`). It omits the command, which may contain
+    secrets.
+    """
+
+    kind: JobKind
+    name: str
+    timeout: float | None
+    started_at: datetime
+
 
 @dataclass(frozen=True, slots=True)
 class JobResult:
@@ -136,6 +154,8 @@ class JobOutput:
         self.lines: deque[str] = deque()
         self.count = 0
         """The number of lines so far, including those that are no longer retained."""
+        self.first_own_line = 0
+        """The number of the line at which the instance's output begins. It is above 0 after an adoption."""
         self._size = 0
 
     def extend(self, lines: Lines) -> None:
@@ -153,20 +173,12 @@ class JobOutput:
 
 
 class Job:
-    """One execution of a command. `JobRunner.start` creates it."""
+    """One execution of a command. `JobRunner.start` or `JobRunner.adopt` creates it."""
 
-    def __init__(self, request: JobRequest, version: ServiceVersion, grace: float, now: datetime) -> None:
+    def __init__(self, id: str, request: JobRequest, instance: Instance, now: datetime) -> None:
+        self.id = id
         self.request = request
-        name = re.sub(r"[^a-zA-Z0-9]+", "-", request.name[:24]).strip("-")
-        self.id = "-".join(filter(None, (request.kind, name, new_token(4))))
-        has_peers = request.kind in (JobKind.RUN, JobKind.CRON)
-        self.instance = Instance(
-            ReplicaIdentity(self.id if has_peers else request.kind.value, 0),
-            version.model_copy(update={"spec": version.spec.model_copy(update={"command": request.command})}),
-            grace=grace,
-            attachment=request.attachment,
-            is_output_private=request.kind is JobKind.RUN,
-        )
+        self.instance = instance
         self.output = JobOutput()
         self.started_at = now
         self.finished_at: datetime | None = None
@@ -174,6 +186,8 @@ class Job:
         self.started: asyncio.Future[None] = loop.create_future()
         """Resolved once the command runs. It stays pending if the command cannot be started."""
         self.cancelled: asyncio.Future[None] = loop.create_future()
+        self.released: asyncio.Future[None] = loop.create_future()
+        """Resolved when the job is to be left to the next load balancer. It then never finishes here."""
         self.finished: asyncio.Future[JobResult] = loop.create_future()
         """Resolved once the process or container is gone. It never holds an exception."""
 
@@ -221,8 +235,11 @@ class JobRunner:
         self._wall_clock = wall_clock
         self.can_attach = backend.can_attach
         self._jobs: dict[str, Job] = {}
+        self._running: dict[Job, asyncio.Task[None]] = {}
         self._tasks = JobGroup()
         self._closing = asyncio.Event()
+        self.adopted: list[Job] = []
+        """The jobs that were taken over from the previous load balancer."""
 
     @property
     def jobs(self) -> list[Job]:
@@ -252,22 +269,75 @@ class JobRunner:
                 f"{running} {request.kind} jobs are running, which is the limit; wait for one or stop one",
                 code=ErrorCode.TOO_MANY_JOBS,
             )
-        job = Job(request, version, grace, to_datetime(self._wall_clock()))
-        self._jobs[job.id] = job
-        self._tasks.start(self._run(job), "job")
+        job = self._create_job(request, version, grace)
+        self._launch(job)
         return job
 
+    def adopt(self, found: FoundJob) -> None:
+        """Continue a job of the previous load balancer, with what remains of its timeout."""
+        label = _JobLabel.model_validate_json(found.instance.job_label)
+        request = JobRequest(label.kind, "", label.timeout, label.name)
+        job = Job(found.instance.spec.hostname, request, found.instance, label.started_at)
+        if request.kind is JobKind.RUN:
+            job.instance.make_output_private()
+        job.output.count = found.skipped_lines
+        job.output.extend(found.earlier_lines)
+        job.output.first_own_line = job.output.count
+        job.started.set_result(None)
+        self.adopted.append(job)
+        self._launch(job)
+
+    def _create_job(self, request: JobRequest, version: ServiceVersion, grace: float) -> Job:
+        now = to_datetime(self._wall_clock())
+        name = re.sub(r"[^a-zA-Z0-9]+", "-", request.name[:24]).strip("-")
+        id = "-".join(filter(None, (request.kind, name, new_token(4))))
+        has_peers = request.kind in (JobKind.RUN, JobKind.CRON)
+        label = _JobLabel(kind=request.kind, name=request.name, timeout=request.timeout, started_at=now)
+        instance = Instance(
+            ReplicaIdentity(id if has_peers else request.kind.value, 0),
+            version.model_copy(update={"spec": version.spec.model_copy(update={"command": request.command})}),
+            grace=grace,
+            attachment=request.attachment,
+            is_output_private=request.kind is JobKind.RUN,
+            job_label=label.model_dump_json()
+            if request.is_adoptable and self._backend.can_adopt_jobs
+            else "",
+        )
+        return Job(id, request, instance, now)
+
+    def _launch(self, job: Job) -> None:
+        self._jobs[job.id] = job
+        self._running[job] = self._tasks.start(self._run(job), "job")
+
+    @property
+    def unadoptable(self) -> list[Job]:
+        """The running jobs that would be stopped if another load balancer took over."""
+        return [job for job in self._running if not job.instance.job_label]
+
     def cancel_runs(self) -> None:
-        """Have the commands of `loadbalancer run` stopped, so that their clients disconnect."""
-        for job in self._jobs.values():
+        """Have the commands of attached `run` clients stopped, so that those clients disconnect."""
+        for job in self.unadoptable:
             if job.request.kind is JobKind.RUN:
                 job.cancel()
 
     def cancel_all(self) -> None:
         """Have all running jobs stopped, and refuse new ones."""
         self._closing.set()
-        for job in self._jobs.values():
+        for job in self._running:
             job.cancel()
+
+    async def release(self) -> None:
+        """Leave the adoptable jobs running for the next load balancer, and refuse new jobs. A job that is
+        ending already gets its result first.
+        """
+        self._closing.set()
+        tasks = []
+        for job, task in self._running.items():
+            if job.instance.job_label and not job.released.done():
+                job.released.set_result(None)
+                tasks.append(task)
+        if tasks:
+            await asyncio.wait(tasks)
 
     async def close(self) -> None:
         """Stop all jobs and wait until they are gone."""
@@ -276,60 +346,82 @@ class JobRunner:
 
     async def _run(self, job: Job) -> None:
         fields = {"job": job.id, "kind": job.request.kind.value, "version": job.instance.version.number}
-        log.info("job started", code=LogCode.JOB_STARTED, **fields)
+        if job.started.done():
+            log.info("job adopted", code=LogCode.JOB_ADOPTED, **fields)
+        else:
+            log.info("job started", code=LogCode.JOB_STARTED, **fields)
+        result: JobResult | None
         result = JobResult(JobStatus.FAILED, Reason("failed unexpectedly", ErrorCode.INTERNAL_ERROR))
         try:
             result = await self._execute(job)
         except LoadBalancerError as error:
             result = JobResult(JobStatus.FAILED, Reason.from_source(error), error=error)
         finally:
-            job.finished_at = to_datetime(self._wall_clock())
-            job.finished.set_result(result)
-            finished = [other for other in self._jobs.values() if other.result and other is not job]
-            for other in finished[: max(len(finished) + 1 - MAX_FINISHED_JOBS, 0)]:
-                del self._jobs[other.id]
-            log.info(
-                "job finished",
-                code=LogCode.JOB_FINISHED,
-                **fields,
-                status=result.status.value,
-                exit_status=result.exit_status,
-                reason_code=result.reason.code,
-            )
+            del self._running[job]
+            if result is not None:
+                self._finish(job, result)
+                log.info(
+                    "job finished",
+                    code=LogCode.JOB_FINISHED,
+                    **fields,
+                    status=result.status.value,
+                    exit_status=result.exit_status,
+                    reason_code=result.reason.code,
+                )
 
-    async def _execute(self, job: Job) -> JobResult:
-        instance, timeout = job.instance, job.request.timeout
-        follower: asyncio.Task[None] | None = None
+    def _finish(self, job: Job, result: JobResult) -> None:
+        job.finished_at = to_datetime(self._wall_clock())
+        job.finished.set_result(result)
+        finished = [other for other in self._jobs.values() if other.result and other is not job]
+        for other in finished[: max(len(finished) + 1 - MAX_FINISHED_JOBS, 0)]:
+            del self._jobs[other.id]
+
+    async def _start_instance(self, job: Job) -> None:
+        """Start a job's instance, or read the output of an adopted one."""
+        if job.started.done():
+            await _copy_output(job, follow=False, is_logged=True)
+            return
         if job.request.kind is JobKind.RUN and is_assignment(shlex.split(job.request.command)[0]):
             raise BackendError(f"the command {ASSIGNMENT_PROBLEM}", code=ErrorCode.COMMAND_NOT_EXECUTABLE)
+        await self._backend.start(job.instance)
+        job.started.set_result(None)
+
+    def _get_remaining_seconds(self, job: Job) -> float | None:
+        timeout = job.request.timeout
+        if timeout is None or not job.started.done():
+            return timeout
+        if job.instance.exited.done():  # It has ended by itself, so its result counts.
+            return None
+        return max(timeout - (to_datetime(self._wall_clock()) - job.started_at).total_seconds(), 0.0)
+
+    async def _execute(self, job: Job) -> JobResult | None:
+        """Run a job, and return its result, or None if it was left to the next load balancer."""
+        instance, timeout = job.instance, job.request.timeout
+        follower: asyncio.Task[None] | None = None
+        is_released = False
 
         async def start_and_wait() -> None:
-            nonlocal follower
-            await self._backend.start(instance)
-            job.started.set_result(None)
+            nonlocal follower, is_released
+            await self._start_instance(job)
             if instance.attachment is None:
                 follower = start_task(_copy_output(job, follow=True))
-            await asyncio.shield(instance.exited)
+            await wait_for_first(instance.exited, job.released)
+            is_released = job.released.done()
             if instance.attachment is not None:  # Removing the instance would discard unread output.
                 await asyncio.shield(instance.attachment.drained)
 
         try:
             has_exited = not job.cancelled.done() and await wait_for_first(
-                job.cancelled, work=start_and_wait(), timeout=timeout
+                job.cancelled, work=start_and_wait(), timeout=self._get_remaining_seconds(job)
             )
+            if is_released:
+                return None
             if has_exited and follower is not None:
                 await _finish_output(job, follower)
         finally:
-            attachment = instance.attachment
-            streams = attachment.streams if attachment else None
-            if streams and attachment and attachment.terminal and not instance.exited.done():
-                await streams.send_signal(signal.SIGHUP)  # An interactive shell ignores SIGTERM.
-            if job.started.done():
-                await self._remove(instance)
-            if streams:
-                await streams.close()
+            if not is_released:
+                await self._clean_up(job, follower)
             if follower is not None:
-                await asyncio.wait({follower}, timeout=0 if follower.done() else OUTPUT_TIMEOUT_SECONDS)
                 follower.cancel()
         if has_exited:
             reason = Reason.from_source(instance.exited.result())
@@ -343,6 +435,20 @@ class JobRunner:
         log_tail = exit_reasons.extract_log_tail(job.output.lines)
         explained = exit_reasons.append_log_tail(reason, log_tail, instance.spec.command_option)
         return JobResult(status, explained, reason.exit_status)
+
+    async def _clean_up(self, job: Job, follower: "asyncio.Task[None] | None") -> None:
+        """Stop and remove a job's instance, close its streams, and wait for its last output."""
+        instance = job.instance
+        attachment = instance.attachment
+        streams = attachment.streams if attachment else None
+        if streams and attachment and attachment.terminal and not instance.exited.done():
+            await streams.send_signal(signal.SIGHUP)  # An interactive shell ignores SIGTERM.
+        if job.started.done():
+            await self._remove(instance)
+        if streams:
+            await streams.close()
+        if follower is not None:
+            await asyncio.wait({follower}, timeout=0 if follower.done() else OUTPUT_TIMEOUT_SECONDS)
 
     async def _remove(self, instance: Instance) -> None:
         """Stop and remove a job's instance. If the backend fails until shutdown, the next start does it."""
@@ -358,14 +464,16 @@ class JobRunner:
             await wait_for_first(work=self._closing.wait(), timeout=STOP_RETRY_SECONDS)
 
 
-async def _copy_output(job: Job, *, follow: bool) -> None:
-    """Copy the lines that the job's output does not have yet from its instance, and log them."""
-    instance, known = job.instance, job.output.count
+async def _copy_output(job: Job, *, follow: bool, is_logged: bool = False) -> None:
+    """Copy the lines that the job's output does not have yet from its instance, and log them unless
+    `is_logged` says that the previous load balancer has done so.
+    """
+    instance, known = job.instance, job.output.count - job.output.first_own_line
     try:
         async for batch in instance.output(BACKLOG_LINES, follow):
             lines, known = batch[known:], max(known - len(batch), 0)
             job.output.extend(lines)
-            for line in () if instance.is_output_logged or instance.is_output_private else lines:
+            for line in () if is_logged or instance.is_output_logged or instance.is_output_private else lines:
                 log.info("output", code=LogCode.REPLICA_OUTPUT, replica=instance.spec.hostname, line=line)
     except BackendError as error:
         log.warning(
@@ -380,5 +488,5 @@ async def _finish_output(job: Job, follower: "asyncio.Task[None]") -> None:
         return
     follower.cancel()  # A Swarm does not end the stream when the task exits.
     await asyncio.wait({follower})
-    if job.output.count < BACKLOG_LINES:
+    if job.output.count - job.output.first_own_line < BACKLOG_LINES:
         await wait_for_first(work=_copy_output(job, follow=False), timeout=OUTPUT_TIMEOUT_SECONDS)

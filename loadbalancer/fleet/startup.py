@@ -7,6 +7,7 @@ from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.deploy.preparation import VersionPreparation
+from loadbalancer.fleet.jobs import JobRunner
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.names import cli_hint
@@ -40,11 +41,13 @@ class FleetStartup:
         self,
         backend: Backend,
         replica_set: ReplicaSet,
+        jobs: JobRunner,
         make_preparation: Callable[[], VersionPreparation],
         wall_clock: WallClock,
     ) -> None:
         self._backend = backend
         self._replica_set = replica_set
+        self._jobs = jobs
         self._make_preparation = make_preparation
         self._wall_clock = wall_clock
         self._was_waiting = False
@@ -109,19 +112,22 @@ class FleetStartup:
             except BackendError:
                 await self._backend.close()
                 raise
+            for job in self._backend.find_jobs():
+                self._jobs.adopt(job)
         for instance in self.instances:
             if instance.is_paused and not was_watched:
                 instance.mark_exited("was paused while no load balancer was running")
         return self.instances
 
     async def remove_instances(self) -> None:
-        """Stop the instances that the previous load balancer process left behind."""
+        """Stop the instances and jobs that the previous load balancer process left behind."""
         grace = self._replica_set.options.timing.stop
+        instances = await self._find_instances()
+        for job in self._jobs.adopted:
+            job.cancel()
         await asyncio.gather(
-            *(
-                self._backend.stop(instance, instance.get_stop_timeout(grace))
-                for instance in await self._find_instances()
-            )
+            *(self._backend.stop(instance, instance.get_stop_timeout(grace)) for instance in instances),
+            *(job.wait() for job in self._jobs.adopted),
         )
         self.instances = ()
 

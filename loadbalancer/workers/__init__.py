@@ -21,9 +21,8 @@ fails. The processes share no memory, with these consequences:
   one check interval to these times.
 - Manual certificates come from the control plane, even for workers that start later. Each worker reads
   automatic certificates (`--acme-email`) from the storage directory.
-- If the control plane dies and the replicas are containers, workers keep serving the last rotation until the
-  successor's workers are ready, for up to a minute (`handoff`). Process replicas exit with the control plane,
-  and so do their workers.
+- If the control plane dies and the replicas outlive it, workers keep serving the last rotation until the
+  successor's workers are ready, for up to a minute (`handoff`). Otherwise the workers exit with it.
 
 In the control plane:
 

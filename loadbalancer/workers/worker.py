@@ -4,9 +4,8 @@
 all workers. The worker ignores signals meant for the whole load balancer, because the control plane tells it
 when to exit.
 
-If the control plane is killed, what happens depends on the backend. Containers outlive the control plane, so
-the worker keeps serving until a new control plane takes over. Replicas that are child processes exit with the
-control plane, and so does the worker.
+If the control plane is killed, what happens depends on the replicas. If they outlive it, as containers and
+kept processes do, the worker keeps serving until a new control plane takes over. Otherwise it exits too.
 """
 
 import asyncio

@@ -32,8 +32,13 @@ def test_run_attaches_and_leaves_no_container(fleet: str) -> None:
             eventually(lambda: bool(docker(*paused).strip()), "it is paused", run_checks.TIMEOUT_SECONDS)
             assert len(client.communicate(timeout=run_checks.TIMEOUT_SECONDS)[0]) == 30_000_000
 
-        id = lb.call("POST", "/lb/jobs", {"command": ["sleep", "600"]}).json["message"]["id"]
+        script = "trap 'exit 7' USR1; echo begun; for _ in $(seq 600); do sleep 1; done"
+        id = lb.call("POST", "/lb/jobs", {"command": ["sh", "-c", script]}).json["message"]["id"]
+        eventually(lambda: lb.call("GET", f"/lb/jobs/{id}").json["message"]["lines"] == 1, "the job runs")
         lb.kill()
         lb.start()
-        lb.wait_for(LogCode.JOB_INTERRUPTED, job=id)
+        lb.wait_for(LogCode.JOB_ADOPTED, job=id)
+        docker("kill", "--signal", "USR1", id)
+        assert lb.wait_for(LogCode.JOB_FINISHED, job=id)["exit_status"] == 7
+        assert lb.call("GET", f"/lb/jobs/{id}").json["message"]["output"] == ["begun"]
         eventually(lambda: list_containers(fleet) == lb.names, "its container is gone")

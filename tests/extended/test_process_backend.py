@@ -13,13 +13,12 @@ import sys
 import textwrap
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 from structlog.testing import capture_logs
 
 from loadbalancer.backends import procfs
-from loadbalancer.backends.process import spawn, supervisor
+from loadbalancer.backends.process import spawn
 from loadbalancer.backends.process.backend import ProcessBackend
 from loadbalancer.backends.process.ports import PORT_RANGE, PortAllocator, _can_bind, _reserve_port
 from loadbalancer.backends.process.spawn import ChildProcess
@@ -218,13 +217,18 @@ def pipe() -> Iterator[int]:
         os.close(end)
 
 
-async def test_guard_finds_unregistered_process(pipe: int) -> None:
-    shared = supervisor.ProcessSupervisor()
-    await shared.open()
-    shared.announce_group(1, pipe, 0)
-    child = ChildProcess(["sleep", str(WAIT_TIMEOUT)], os.environ, pipe)
-    await shared.close()
-    assert await child.wait() == -signal.SIGKILL
+async def test_cancelled_start_leaves_no_process(backends: list[SingleVersionBackend]) -> None:
+    backend = await open_backend(backends, "sleep 600")
+    for iterations in range(10):  # The cancellation hits each step of the start once.
+        start = asyncio.create_task(backend.launch())
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        start.cancel()
+        await asyncio.wait({start})
+        if not start.cancelled():
+            await backend.stop(start.result(), 0)
+    assert await backend._host.close() == 0
+    assert not backend._host.ports.reserved
 
 
 async def test_runs_script_without_shebang_or_pidfd(
@@ -240,9 +244,23 @@ async def test_starts_one_process_per_loop_iteration(backends: list[SingleVersio
     backend = await open_backend(backends, "sleep 600")
     starts, counts = asyncio.gather(*(backend.launch() for _ in range(10))), set()
     while not starts.done():
-        counts.add(len(backend._processes))
+        counts.add(len(backend._host._groups))
         await asyncio.sleep(0)
     assert counts == set(range(11))
+
+
+async def test_exit_is_noticed_after_the_shim_was_killed(backends: list[SingleVersionBackend]) -> None:
+    backend = await open_backend(backends, "sleep 600")
+    orphan = await backend.launch()
+    shim = backend._host._shim
+    assert shim is not None
+    shim.kill()
+    await wait_until(lambda: asyncio.sleep(0, backend._host._shim is not shim))
+    assert not (await backend.launch()).exited.done()
+    assert not orphan.exited.done()
+    os.kill(int(orphan.id), signal.SIGKILL)
+    async with asyncio.timeout(WAIT_TIMEOUT):
+        assert Reason.from_source(await orphan.exited).exit_status is None
 
 
 @pytest.mark.parametrize(
@@ -254,24 +272,6 @@ def test_oversized_environment_fails_startup(tmp_path: Path, count: int, size: i
     with pytest.raises(AssertionError, match=words):
         lb.start()
     assert lb.process.poll() == 1
-
-
-async def test_guard_forgets_failed_start(pipe: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    program = tmp_path / "program"
-    program.write_text("#!/no/such/interpreter\n")
-    program.chmod(0o755)
-    backend = await open_backend([], str(program))
-    stranger = ChildProcess(["sleep", "600"], os.environ, pipe)
-    # The stranger stands for a later process whose pipe gets the number of the failed one's.
-    monkeypatch.setattr(supervisor, "os", SimpleNamespace(fstat=lambda _: os.fstat(pipe)))
-    try:
-        with pytest.raises(BackendError, match=re.escape(str(program))) as raised:
-            await backend.launch()
-        assert raised.value.code is ErrorCode.COMMAND_NOT_EXECUTABLE
-    finally:
-        await backend.close()
-        os.kill(stranger.pid, signal.SIGTERM)
-    assert await stranger.wait() == -signal.SIGTERM
 
 
 async def test_second_stop_shortens_first(backends: list[SingleVersionBackend], replica: str) -> None:
@@ -345,7 +345,7 @@ async def test_survives_very_long_output_lines(backends: list[SingleVersionBacke
         assert (await instance.wait_for_exit_reason(WAIT_TIMEOUT)).endswith("end")
 
 
-@pytest.mark.parametrize("fate", ["", "backend._host._watchdog.kill(), backend._host._watchdog.wait()"])
+@pytest.mark.parametrize("fate", ["", "backend._host._shim.kill(), await backend._host._connection.closed"])
 async def test_replicas_exit_when_load_balancer_is_killed(replica: str, fate: str) -> None:
     """The test waits for the connection of each replica to break, which happens when the replica ends."""
     program = f"""
@@ -363,7 +363,7 @@ async def test_replicas_exit_when_load_balancer_is_killed(replica: str, fate: st
                 await backend.start(instance)
                 print(instance.port, flush=True)
                 if number == 1:
-                    {fate or None}  # of the guard process: another one has to know both replicas
+                    {fate or None}  # of the shim: another one has to know both replicas
             await asyncio.sleep(600)
 
         asyncio.run(main())
@@ -387,7 +387,7 @@ async def test_replicas_exit_when_load_balancer_is_killed(replica: str, fate: st
             writer.close()
 
 
-def test_guard_knows_process_before_exec(replica: str) -> None:
+def test_kill_during_a_start_leaves_no_process(replica: str) -> None:
     """A load balancer that is killed while it starts a replica leaves none behind."""
     program = f"""
         import asyncio, os, signal
@@ -395,13 +395,13 @@ def test_guard_knows_process_before_exec(replica: str) -> None:
         from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
         from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 
-        class Running(process._ReplicaProcess):
+        class Running(process.ReplicaProcess):
             def __init__(self, started, *_):  # The process has just come into being.
                 print(started.pid, flush=True)
                 os.kill(os.getpid(), signal.SIGKILL)
 
         async def main():
-            process._ReplicaProcess = Running
+            process.ReplicaProcess = Running
             backend = process.ProcessBackend()
             await backend.open()
             version = ServiceVersion(spec=ServiceSpec(command={replica!r}))
@@ -461,7 +461,7 @@ def test_pid_1_reaps_orphans() -> None:
             await backend.start(instance)
             name = Path("/proc", instance.id, "comm")
             async with asyncio.timeout(float(sys.argv[1])):
-                # When it sleeps, it has left its children behind: then this process, the guard and it stay.
+                # When it sleeps, it has left its children behind: then this process, the shim and it stay.
                 while name.read_text() != "sleep\\n" or len(list(Path("/proc").glob("[0-9]*"))) > 3:
                     await asyncio.sleep(0.01)
             assert not instance.exited.done()

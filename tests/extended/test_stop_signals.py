@@ -1,4 +1,4 @@
-"""Which processes of a replica get SIGTERM, when the backend or the watchdog stops it."""
+"""Which processes of a replica get SIGTERM, when the backend or the shim stops it."""
 
 import asyncio
 import sys
@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.backends.process import watchdog
 from loadbalancer.backends.process.backend import ProcessBackend
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
@@ -26,7 +25,7 @@ pathlib.Path(sys.argv[1], "result").write_text(f"job {job.wait()}, signalled aga
 """A program that, like Celery, lets its child finish after SIGTERM."""
 
 
-@pytest.mark.parametrize("stopper", ["backend", "watchdog"])
+@pytest.mark.parametrize("stopper", ["backend", "shim"])
 @pytest.mark.parametrize("wrapper", ["{}", "sh -c '{}; true'", """sh -c 'sh -c "{}; true"; true'"""])
 async def test_children_finish_their_jobs(tmp_path: Path, wrapper: str, stopper: str) -> None:
     (tmp_path / "pool.py").write_text(POOL)
@@ -40,16 +39,8 @@ async def test_children_finish_their_jobs(tmp_path: Path, wrapper: str, stopper:
         if stopper == "backend":
             await backend.stop(instance, WAIT_TIMEOUT)
         else:
-            # The backend kills what remains after the main process, which a dead load balancer cannot do.
-            await backend._processes[instance.id].monitor_task.stop()
-            group = backend._processes.pop(instance.id)
-            await asyncio.gather(
-                asyncio.to_thread(watchdog._terminate_groups, {int(instance.id): WAIT_TIMEOUT}),
-                group.process.wait(),
-            )
-            await group.output_task.stop()
-            group.output.close()
-            backend._host.unregister_group(group.port)
+            await backend.detach_instances()
+            assert await backend._host.close(WAIT_TIMEOUT) == 1
     finally:
         await backend.close()
     assert (tmp_path / "result").read_text() == "job 0, signalled again: False"

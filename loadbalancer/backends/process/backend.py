@@ -2,200 +2,74 @@
 
 A replica is any command that serves HTTP on `$PORT`. It runs in its own session and process group, so
 terminal signals do not reach it, and the load balancer can signal it together with its children. Its output
-is logged under its hostname. If the load balancer dies, a watchdog process kills the process groups of all
-replicas.
+is logged under its hostname. Its parent is the shim, which stops it if the load balancer dies, or keeps it
+for the next one to adopt.
 """
 
 import asyncio
 import contextlib
 import errno
-import io
+import json
 import locale
 import os
 import shlex
 import shutil
 import signal
-from collections import deque
-from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import NoReturn
 
-import structlog
+from pydantic import BaseModel
 
 from loadbalancer.artifacts.folder_manager import FolderManager
 from loadbalancer.backends import procfs
-from loadbalancer.backends.process import output_reader
 from loadbalancer.backends.process.command import build_argv, build_folder_env
 from loadbalancer.backends.process.fail_fast import StartupFailureDetector
 from loadbalancer.backends.process.health_command import run_health_command
 from loadbalancer.backends.process.job_locks import JobLocks
 from loadbalancer.backends.process.job_streams import ProcessStreams
-from loadbalancer.backends.process.output_buffer import OutputBuffer
-from loadbalancer.backends.process.spawn import ChildProcess
-from loadbalancer.backends.process.supervisor import KILL_TIMEOUT_SECONDS, ProcessSupervisor
-from loadbalancer.backends.process.watchdog import GroupTerminator
+from loadbalancer.backends.process.output_buffer import MAX_LINES
+from loadbalancer.backends.process.replica_process import OUTPUT_DRAIN_SECONDS, ReplicaProcess
+from loadbalancer.backends.process.shim import KILL_TIMEOUT_SECONDS
+from loadbalancer.backends.process.supervisor import ProcessGroup, ProcessRecord, ProcessSupervisor
 from loadbalancer.backends.replica_env import build_replica_env, check_env_size, expand_variables
 from loadbalancer.config.command_line import format_assignment_hint, mask_program
-from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError
-from loadbalancer.fleet.health.log_filter import HeartbeatLogFilter
 from loadbalancer.fleet.model import exit_reasons
-from loadbalancer.fleet.model.backend import Backend, ResourceReading
-from loadbalancer.fleet.model.instance import Instance, InstanceInspector
-from loadbalancer.log_codes import LogCode
-from loadbalancer.net import fd_limit
-from loadbalancer.net.hostnames import LOOPBACK
+from loadbalancer.fleet.model.backend import Backend, FoundJob, ResourceReading
+from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
+from loadbalancer.fleet.model.shared_secret import TOKEN_ENV_VAR
 from loadbalancer.util import private_files
 from loadbalancer.util.clock_and_random import new_token
-from loadbalancer.util.tasks import SupervisedTask
+from loadbalancer.util.tasks import JobGroup
 
-LOG_BURST_LINES, LOG_LINES_PER_SECOND = 1000, 300
-"""The rate limit for logging each replica's output: burst size and sustained rate."""
-
-DROP_REPORT_DELAY_SECONDS = 1.0
-"""Delay between dropping a line of replica output and logging a warning about it, so that one warning covers
-many lines.
-"""
-
-OUTPUT_DRAIN_SECONDS = 1.0
-"""How long to wait for remaining output after a process exits."""
-
-CHILDREN_POLL_SECONDS = 0.05
-"""Interval between checks for child processes that are still running after a replica's main process has
-exited.
-"""
+EARLIER_OUTPUT_NOTE = "(the load balancer was killed meanwhile; `loadbalancer logs` has any earlier output)"
+"""The first line of an adopted job's output, if its earlier lines are unknown."""
 
 NOT_INSTALLED_HINT = "; a new folder has only the upload and what --build-command or --before installs"
 
-log = structlog.get_logger(__name__)
 
+class _ProcessLabel(BaseModel):
+    """Describes a process to the load balancer that adopts it. Later releases must read this format."""
 
-class _ReplicaProcess:
-    """A replica's main process, with the tasks that log its output and wait for its exit. The process leads
-    its own process group.
+    identity: ReplicaIdentity
+    version: ServiceVersion
+    port: int
+    grace: float
+    stop_signal: int
+    token: str | None = None
+    job_label: str = ""
+    is_output_private: bool = False
 
-    Args:
-        output: The read end of the process's output pipe.
-        monitor: Waits for the process to exit.
-    """
-
-    def __init__(
-        self,
-        process: ChildProcess,
-        instance: Instance,
-        port: int,
-        output: io.FileIO,
-        monitor: "Callable[[_ReplicaProcess], Coroutine[Any, Any, None]]",
-    ) -> None:
-        self.process = process
-        self.hostname = hostname = instance.spec.hostname
-        self.port = port
-        self.output = output
-        # PIDs are reused.
-        incarnation = f"{process.pid}-{new_token(4)}"
-        self._tail: deque[str] = deque(maxlen=exit_reasons.LOG_TAIL_SEARCH_LINES)
-        """The last output lines, which are included in the exit reason."""
-        self._lines = OutputBuffer()
-        self._filtered_lines = OutputBuffer()
-        """The output without heartbeat log lines, which would otherwise fill the buffer within minutes."""
-        self._heartbeat_filter = HeartbeatLogFilter(instance.version.spec.heartbeat_path)
-        self.instance = instance
-        instance.mark_started(str(self.process.pid), LOOPBACK, self.port, incarnation)
-        instance.attach(
-            InstanceInspector(
-                self._lines.read,
-                self._filtered_lines.read,
-                recent_output=self._filtered_lines.select_recent,
-                is_output_logged=True,
-                is_stopped=lambda: asyncio.to_thread(procfs.is_group_stopped, self.process.pid),
-                find_listen_addresses=lambda: procfs.find_listen_addresses(self.process.pid),
-                find_exposed_addresses=lambda: asyncio.to_thread(
-                    procfs.find_exposed_addresses, self.process.pid
-                ),
-            )
+    def to_record(self, fleet: str, key: str) -> ProcessRecord:
+        return ProcessRecord(
+            fleet, self.model_dump_json(exclude_defaults=True), self.grace, self.stop_signal, key
         )
-        self.terminator = GroupTerminator(process.pid)
-        self.grace_deadline = 0.0
-        """The event loop time until which the process group may keep running after SIGTERM."""
-        self._log_limiter = output_reader.LineRateLimiter(LOG_BURST_LINES, LOG_LINES_PER_SECOND)
-        self._dropped_lines = 0
-        """The number of lines that were dropped from the log and not yet reported."""
-        self.output_task = SupervisedTask(self._log_output, f"output of {hostname}")
-        self.monitor_task = SupervisedTask(lambda: monitor(self), f"process of {hostname}")
-        self.output_task.start()
-        self.monitor_task.start()
-
-    async def close(self) -> None:
-        """Wait up to `KILL_TIMEOUT_SECONDS` for the process to exit and its output to be read."""
-        await asyncio.wait({self.monitor_task.finished}, timeout=KILL_TIMEOUT_SECONDS)
-        await self.monitor_task.stop()
-        await self.output_task.stop()
-
-    def signal(self, number: signal.Signals) -> None:
-        """Send a signal to the process group."""
-        with contextlib.suppress(ProcessLookupError, PermissionError):
-            os.killpg(self.process.pid, number)
-
-    async def wait_for_children(self) -> None:
-        """Wait until the remaining processes of the process group have exited, or `grace_deadline` has
-        passed.
-
-        The exit of the main process is not enough: on SIGTERM, a shell exits immediately, before its
-        children, which get the signal here.
-        """
-        clock = asyncio.get_running_loop().time
-        while clock() < self.grace_deadline:
-            if not procfs.is_group_alive(self.process.pid):
-                return
-            self.terminator.signal_next()
-            await asyncio.sleep(CHILDREN_POLL_SECONDS)
-
-    async def _log_output(self) -> None:
-        clock = asyncio.get_running_loop().time
-        async for batch in output_reader.read_batches(self.output, clock):
-            regular, heartbeats = self._heartbeat_filter.partition(batch.lines)
-            gap = [f"({batch.dropped} lines dropped)"] if batch.dropped else []
-            for line in (*gap, *batch.lines):
-                self._lines.append(line)
-            for line in (*gap, *regular):
-                self._filtered_lines.append(line)
-            self._tail.extend(regular)
-            if self.instance.is_output_private:
-                continue
-            for line in heartbeats:
-                log.debug("output", code=LogCode.REPLICA_OUTPUT, replica=self.hostname, line=line)
-            logged = self._log_limiter.acquire(len(regular), clock())
-            for line in regular[:logged]:
-                log.info("output", code=LogCode.REPLICA_OUTPUT, replica=self.hostname, line=line)
-            if dropped := batch.dropped + len(regular) - logged:
-                if not self._dropped_lines:
-                    asyncio.get_running_loop().call_later(DROP_REPORT_DELAY_SECONDS, self._log_dropped_lines)
-                self._dropped_lines += dropped
-        self.close_output()
-
-    def list_exit_lines(self) -> list[str]:
-        """Return the last output lines that are recent enough to explain an exit."""
-        lines, max_age = [*self._tail], self.instance.exit_output_max_age
-        count = len(lines) if max_age is None else self._filtered_lines.count_recent(max_age)
-        return lines[-count:] if count else []
-
-    def close_output(self) -> None:
-        """Signal the end of the output to all readers."""
-        self._lines.close()
-        self._filtered_lines.close()
-
-    def _log_dropped_lines(self) -> None:
-        log.warning(
-            "replica output dropped",
-            code=LogCode.REPLICA_OUTPUT_DROPPED,
-            replica=self.hostname,
-            lines=self._dropped_lines,
-            reason=f"the replica writes more than {LOG_LINES_PER_SECOND} lines per second",
-        )
-        self._dropped_lines = 0
 
 
 class ProcessBackend(Backend):
@@ -214,6 +88,7 @@ class ProcessBackend(Backend):
     """
 
     can_attach = True
+    can_adopt_jobs = True
 
     def __init__(
         self,
@@ -229,7 +104,13 @@ class ProcessBackend(Backend):
         self._job_locks = JobLocks(file)
         self._startup_failures = StartupFailureDetector(shut_down)
         self._environ = dict(os.environ if environ is None else environ)
-        self._processes: dict[str, Any] = self._host.replicas.setdefault(fleet, {})
+        self._fleet = fleet
+        self._processes: dict[str, ReplicaProcess] = {}
+        self._exited_jobs: dict[Instance, ReplicaProcess] = {}
+        """The adoptable jobs whose exit status the shim keeps until `stop` is called."""
+        self._found_jobs: dict[Instance, FoundJob] = {}
+        self._job_cleanups = JobGroup(BackendError)
+        """Tasks that stop the jobs of an earlier run that cannot be adopted."""
         self._folders = FolderManager(file.with_suffix(".folders"), self._folders_in_use) if file else None
 
     async def open(self) -> None:
@@ -241,6 +122,8 @@ class ProcessBackend(Backend):
         """Finish removing unused version folders, and close the `ProcessSupervisor` if this backend created
         it.
         """
+        await self._job_cleanups.join()
+        await self.detach_instances()
         self._job_locks.remove_finished()
         if self._folders is not None:
             await self._folders.close()
@@ -248,9 +131,33 @@ class ProcessBackend(Backend):
             await self._host.close()
 
     async def find_instances(self) -> Sequence[Instance]:
-        """Return no instances, because replica processes do not outlive their load balancer."""
-        self._job_locks.find_leftovers()
-        return ()
+        """Adopt the service's processes from the shim, and return those of replicas. Jobs that cannot be
+        adopted are stopped.
+        """
+        instances = []
+        # Of two instances of a replica, the older one serves until it is told to stop.
+        for group in sorted(await self._host.adopt(self._fleet), key=lambda group: group.is_stopping):
+            instance = self._adopt(group)
+            if not instance.spec.is_job:
+                instances.append(instance)
+            elif instance.job_label:
+                skipped, lines = json.loads(group.note) if group.note else (0, [EARLIER_OUTPUT_NOTE])
+                self._found_jobs[instance] = FoundJob(instance, lines, skipped)
+            else:
+                self._job_cleanups.start(self.stop(instance, instance.grace), "stop leftover job")
+        self._job_locks.find_leftovers({instance.spec.hostname for instance in self._found_jobs})
+        return instances
+
+    def find_jobs(self) -> Sequence[FoundJob]:
+        return [*self._found_jobs.values()]
+
+    async def detach_instances(self) -> None:
+        """Leave the remaining processes to the shim."""
+        for process in (*self._processes.values(), *self._exited_jobs.values()):
+            unread = await process.detach()
+            if process.group.is_attached:
+                self._host.detach(process.group, unread, self._describe_job_output(process))
+                self._host.ports.release(process.port)
 
     async def read_resources(self, instances: Sequence[Instance]) -> dict[Instance, ResourceReading]:
         """Read the counters of each replica's processes from /proc, which only Linux has."""
@@ -311,7 +218,8 @@ class ProcessBackend(Backend):
         """Start a replica's process, and give it a free loopback port to listen on."""
         files = instance.version.spec.files
         if instance.spec.is_job:
-            await self._job_locks.wait_for_leftovers()  # Two migrations must not run concurrently.
+            await self._job_cleanups.join()  # Two migrations must not run concurrently.
+            await self._job_locks.wait_for_leftovers()
         async with self.folders().use(files) if files else contextlib.nullcontext() as folder:
             await self._start(instance, folder)
 
@@ -324,9 +232,9 @@ class ProcessBackend(Backend):
                 f"{spec.hostname}: cannot allocate a port: {error.strerror}", code=ErrorCode.NO_FREE_PORT
             ) from error
         try:
-            replica_process = await self._spawn(instance, port, folder)
+            group, label = await self._spawn(instance, port, folder)
         except BaseException as error:
-            self._host.unregister_group(port)
+            self._host.ports.release(port)
             if isinstance(error, OSError):
                 hint = (
                     NOT_INSTALLED_HINT
@@ -341,7 +249,13 @@ class ProcessBackend(Backend):
                     code=ErrorCode.COMMAND_NOT_EXECUTABLE,
                 ) from error
             raise
-        self._processes[instance.id] = replica_process
+        self._watch(instance, group, label, folder)
+
+    def _watch(
+        self, instance: Instance, group: ProcessGroup, label: _ProcessLabel, folder: Path | None
+    ) -> None:
+        process = ReplicaProcess(group, instance, label.port, label.stop_signal, self._monitor_process)
+        self._processes[instance.id] = process
         if instance.handle and (worker := instance.worker_spec) and worker.health_command:
             check = partial(self._check_health, instance, worker.health_command, folder)
             instance.attach(replace(instance.handle, check_health=check))
@@ -353,24 +267,30 @@ class ProcessBackend(Backend):
         return await run_health_command(argv, environ, folder)
 
     async def stop(self, instance: Instance, grace: float) -> None:
-        """Send SIGTERM to the main process and SIGKILL to its group after `grace`, and wait for the exit."""
-        replica_process = self._processes.get(instance.id)
-        if replica_process is None:
-            return
-        if grace > 0:
+        """Send the stop signal to the main process and SIGKILL to its group after `grace`, and wait."""
+        process = self._processes.get(instance.id)
+        if process is not None and process.instance is instance:
+            await self._terminate(process, grace)
+        self._found_jobs.pop(instance, None)
+        if (exited := self._exited_jobs.pop(instance, None)) is not None:
+            await self._remove(exited)
+
+    async def _terminate(self, process: ReplicaProcess, grace: float) -> None:
+        instance, finished = process.instance, process.monitor_task.finished
+        if grace > 0 and process.group.owns_id:
             # The monitor waits for children beyond the grace period, so that this call is what kills them.
-            replica_process.grace_deadline = asyncio.get_running_loop().time() + grace + OUTPUT_DRAIN_SECONDS
-            replica_process.terminator.signal_next()
-            await asyncio.wait({replica_process.monitor_task.finished}, timeout=grace)
-            if not replica_process.monitor_task.finished.done() and procfs.is_group_alive(
-                replica_process.process.pid
-            ):
+            process.grace_deadline = asyncio.get_running_loop().time() + grace + OUTPUT_DRAIN_SECONDS
+            if not process.group.is_stopping:
+                process.terminator.signal_next()
+                self._host.mark_stopping(process.group)
+            await asyncio.wait({finished}, timeout=grace)
+            if not finished.done() and procfs.is_group_alive(process.group.pid):
                 instance.log_stop_timeout(grace)
-        replica_process.signal(signal.SIGKILL)
-        await asyncio.wait({replica_process.monitor_task.finished}, timeout=KILL_TIMEOUT_SECONDS)
-        if not replica_process.monitor_task.finished.done():
+        process.group.signal(signal.SIGKILL)
+        await asyncio.wait({finished}, timeout=KILL_TIMEOUT_SECONDS)
+        if not finished.done():
             raise BackendError(
-                f"{replica_process.hostname} (process {instance.id}) did not exit after SIGKILL",
+                f"{process.hostname} (process {instance.id}) did not exit after SIGKILL",
                 code=ErrorCode.REPLICA_STOP_FAILED,
             )
 
@@ -433,83 +353,120 @@ class ProcessBackend(Backend):
     def _folders_in_use(self) -> set[str]:
         return {replica_process.instance.version.spec.files for replica_process in self._processes.values()}
 
-    async def _spawn(self, instance: Instance, port: int, folder: Path | None) -> _ReplicaProcess:
+    def _adopt(self, group: ProcessGroup) -> Instance:
+        """Start watching a process that an earlier load balancer has started."""
+        label = _ProcessLabel.model_validate_json(group.label)
+        group.record = label.to_record(self._fleet, group.key)
+        instance = Instance(
+            label.identity,
+            label.version,
+            grace=label.grace,
+            is_output_private=label.is_output_private,
+            job_label=label.job_label,
+        )
+        if self.token is not None and label.token is not None:
+            self.token.adopt_newest([("", {TOKEN_ENV_VAR: label.token})])
+        self._host.ports.reserve(label.port)
+        files = label.version.spec.files
+        self._watch(instance, group, label, self.folders().root / files if files else None)
+        if group.exited.done():
+            instance.mark_exited(_describe_status(group.exited.result()), None)
+        elif group.is_stopping and not instance.spec.is_job:
+            instance.terminating.set_result("the previous load balancer was stopping it")
+        return instance
+
+    def _describe_job_output(self, process: ReplicaProcess) -> str:
+        """Return the end of a job's output, as the note for the load balancer that adopts the job."""
+        if not process.instance.job_label:
+            return ""
+        skipped, lines = process.get_output_tail()
+        if (earlier := self._found_jobs.get(process.instance)) is not None:
+            if skipped:
+                skipped += len(earlier.earlier_lines)
+            else:
+                lines = [*earlier.earlier_lines, *lines]
+            skipped += earlier.skipped_lines
+        tail = lines[-MAX_LINES:]
+        return json.dumps([skipped + len(lines) - len(tail), tail])
+
+    async def _spawn(
+        self, instance: Instance, port: int, folder: Path | None
+    ) -> tuple[ProcessGroup, _ProcessLabel]:
         spec, version = instance.spec, instance.version
         environ = build_folder_env(folder, self._environ | dict(version.spec.env))
         argv = await build_argv(version.spec.command, environ, folder)
         async with self._host.spawn_lock:
             await asyncio.sleep(0)
-        read_end, write_end = os.pipe()
-        output = os.fdopen(read_end, "rb", buffering=0)
         replica_env = build_replica_env(spec, version, port, self.token)
-        # If the load balancer dies, a pipe without a reader would kill the replica with SIGPIPE during its
-        # grace period.
-        pass_fds = (read_end,) if instance.grace else ()
-        try:
-            self._host.announce_group(port, write_end, instance.grace)
-            argv = [expand_variables(argument, replica_env) for argument in argv]
-            if spec.is_job:
-                process = self._spawn_job(instance, argv, environ | replica_env, write_end, pass_fds, folder)
-            else:
-                process = ChildProcess(argv, environ | replica_env, write_end, pass_fds, folder)
-        except BaseException:
-            output.close()
-            raise
-        finally:
-            os.close(write_end)
-        self._host.register_group(port, process.pid, instance.grace)
-        fd_limit.restore_fd_limit(process.pid)
-        return _ReplicaProcess(process, instance, port, output, self._monitor_process)
+        argv = [expand_variables(argument, replica_env) for argument in argv]
+        label = _ProcessLabel(
+            identity=spec,
+            version=version,
+            port=port,
+            grace=instance.grace,
+            stop_signal=instance.stop_signal,
+            token=replica_env.get(TOKEN_ENV_VAR),
+            job_label=instance.job_label,
+            is_output_private=instance.is_output_private,
+        )
+        record = label.to_record(self._fleet, new_token(4))
+        if spec.is_job:
+            return await self._spawn_job(instance, record, argv, environ | replica_env, folder), label
+        return await self._host.spawn(record, argv, environ | replica_env, folder), label
 
-    def _spawn_job(
+    async def _spawn_job(
         self,
         instance: Instance,
+        record: ProcessRecord,
         argv: Sequence[str],
         environ: dict[str, str],
-        output: int,
-        pass_fds: Sequence[int],
         folder: Path | None,
-    ) -> ChildProcess:
+    ) -> ProcessGroup:
         """Start a job's process with its lock file, and with streams of its own if a client is attached."""
         with self._job_locks.create(instance.spec.hostname, instance.grace) as lock_fds:
-            pass_fds = (*pass_fds, *lock_fds)
             if (attachment := instance.attachment) is None:
-                return ChildProcess(argv, environ, output, pass_fds, folder)
+                return await self._host.spawn(record, argv, environ, folder, pass_fds=lock_fds)
             attachment.streams = streams = ProcessStreams(attachment.terminal)
             environ |= {"TERM": attachment.term} if attachment.terminal else {}
-            process = ChildProcess(
-                streams.wrap_command(argv), environ, output, pass_fds, folder, streams.child_fds
+            group = await self._host.spawn(
+                record, streams.wrap_command(argv), environ, folder, streams.child_fds, lock_fds
             )
+        streams.mark_started(lambda number: group.signal(signal.Signals(number)))
+        return group
 
-        def send_signal(number: int) -> None:
-            if (running := self._processes.get(instance.id)) is not None:
-                running.signal(signal.Signals(number))
-
-        streams.mark_started(send_signal)
-        return process
-
-    async def _monitor_process(self, replica_process: _ReplicaProcess) -> None:
+    async def _monitor_process(self, process: ReplicaProcess) -> None:
         """Wait for a replica's process to exit, and mark its instance as exited. Then kill any remaining
         children and release the port and the output pipe.
         """
-        status = await replica_process.process.wait()
-        instance = replica_process.instance
-        instance.mark_exited(
-            exit_reasons.describe_kill(-status) if status < 0 else exit_reasons.describe_exit(status), None
-        )
-        await replica_process.wait_for_children()
+        status = await asyncio.shield(process.group.exited)
+        instance = process.instance
+        instance.mark_exited(_describe_status(status), None)
+        await process.wait_for_children()
         # The rest of the group would keep the port and the pipe open. A child in its own session may keep the
         # pipe open forever, so the wait has a timeout.
-        replica_process.signal(signal.SIGKILL)
-        await asyncio.wait({replica_process.output_task.finished}, timeout=OUTPUT_DRAIN_SECONDS)
-        await replica_process.output_task.stop()
-        replica_process.close_output()
-        replica_process.output.close()
-        self._processes.pop(instance.id, None)
-        self._host.unregister_group(replica_process.port)
-        log_tail = exit_reasons.extract_log_tail(replica_process.list_exit_lines())
+        process.group.signal(signal.SIGKILL)
+        await asyncio.wait({process.output_task.finished}, timeout=OUTPUT_DRAIN_SECONDS)
+        await process.output_task.stop()
+        process.close_output()
+        if instance.job_label:  # Until the fleet has taken the result, another load balancer may need it.
+            self._exited_jobs[instance] = process
+        else:
+            await self._remove(process)
+        if self._processes.get(instance.id) is process:
+            del self._processes[instance.id]
+        log_tail = exit_reasons.extract_log_tail(process.list_exit_lines())
         instance.mark_exited("", log_tail)
-        if instance.spec.is_job:
-            self._job_locks.remove(instance.spec.hostname)
-        elif not instance.spec.is_worker:
+        if not (instance.spec.is_job or instance.spec.is_worker or status is None):
             self._startup_failures.record_exit(status, log_tail, are_others_running=bool(self._processes))
+
+    async def _remove(self, process: ReplicaProcess) -> None:
+        self._host.ports.release(process.port)
+        if process.instance.spec.is_job:
+            self._job_locks.remove(process.hostname)
+        await self._host.remove(process.group)
+
+
+def _describe_status(status: int | None) -> Reason:
+    if status is None:
+        return Reason("exited with an unknown status, because its shim was killed", ReasonCode.EXITED)
+    return exit_reasons.describe_kill(-status) if status < 0 else exit_reasons.describe_exit(status)

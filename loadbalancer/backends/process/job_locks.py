@@ -1,6 +1,6 @@
 """Lock files that tell a restarted load balancer which jobs were interrupted, and when they have exited.
 
-After a crash, the watchdog gives a job its grace period, and the next load balancer may be up much sooner. A
+After a crash, the shim gives a job its grace period, and the next load balancer may be up much sooner. A
 second migration must not start while the first one still runs. Each job therefore inherits a locked file next
 to the state file. The kernel releases the lock when the job exits.
 """
@@ -9,12 +9,12 @@ import asyncio
 import fcntl
 import glob
 import os
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from loadbalancer.backends.interrupted_jobs import log_interrupted_job
-from loadbalancer.backends.process.supervisor import KILL_TIMEOUT_SECONDS
+from loadbalancer.backends.process.shim import KILL_TIMEOUT_SECONDS
 from loadbalancer.util import private_files
 
 POLL_INTERVAL_SECONDS = 0.05
@@ -28,13 +28,17 @@ class JobLocks:
         self._leftovers: dict[Path, float] = {}
         """Maps the files of an earlier run to the event loop time by which their jobs have been killed."""
 
-    def find_leftovers(self) -> None:
-        """Log the jobs that were running when the previous load balancer was killed."""
+    def find_leftovers(self, adopted: Collection[str]) -> None:
+        """Log the jobs that were running when the previous load balancer was killed, except for those whose
+        hostnames are in `adopted`.
+        """
         now = asyncio.get_running_loop().time()
         for path in map(Path, glob.glob(f"{glob.escape(self._prefix)}*") if self._prefix else ()):
+            if (hostname := str(path).removeprefix(self._prefix)) in adopted:
+                continue
             with suppress(OSError):
                 grace = path.read_bytes()
-                log_interrupted_job(str(path).removeprefix(self._prefix))
+                log_interrupted_job(hostname)
                 self._leftovers[path] = now + (int(grace) if grace.isdigit() else 0) + KILL_TIMEOUT_SECONDS
         self.remove_finished()
 

@@ -21,7 +21,7 @@ for number in (signal.SIGPIPE, signal.SIGXFSZ):
 os.execv("/bin/sh", ["sh", "-c", 'exec "$@"', "sh", *sys.argv[1:]])
 """
 """Makes the terminal the controlling one, so that it turns Ctrl-C into SIGINT, and undoes Python's signal
-settings. Doing this between fork and exec would rule out vfork (see `spawn`).
+settings.
 """
 
 

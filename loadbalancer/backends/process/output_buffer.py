@@ -46,6 +46,10 @@ class OutputBuffer:
         self._is_closed = True
         self._changed.set()
 
+    def get_tail(self) -> tuple[int, list[str]]:
+        """Return the number of lines that have left the buffer, and the lines that remain."""
+        return self._first_index, [*self._lines]
+
     def count_recent(self, max_age: float) -> int:
         """Return how many of the buffered lines arrived in the last `max_age` seconds."""
         return len(self._times) - bisect_left(self._times, self._clock() - max_age)

@@ -6,15 +6,23 @@ last lines of each chunk are kept, and the others are counted as dropped.
 """
 
 import asyncio
+import fcntl
 import io
+import sys
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from dataclasses import dataclass
 
 CHUNK_BYTES = 64 * 1024
-"""The maximum read size, which equals the capacity of a pipe."""
+"""The default capacity of a pipe."""
+
+MAX_CHUNK_BYTES = 512 * 1024
+"""The capacity to which a pipe grows once half of it has been used. Linux limits the sum for each user,
+so pipes do not start at this size.
+"""
 
 READ_INTERVAL_SECONDS = 0.005
-"""The delay between reads, which limits throughput to 13 MB per second."""
+"""The delay between reads, which limits throughput to about 100 MB per second."""
 
 MAX_LINE_BYTES = 64 * 1024
 """Maximum length of an output line. A longer line is replaced by a placeholder."""
@@ -70,6 +78,11 @@ class LineSplitter:
         """Whether the current line has already exceeded `MAX_LINE_BYTES`."""
         self._rate_limiter = LineRateLimiter(burst=1000, rate=5000)
 
+    @property
+    def partial_line(self) -> bytes:
+        """The start of a line whose end has not arrived yet."""
+        return self._partial_line
+
     def feed(self, data: bytes, now: float) -> LineBatch:
         """Add a chunk of output, and return the lines that it completes.
 
@@ -121,12 +134,17 @@ def _decode_line(line: bytes) -> str:
     return line.decode(errors="replace").rstrip()
 
 
-async def read_batches(output: io.FileIO, clock: Callable[[], float]) -> AsyncIterator[LineBatch]:
+async def read_batches(
+    output: io.FileIO, clock: Callable[[], float], splitter: LineSplitter | None = None
+) -> AsyncIterator[LineBatch]:
     """Yield batches of lines from the read end of a pipe until EOF. `clock` returns the time in seconds."""
-    splitter = LineSplitter()
+    splitter = splitter or LineSplitter()
     while True:
         await _wait_readable(output)
-        data = output.read(CHUNK_BYTES)
+        data = output.read(MAX_CHUNK_BYTES)
+        if len(data) >= CHUNK_BYTES // 2 and sys.platform == "linux":  # Small writes leave gaps in a pipe.
+            with suppress(OSError):
+                fcntl.fcntl(output, fcntl.F_SETPIPE_SZ, MAX_CHUNK_BYTES)
         batch = splitter.feed(data, clock())
         if batch.lines:
             yield batch

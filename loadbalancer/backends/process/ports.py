@@ -49,6 +49,11 @@ class PortAllocator:
             code=ErrorCode.NO_FREE_PORT,
         )
 
+    def reserve(self, port: int) -> None:
+        """Reserve the port of an adopted replica, unless it is reserved already."""
+        if (reservation := _reserve_port(port)) is not None:
+            self.reserved[port] = reservation
+
     def release(self, port: int) -> None:
         if (reservation := self.reserved.pop(port, None)) is not None:
             reservation.close()

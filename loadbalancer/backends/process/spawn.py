@@ -5,14 +5,12 @@ The event loop spawns with `fork`, which copies the page tables and blocks all r
 """
 
 import asyncio
-import errno
 import os
-import shutil
 import subprocess
-from collections.abc import Collection, Mapping, Sequence
-from functools import partial
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from loadbalancer.backends.process.shim import start_process
 from loadbalancer.util.libc import open_pidfd
 
 POLL_INTERVAL_SECONDS = 0.05
@@ -24,42 +22,23 @@ class ChildProcess:
 
     Args:
         output: The file descriptor for its stdout and stderr.
-        pass_fds: Additional file descriptors that it inherits.
         folder: Its working directory, or None for the current one.
-        stdio: The file descriptors for its stdin, stdout and stderr, which take the place of `output`.
 
     Raises:
         OSError: The process cannot be started.
     """
 
     def __init__(
-        self,
-        argv: Sequence[str],
-        environ: Mapping[str, str],
-        output: int,
-        pass_fds: Collection[int] = (),
-        folder: Path | None = None,
-        stdio: Sequence[int] = (),
+        self, argv: Sequence[str], environ: Mapping[str, str], output: int, folder: Path | None = None
     ) -> None:
-        stdin, stdout, stderr = stdio or (subprocess.DEVNULL, output, output)
-        run = partial(
-            subprocess.Popen,
-            env=environ,
-            cwd=folder,
-            stdin=stdin,
-            stdout=stdout,
-            stderr=stderr,
-            pass_fds=pass_fds,
-            start_new_session=True,
+        self._process = start_process(
+            argv,
+            environ,
+            str(folder) if folder else None,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
         )
-        try:
-            self._process = run(argv)
-        except OSError as error:
-            program = os.path.join(folder, argv[0]) if folder and "/" in argv[0] else argv[0]
-            script = shutil.which(program, path=environ.get("PATH", os.defpath))
-            if error.errno != errno.ENOEXEC or script is None:
-                raise
-            self._process = run(["/bin/sh", script, *argv[1:]])  # No shebang line; see execvp(3).
         self.pid = self._process.pid
 
     async def wait(self) -> int:

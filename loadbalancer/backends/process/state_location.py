@@ -11,10 +11,12 @@ is never renamed, because the virtual environments in its folders contain absolu
 
 import fcntl
 import glob
+import hashlib
 import os
 import shlex
+import sys
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
@@ -23,6 +25,7 @@ from urllib.parse import quote
 import structlog
 from pydantic import BaseModel, ConfigDict
 
+from loadbalancer.backends.fleet_parts import is_locked
 from loadbalancer.log_codes import LogCode
 from loadbalancer.util import private_files
 
@@ -60,6 +63,14 @@ class StateLocation:
 
     folder: Path
     slot: str
+
+    def get_shim_address(self, fleet: str) -> str:
+        """Return the abstract Unix socket of the shim that runs this state's processes, or "" on a system
+        without such sockets.
+        """
+        identity = f"{os.geteuid()} {os.path.realpath(self.folder)} {fleet} {self.slot}"
+        digest = hashlib.sha256(os.fsencode(identity)).hexdigest()[:32]
+        return f"\0loadbalancer-shim-{digest}" if sys.platform == "linux" else ""
 
     def get_file(self, fleet: str) -> Path:
         """Return the path of a fleet's state file. If the file still has the name that earlier releases used,
@@ -105,8 +116,8 @@ def claim_state(
         # A full or read-only disk must not prevent the start. The state's own reader and writer report it.
         with suppress(OSError):
             private_files.make_folder(folder)
-            with _lock(folder, fcntl.LOCK_EX):
-                slots = _list_slots(folder, fleet)
+            with lock_folder(folder):
+                slots = list_slots(folder, fleet)
                 chosen = choose_slot(owner, slots)
                 name = chosen.name if chosen else _find_free_name(owner.address, slots)
                 file = folder / f"{fleet}-{name}.owner"
@@ -118,14 +129,14 @@ def claim_state(
         yield StateLocation(folder, name)
 
 
-def _list_slots(folder: Path, fleet: str) -> list[StateSlot]:
+def list_slots(folder: Path, fleet: str) -> list[StateSlot]:
     """List the fleet's saved states on disk, starting with those that have an `.owner` file."""
     slots: dict[str, StateSlot] = {}
     for file in sorted(folder.glob(f"{glob.escape(fleet)}-*.owner")):
         with suppress(OSError, ValueError):
             owner, name = StateOwner.model_validate_json(file.read_bytes()), file.stem[len(fleet) + 1 :]
             if owner.fleet == fleet:
-                slots[name] = StateSlot(name, owner, _is_locked(file))
+                slots[name] = StateSlot(name, owner, is_locked(file))
     for prefix in (f"{fleet}._plan-", f"{fleet}-"):  # Earlier releases wrote no owner file.
         for file in sorted(folder.glob(f"{glob.escape(prefix)}*-*.json")):
             name = file.stem.removeprefix(prefix)
@@ -160,12 +171,9 @@ def _warn_about_other_states(file: Path, owner: StateOwner, slots: Sequence[Stat
         )
 
 
-def _is_locked(file: Path) -> bool:
-    try:
-        with _lock(file, fcntl.LOCK_EX | fcntl.LOCK_NB):
-            return False
-    except BlockingIOError:
-        return True
+def lock_folder(folder: Path) -> AbstractContextManager[None]:
+    """Keep load balancers from claiming any state in the directory during a `with` block."""
+    return _lock(folder, fcntl.LOCK_EX)
 
 
 @contextmanager

@@ -1,0 +1,90 @@
+"""Lists the kept processes and the files of a fleet of process replicas, for `loadbalancer destroy`."""
+
+import re
+from collections.abc import AsyncIterator, Iterator
+from contextlib import ExitStack, asynccontextmanager
+from functools import partial
+from pathlib import Path
+
+from loadbalancer.backends.fleet_parts import (
+    FleetPart,
+    list_static_caches,
+    make_file_part,
+    make_running_error,
+)
+from loadbalancer.backends.process.shim_connection import connect_to_shim
+from loadbalancer.backends.process.state_location import StateLocation, StateSlot, list_slots, lock_folder
+from loadbalancer.backends.process.supervisor import ProcessSupervisor
+from loadbalancer.config.loader.last_good import get_last_good_path
+
+
+@asynccontextmanager
+async def find_process_parts(
+    folder: Path, fleet: str, port: int | None, grace: float
+) -> AsyncIterator[list[FleetPart]]:
+    """Yield the parts of the fleet in the order of their removal. No load balancer can start meanwhile.
+
+    Args:
+        folder: The state directory.
+        port: Selects the state that was last used on this port. None selects all states of the fleet.
+        grace: Seconds between the stop signal and SIGKILL.
+
+    Raises:
+        BackendError: A load balancer is running.
+    """
+    with ExitStack() as stack:
+        yield [*_list_parts(stack, folder, fleet, port, grace)]
+
+
+def _list_parts(
+    stack: ExitStack, folder: Path, fleet: str, port: int | None, grace: float
+) -> Iterator[FleetPart]:
+    if not folder.exists():
+        return
+    stack.enter_context(lock_folder(folder))
+    slots = list_slots(folder, fleet)
+    selected = [slot for slot in slots if port in (None, _get_port(slot))]
+    other_configs = {slot.owner.config for slot in slots if slot not in selected}
+    for slot in selected:
+        if slot.is_in_use:
+            raise make_running_error(fleet, f"port {_get_port(slot)}")
+        address = StateLocation(folder, slot.name).get_shim_address(fleet)
+        if address and (connection := connect_to_shim(address)):
+            connection.close()
+            yield FleetPart(
+                f"the kept processes of port {_get_port(slot)}", partial(_stop_shim, address, grace)
+            )
+        yield from list_static_caches(folder, fleet, _get_port(slot))
+        config = slot.owner.config
+        if (
+            config
+            and config not in other_configs
+            and (last_good := get_last_good_path(Path(config))).exists()
+        ):
+            yield make_file_part(last_good)
+        yield from map(make_file_part, _list_files(folder, fleet, slot.name))
+
+
+def _get_port(slot: StateSlot) -> int:
+    port = slot.owner.address.rpartition("-")[2]
+    return int(port) if port.isdigit() else 0
+
+
+def _list_files(folder: Path, fleet: str, slot: str) -> list[Path]:
+    """Return the files of a slot. The owner file comes last, so that a failed removal can be repeated."""
+    # A digit after the slot's name would make it the name of another slot.
+    pattern = re.compile(rf"\.?({re.escape(fleet)}(?:\.[\w-]+)?)-{re.escape(slot)}\.\D.*")
+    files = []
+    for path in folder.iterdir():
+        match = pattern.fullmatch(path.name)
+        # Services have no owner file, so `shop.eu` with one is a fleet of its own.
+        if match and (match[1] == fleet or not (folder / f"{match[1]}-{slot}.owner").exists()):
+            files.append(path)
+    return sorted(files, key=lambda path: (path.suffix == ".owner", path))
+
+
+async def _stop_shim(address: str, grace: float) -> None:
+    supervisor = ProcessSupervisor(address=address)
+    await supervisor.open()
+    await supervisor.keep_for(0)
+    await supervisor.close(grace)

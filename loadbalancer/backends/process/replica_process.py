@@ -1,0 +1,181 @@
+"""One running process of a replica or a job, and the handling of its output."""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+import structlog
+
+from loadbalancer.backends import procfs
+from loadbalancer.backends.process import output_reader
+from loadbalancer.backends.process.output_buffer import MAX_LINES, OutputBuffer
+from loadbalancer.backends.process.shim import GroupTerminator
+from loadbalancer.backends.process.supervisor import ProcessGroup
+from loadbalancer.fleet.health.log_filter import HeartbeatLogFilter
+from loadbalancer.fleet.model import exit_reasons
+from loadbalancer.fleet.model.instance import Instance, InstanceInspector
+from loadbalancer.log_codes import LogCode
+from loadbalancer.net.hostnames import LOOPBACK
+from loadbalancer.util.tasks import SupervisedTask
+
+LOG_BURST_LINES, LOG_LINES_PER_SECOND = 1000, 300
+"""The rate limit for logging each replica's output: burst size and sustained rate."""
+
+DROP_REPORT_DELAY_SECONDS = 1.0
+"""Delay between dropping a line of replica output and logging a warning about it, so that one warning covers
+many lines.
+"""
+
+OUTPUT_DRAIN_SECONDS = 1.0
+"""How long to wait for remaining output after a process exits."""
+
+CHILDREN_POLL_SECONDS = 0.05
+"""Interval between checks for child processes that are still running after a replica's main process has
+exited.
+"""
+
+MAX_BACKLOG_LINES = MAX_LINES * 9 // 10
+"""How many of the lines that the shim has collected are used. They must stay in the buffer, together with the
+line that marks a gap and with new output, until its first reader arrives.
+"""
+
+log = structlog.get_logger(__name__)
+
+
+class ReplicaProcess:
+    """A replica's main process, with the tasks that log its output and wait for its exit. The process leads
+    its own process group.
+
+    Args:
+        monitor: Waits for the process to exit.
+    """
+
+    def __init__(
+        self,
+        group: ProcessGroup,
+        instance: Instance,
+        port: int,
+        stop_signal: int,
+        monitor: "Callable[[ReplicaProcess], Coroutine[Any, Any, None]]",
+    ) -> None:
+        self.group = group
+        self.hostname = hostname = instance.spec.hostname
+        self.port = port
+        # PIDs are reused.
+        incarnation = f"{group.pid}-{group.key}"
+        self._tail: deque[str] = deque(maxlen=exit_reasons.LOG_TAIL_SEARCH_LINES)
+        """The last output lines, which are included in the exit reason."""
+        self._lines = OutputBuffer()
+        self._filtered_lines = OutputBuffer()
+        """The output without heartbeat log lines, which would otherwise fill the buffer within minutes."""
+        self._heartbeat_filter = HeartbeatLogFilter(instance.version.spec.heartbeat_path)
+        self.instance = instance
+        instance.mark_started(str(self.group.pid), LOOPBACK, self.port, incarnation)
+        instance.attach(
+            InstanceInspector(
+                self._lines.read,
+                self._filtered_lines.read,
+                recent_output=self._filtered_lines.select_recent,
+                is_output_logged=True,
+                is_stopped=lambda: asyncio.to_thread(procfs.is_group_stopped, self.group.pid),
+                find_listen_addresses=lambda: procfs.find_listen_addresses(self.group.pid),
+                find_exposed_addresses=lambda: asyncio.to_thread(
+                    procfs.find_exposed_addresses, self.group.pid
+                ),
+            )
+        )
+        self.terminator = GroupTerminator(group.pid, stop_signal)
+        self.grace_deadline = 0.0
+        """The event loop time until which the process group may keep running after SIGTERM."""
+        self._log_limiter = output_reader.LineRateLimiter(LOG_BURST_LINES, LOG_LINES_PER_SECOND)
+        self._dropped_lines = 0
+        """The number of lines that were dropped from the log and not yet reported."""
+        self._splitter = output_reader.LineSplitter()
+        self._deliver_backlog()
+        self.output_task = SupervisedTask(self._log_output, f"output of {hostname}")
+        self.monitor_task = SupervisedTask(lambda: monitor(self), f"process of {hostname}")
+        self.output_task.start()
+        self.monitor_task.start()
+
+    async def detach(self) -> bytes:
+        """Stop watching the process, and return the output that was read but is not a complete line."""
+        await self.monitor_task.stop()
+        await self.output_task.stop()
+        self.close_output()
+        return self._splitter.partial_line
+
+    def get_output_tail(self) -> tuple[int, list[str]]:
+        """Return the number of lines that are no longer buffered, and the lines that are."""
+        return self._lines.get_tail()
+
+    async def wait_for_children(self) -> None:
+        """Wait until the remaining processes of the process group have exited, or `grace_deadline` has
+        passed.
+
+        The exit of the main process is not enough: on SIGTERM, a shell exits immediately, before its
+        children, which get the signal here.
+        """
+        clock = asyncio.get_running_loop().time
+        while clock() < self.grace_deadline and self.group.owns_id:
+            if not procfs.is_group_alive(self.group.pid):
+                return
+            self.terminator.signal_next()
+            await asyncio.sleep(CHILDREN_POLL_SECONDS)
+
+    async def _log_output(self) -> None:
+        clock = asyncio.get_running_loop().time
+        async for batch in output_reader.read_batches(self.group.output, clock, self._splitter):
+            self._deliver(batch)
+        self.close_output()
+
+    def _deliver_backlog(self) -> None:
+        group = self.group
+        if not group.backlog:
+            return
+        batch = self._splitter.feed(group.backlog, asyncio.get_running_loop().time())
+        lines = batch.lines[-MAX_BACKLOG_LINES:]
+        dropped = group.dropped_lines + batch.dropped + len(batch.lines) - len(lines)
+        self._deliver(output_reader.LineBatch(lines, dropped))
+        group.backlog = b""
+
+    def _deliver(self, batch: output_reader.LineBatch) -> None:
+        regular, heartbeats = self._heartbeat_filter.partition(batch.lines)
+        gap = [f"({batch.dropped} lines dropped)"] if batch.dropped else []
+        for line in (*gap, *batch.lines):
+            self._lines.append(line)
+        for line in (*gap, *regular):
+            self._filtered_lines.append(line)
+        self._tail.extend(regular)
+        if self.instance.is_output_private:
+            return
+        for line in heartbeats:
+            log.debug("output", code=LogCode.REPLICA_OUTPUT, replica=self.hostname, line=line)
+        logged = self._log_limiter.acquire(len(regular), asyncio.get_running_loop().time())
+        for line in regular[:logged]:
+            log.info("output", code=LogCode.REPLICA_OUTPUT, replica=self.hostname, line=line)
+        if dropped := batch.dropped + len(regular) - logged:
+            if not self._dropped_lines:
+                asyncio.get_running_loop().call_later(DROP_REPORT_DELAY_SECONDS, self._log_dropped_lines)
+            self._dropped_lines += dropped
+
+    def list_exit_lines(self) -> list[str]:
+        """Return the last output lines that are recent enough to explain an exit."""
+        lines, max_age = [*self._tail], self.instance.exit_output_max_age
+        count = len(lines) if max_age is None else self._filtered_lines.count_recent(max_age)
+        return lines[-count:] if count else []
+
+    def close_output(self) -> None:
+        """Signal the end of the output to all readers."""
+        self._lines.close()
+        self._filtered_lines.close()
+
+    def _log_dropped_lines(self) -> None:
+        log.warning(
+            "replica output dropped",
+            code=LogCode.REPLICA_OUTPUT_DROPPED,
+            replica=self.hostname,
+            lines=self._dropped_lines,
+            reason=f"the replica writes more than {LOG_LINES_PER_SECOND} lines per second",
+        )
+        self._dropped_lines = 0

@@ -1,0 +1,25 @@
+"""`loadbalancer destroy` with containers."""
+
+import pytest
+
+from analysis.harness.docker_cli import docker
+from loadbalancer.error_codes import ErrorCode
+from tests.docker.balancer import DockerBalancer
+from tests.docker.conftest import list_containers
+from tests.harness import loadbalancer
+
+pytestmark = pytest.mark.usefixtures("images")
+
+
+def test_destroy_removes_all_but_the_data(fleet: str) -> None:
+    destroy, data = ("destroy", fleet, "--backend", "docker", "--yes"), f"data-of-{fleet}"
+    try:
+        with DockerBalancer(fleet, "--on-exit", "keep", "--volume", f"{data}:/data", replicas=1):
+            assert loadbalancer(*destroy).error_code is ErrorCode.FLEET_IN_USE
+        assert loadbalancer(*destroy).returncode == 0
+        assert list_containers(fleet) == []
+        names = docker("volume", "ls", "--quiet") + docker("network", "ls") + docker("images")
+        assert [name for name in names.split() if fleet in name] == [data]
+    finally:
+        loadbalancer(*destroy)
+        docker("volume", "rm", "--force", data)
