@@ -97,6 +97,7 @@ class LogCode(StrEnum):
     IMAGE_PULLED = "image_pulled"
     IMAGE_PULLING = "image_pulling"
     INTERNAL_ERROR = "internal_error"
+    JOB_ADOPTED = "job_adopted"
     JOB_FINISHED = "job_finished"
     JOB_INTERRUPTED = "job_interrupted"
     JOB_STARTED = "job_started"

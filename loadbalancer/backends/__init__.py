@@ -6,6 +6,7 @@ Docker Swarm services.
 The shared modules, in reading order:
 
 - `interrupted_jobs`: reports the jobs that a killed load balancer left behind.
+- `fleet_parts`: what `loadbalancer destroy` removes.
 - `replica_env`: the environment variables that identify a replica.
 - `procfs`: reads process and socket information from /proc.
 """

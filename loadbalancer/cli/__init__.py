@@ -10,10 +10,11 @@ The modules, in reading order:
 - `aliases`: command aliases and "did you mean" suggestions.
 - `systemd`: generates a systemd unit.
 - `build_info`: tells whether the data path is compiled, and how to compile it.
-- `operator_commands`: collects the commands of the next eight modules in one group.
+- `operator_commands`: collects the commands of the following modules in one group.
 - `replica_commands`: the commands `rep`, `add`, `rm`, `scale` and `restart`.
 - `deploy_commands`: the commands `deploy`, `rollback` and `versions`.
 - `config_commands`: the commands `apply` and `forget`.
+- `destroy_command`: the command `destroy`.
 - `inspect_commands`: the commands `status`, `services`, `certificates` and `logs`.
 - `traffic_commands`: the commands `get`, `client`, `pause` and `resume`.
 - `ring_command`: the command `ring`.

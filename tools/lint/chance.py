@@ -42,7 +42,7 @@ UNSEEDED = "Random"
 
 EXCEPTIONS: Mapping[str, str] = {
     "loadbalancer/util/clock_and_random.py": "provides the clock and the random source",
-    "loadbalancer/backends/process/watchdog.py": "a script that imports only the standard library",
+    "loadbalancer/backends/process/shim.py": "a script that imports only the standard library",
     "loadbalancer/cli/deploy_progress.py": "a terminal command that runs in its own process",
     "loadbalancer/cli/status.py": "a terminal command that runs in its own process",
 }

@@ -30,4 +30,5 @@ The modules, in reading order:
 - `volume_leader_lock`: the leader lock on a single engine.
 - `state_store`: persists the desired state in the engine.
 - `legacy_state`: migrates state saved before release 1.0.
+- `removal`: lists the parts of a fleet for `loadbalancer destroy`.
 """

@@ -33,6 +33,7 @@ from loadbalancer.backends.docker.compose_volume_names import ComposeVolumeResol
 from loadbalancer.backends.docker.container_config import (
     LABEL_FLEET,
     LABEL_HOSTNAME,
+    LABEL_JOB,
     LABEL_REPLICA_COUNT,
     build_aliases,
     build_container_config,
@@ -80,8 +81,8 @@ from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.fleet.model import exit_reasons
-from loadbalancer.fleet.model.backend import Backend, ResourceReading
-from loadbalancer.fleet.model.instance import PRE_DEPLOY_SPEC, Instance, InstanceInspector
+from loadbalancer.fleet.model.backend import Backend, FoundJob, ResourceReading
+from loadbalancer.fleet.model.instance import PRE_DEPLOY_SPEC, Instance, InstanceInspector, ReplicaIdentity
 from loadbalancer.log_codes import LogCode
 from loadbalancer.util.clock_and_random import new_token
 from loadbalancer.util.tasks import JobGroup
@@ -114,6 +115,7 @@ class DockerBackend(Backend):
     """
 
     can_attach = True
+    can_adopt_jobs = True
 
     def __init__(
         self,
@@ -152,6 +154,7 @@ class DockerBackend(Backend):
         self._watcher: ContainerWatcher
         self._volumes: ComposeVolumeResolver
         self._anonymous_volumes: AnonymousVolumes
+        self._found_jobs: list[FoundJob] = []
         self._job_cleanups = JobGroup()
         """Tasks that stop the containers of jobs that are left over from an earlier run."""
         self._start_cleanup = FailedStartCleanup(self._remove_failed_start)
@@ -238,7 +241,7 @@ class DockerBackend(Backend):
 
     async def find_instances(self) -> Sequence[Instance]:
         """Return an instance for each replica container that an earlier run of the load balancer left behind.
-        The fleet's other containers, which are those of jobs, are removed.
+        The fleet's other containers, which are those of jobs, are adopted or else removed.
         """
         self._watcher.start()
         containers = await self._inspect_containers()
@@ -256,6 +259,9 @@ class DockerBackend(Backend):
                 versions[details["Id"]].spec
             )  # Resolve now, while an existing container shows which volumes are in use.
             spec = parse_replica_spec(get_labels(details))
+            if spec is None and LABEL_JOB in get_labels(details) and details["State"]["Status"] != "created":
+                await self._adopt_job(details, versions[details["Id"]])
+                continue
             if spec is None:
                 if hostname := get_labels(details).get(LABEL_HOSTNAME):
                     log_interrupted_job(hostname)
@@ -273,6 +279,9 @@ class DockerBackend(Backend):
         found = [instance for _, instance in sorted(instances, key=lambda entry: entry[0])]
         await self._record_volumes(found, containers)
         return found
+
+    def find_jobs(self) -> Sequence[FoundJob]:
+        return self._found_jobs
 
     async def read_resources(self, instances: Sequence[Instance]) -> dict[Instance, ResourceReading]:
         return await read_container_resources(self._docker, instances)
@@ -446,6 +455,19 @@ class DockerBackend(Backend):
             "{}" if stored else ""
         )
 
+    async def _adopt_job(self, details: dict[str, Any], version: ServiceVersion) -> None:
+        labels = get_labels(details)
+        instance = Instance(
+            ReplicaIdentity(labels[LABEL_HOSTNAME], 0),
+            version,
+            grace=details["Config"].get("StopTimeout", DEFAULT_STOP_TIMEOUT_SECONDS),
+            job_label=labels[LABEL_JOB],
+        )
+        async with engine_call("find the replica network"):
+            address = (await self._get_network(version.spec)).get_address(details)
+        self._watch(instance, details, address or "")
+        self._found_jobs.append(FoundJob(instance))
+
     async def _stop_leftover_job(self, details: dict[str, Any]) -> None:
         """Stop a job's container of an earlier run, using the grace period that it was created with."""
         try:
@@ -553,6 +575,8 @@ class DockerBackend(Backend):
             *await self._volumes.resolve_binds(version.spec),
             *await self._anonymous_volumes.list_binds(instance, image.get("Volumes") or ()),
         ]
+        if instance.job_label:
+            config["Labels"][LABEL_JOB] = instance.job_label
         if spec.is_job:
             config["StopTimeout"] = math.ceil(instance.grace)
         default = await self._default_log_config.detect(config["Image"], start_id)

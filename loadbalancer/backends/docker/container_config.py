@@ -28,6 +28,8 @@ LABEL_SPEC = "loadbalancer.spec"
 LABEL_REPLICA_COUNT = "loadbalancer.replicas"
 """The configured replica count when the container was created. Only earlier releases set it."""
 LABEL_RELEASE = "loadbalancer.release"
+LABEL_JOB = "loadbalancer.job"
+"""The label with `Instance.job_label`. Only a job that can be adopted has it."""
 
 INIT_PROGRAMS = ("/init", "/sbin/init", "/usr/sbin/init", "/lib/systemd/systemd", "/usr/lib/systemd/systemd")
 """Programs that refuse to run unless they are PID 1. `/init` is the entry point of s6-overlay."""

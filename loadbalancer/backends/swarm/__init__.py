@@ -13,4 +13,5 @@ The modules, in reading order:
 - `config_leader_lock`: the leader lock, stored as a config.
 - `state_store`: the desired state, stored as configs.
 - `client`: Engine API calls to a manager.
+- `removal`: lists the parts of a fleet for `loadbalancer destroy`.
 """

@@ -29,6 +29,11 @@ _OMITTED_KEYS = {"service", *TABLE_OPTIONS, *(SECRET_OPTIONS - GLOBAL_OPTIONS)}
 """The keys whose values are not copied. They may hold secrets, and the desired state has them."""
 
 
+def get_last_good_path(config: Path) -> Path:
+    """Return the file in which the options of the last successful start with `config` are saved."""
+    return get_state_folder() / f"config-{sha256(os.fsencode(config.absolute())).hexdigest()[:16]}.json"
+
+
 def load_with_fallback(
     options: Mapping[str, Any], config: Path | None, environ: Mapping[str, str], warnings: list[str]
 ) -> Configuration:
@@ -43,7 +48,7 @@ def load_with_fallback(
     """
     if config is None:
         return load_configuration(options, config, environ, warnings)
-    path = get_state_folder() / f"config-{sha256(os.fsencode(config.absolute())).hexdigest()[:16]}.json"
+    path = get_last_good_path(config)
     last_good = _read_last_good(path)
     try:
         table = read_config_file(config)

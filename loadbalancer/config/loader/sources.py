@@ -432,10 +432,9 @@ def _check_combinations(settings: Settings, origin: DescribeOrigin) -> None:
             "balancer; use --backend docker",
             code=ErrorCode.UNSUPPORTED_BY_BACKEND,
         )
-    if settings.on_exit == "keep" and settings.effective_backend() == "process":
+    if settings.on_exit == "keep" and settings.effective_backend() == "process" and sys.platform != "linux":
         raise SettingsError(
-            f"{origin('on_exit')}: 'keep' requires containers, because replica processes exit with the load "
-            "balancer",
+            f"{origin('on_exit')}: 'keep' requires Linux or containers",
             code=ErrorCode.UNSUPPORTED_BY_BACKEND,
         )
 

@@ -36,6 +36,19 @@ class ResourceReading(NamedTuple):
     cpu_seconds: float
 
 
+class FoundJob(NamedTuple):
+    """A job that the previous load balancer left behind. It may have exited.
+
+    Args:
+        earlier_lines: The end of the output that precedes `instance.output`.
+        skipped_lines: The number of lines that precede those.
+    """
+
+    instance: Instance
+    earlier_lines: Sequence[str] = ()
+    skipped_lines: int = 0
+
+
 class Backend(Protocol):
     """Interface for starting and stopping instances as processes, containers or Swarm services, and for
     storing the fleet's state.
@@ -53,6 +66,8 @@ class Backend(Protocol):
     """
     can_attach: bool = False
     """Whether `start` can connect a job's standard streams to its `Instance.attachment`."""
+    can_adopt_jobs: bool = False
+    """Whether `start` stores `Instance.job_label`, so that `find_jobs` can return the job."""
 
     @property
     def problem(self) -> str:
@@ -150,6 +165,14 @@ class Backend(Protocol):
         exited or cannot serve, its `exited` future is already resolved. The fleet still calls `stop` for such
         an instance.
         """
+
+    def find_jobs(self) -> Sequence[FoundJob]:
+        """Return the jobs with a `job_label` that `find_instances` has found and is watching."""
+        return ()
+
+    async def detach_instances(self) -> None:
+        """Leave the remaining instances, and their unread output, to the next load balancer."""
+        return
 
     @abstractmethod
     async def start(self, instance: Instance) -> None:

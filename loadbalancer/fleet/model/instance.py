@@ -156,6 +156,8 @@ class Instance:
         attachment: The client that is attached to a job's standard streams, if there is one.
         is_output_private: Whether the output must stay out of the load balancer's log.
         inherits_volumes: Whether the instance takes over the anonymous volumes of its predecessor.
+        job_label: For a job that the next load balancer may adopt, what `JobRunner` then needs to know. The
+            backend stores it with the instance.
     """
 
     spec: ReplicaIdentity
@@ -165,6 +167,7 @@ class Instance:
     attachment: Attachment | None = field(default=None, kw_only=True)
     is_output_private: bool = field(default=False, kw_only=True)
     inherits_volumes: bool = field(default=False, kw_only=True)
+    job_label: str = field(default="", kw_only=True)
 
     # State set by the backend.
     id: str = ""
@@ -421,6 +424,10 @@ class Instance:
         did not store are filled in. See `adoption.complete_version`.
         """
         self.version = version
+
+    def make_output_private(self) -> None:
+        """Keep the output of an adopted job out of the load balancer's log."""
+        self.is_output_private = True
 
     def switch_host(self, host: str) -> None:
         """Change the instance's host address, for example to `::1` if it turns out to listen only there."""

@@ -1,0 +1,126 @@
+"""Lists the Docker objects and the files of a fleet of containers, for `loadbalancer destroy`."""
+
+import math
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from aiodocker import Docker
+
+from loadbalancer.artifacts.image import UNNAMED_IMAGE_REPOSITORY
+from loadbalancer.backends.docker.client import CALL_TIMEOUT_SECONDS, connect, engine_call, ignore_not_found
+from loadbalancer.backends.docker.compose_volume_names import LABEL_PROJECT, LABEL_USES
+from loadbalancer.backends.docker.container_config import LABEL_FLEET
+from loadbalancer.backends.docker.images import RETAINED_REPOSITORY, untag_image
+from loadbalancer.backends.docker.leader_lock import LeaderLock
+from loadbalancer.backends.docker.legacy_state import LABEL_RECORD, LABEL_SLEEP
+from loadbalancer.backends.docker.state_store import LABEL_DOCUMENT
+from loadbalancer.backends.docker.volume_leader_lock import open_volume_lock
+from loadbalancer.backends.fleet_parts import (
+    FleetPart,
+    belongs_to,
+    list_static_caches,
+    make_file_part,
+    make_running_error,
+)
+
+_FLEET_LABELS = (LABEL_FLEET, LABEL_DOCUMENT, LABEL_RECORD, LABEL_SLEEP)
+"""The labels whose value is a fleet name. The volumes with an application's data have none of them."""
+
+_IMAGE_NAME = re.compile(rf"(?:{RETAINED_REPOSITORY}|{UNNAMED_IMAGE_REPOSITORY}):(.+)-[0-9a-f]{{12}}")
+
+
+@asynccontextmanager
+async def find_docker_parts(folder: Path, fleet: str, grace: float) -> AsyncIterator[list[FleetPart]]:
+    """Yield the parts of the fleet in the order of their removal.
+
+    Args:
+        folder: The state directory.
+        grace: Seconds between the stop signal and SIGKILL.
+
+    Raises:
+        BackendError: A load balancer is running, or the engine is unreachable.
+    """
+    lock, _ = await open_volume_lock(fleet, in_container=False, port=0, key="")
+    await check_no_leader(lock, fleet)
+    async with connect() as docker:
+        async with engine_call("list the objects of the fleet"):
+            parts = await _list_containers(docker, fleet, grace) + await list_local_parts(
+                docker, folder, fleet
+            )
+        yield parts
+
+
+async def check_no_leader(lock: LeaderLock, fleet: str) -> None:
+    """Raise `BackendError` if the holder of `lock` may be running. Close the lock in any case."""
+    try:
+        if (holder := await lock.get_holder()) is not None and await lock.is_alive(holder):
+            raise make_running_error(fleet, str(holder))
+    finally:
+        await lock.close()
+
+
+def has_fleet_label(labels: Mapping[str, str] | None, fleet: str) -> bool:
+    return any(belongs_to((labels or {}).get(label, ""), fleet) for label in _FLEET_LABELS)
+
+
+def make_engine_part(
+    description: str, remove: Callable[[], Awaitable[object]], timeout: float = CALL_TIMEOUT_SECONDS
+) -> FleetPart:
+    """Return the part for an object of the engine. It is no error if the object is gone already."""
+
+    async def remove_if_present() -> None:
+        async with engine_call(f"remove {description}", timeout):
+            with ignore_not_found():
+                await remove()
+
+    return FleetPart(description, remove_if_present)
+
+
+async def list_local_parts(docker: Docker, folder: Path, fleet: str) -> list[FleetPart]:
+    """Return the fleet's networks, state volumes, image tags and files. May raise `DockerError`."""
+
+    async def delete(path: str) -> None:
+        async with docker._query(path, "DELETE"):
+            return
+
+    parts = [
+        make_engine_part(f"network {network['Name']}", partial(delete, f"networks/{network['Id']}"))
+        for network in await docker.networks.list()
+        if has_fleet_label(network["Labels"], fleet)
+    ]
+    volumes: dict[str, Any] = await docker.volumes.list()  # type: ignore[no-untyped-call]
+    for volume in volumes["Volumes"] or ():
+        labels = volume["Labels"] or {}
+        if has_fleet_label(labels, fleet) or (LABEL_USES in labels and labels.get(LABEL_PROJECT) == fleet):
+            parts.append(
+                make_engine_part(f"volume {volume['Name']}", partial(delete, f"volumes/{volume['Name']}"))
+            )
+    for image in await docker.images.list(filters={"reference": ["loadbalancer-*"]}):
+        parts.extend(
+            make_engine_part(f"image tag {name}", partial(untag_image, docker, name))
+            for name in image["RepoTags"] or ()
+            if (match := _IMAGE_NAME.fullmatch(name)) and belongs_to(match[1], fleet)
+        )
+    logs = [path for path in sorted((folder / "logs").glob("*")) if belongs_to(path.name, fleet)]
+    return [*parts, *map(make_file_part, logs), *list_static_caches(folder, fleet, None)]
+
+
+async def _list_containers(docker: Docker, fleet: str, grace: float) -> list[FleetPart]:
+    async def remove(id: str) -> None:
+        container = docker.containers.container(id)
+        await container.stop(t=math.ceil(grace))
+        await container.delete(force=True)  # Its anonymous volumes may hold data, so they stay.
+
+    return [
+        make_engine_part(
+            f"container {container['Names'][0].removeprefix('/')}",
+            partial(remove, container.id),
+            grace + CALL_TIMEOUT_SECONDS,
+        )
+        for container in await docker.containers.list(all=True)
+        if has_fleet_label(container["Labels"], fleet)
+    ]
