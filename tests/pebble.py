@@ -12,7 +12,7 @@ from typing import Self
 
 import trustme
 
-from tests.harness import eventually, free_port
+from tests.harness import PYTHON, eventually, free_port, quote_path
 
 INSTALLED = all(map(shutil.which, ("pebble", "pebble-challtestsrv")))
 
@@ -44,6 +44,9 @@ class Pebble:
         self.directory = f"https://localhost:{self._port}/dir"
         self.root = folder / "pebble-root.pem"
         """The root certificate for Pebble's own HTTPS endpoint."""
+        program = quote_path(Path(__file__).with_name("dns_command.py"))
+        self.dns_command = f"{PYTHON} {program} {quote_path(folder)} {self._dns_management}"
+        """An `--acme-dns-command` that sets TXT records in Pebble's DNS server."""
         ca = trustme.CA()
         issued = ca.issue_cert("localhost", "127.0.0.1")
         ca.cert_pem.write_to_path(str(self.root))

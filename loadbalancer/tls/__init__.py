@@ -14,11 +14,13 @@ The modules, in reading order:
 - `sni`: selects the certificate for a connection.
 - `renewal`: orders and renews certificates.
 - `acme_client`: obtains certificates through ACME (RFC 8555).
+- `dns_hook`: publishes DNS-01 challenges through the user's program.
 - `local_ca`: issues certificates from a local CA.
 - `manual_certificates`: loads the user's certificate files.
 - `manager`: reports all certificates as a list, as metrics and as events.
 - `setup`: builds these components from the settings.
 
-The **subject** of a certificate is what it is ordered for: either one hostname, or a comma-separated list of
-all IP addresses. The addresses share one certificate, because a client that connects by address sends no SNI.
+The **subject** of a certificate is what it is ordered for: one hostname, one wildcard, or a comma-separated
+list of all IP addresses. The addresses share one certificate, because a client that connects by address sends
+no SNI.
 """

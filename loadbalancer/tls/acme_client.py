@@ -155,6 +155,7 @@ class AcmeClient:
             returns if no key is stored yet.
         has_http_port: Whether the load balancer also serves plain HTTP, which HTTP-01 requires.
         profile: The name of the CA's certificate profile, or empty for the CA's default.
+        present_dns_record: `DnsHook.present`, or None if DNS-01 is not available.
     """
 
     directory: str
@@ -165,10 +166,11 @@ class AcmeClient:
     clock: WallClock
     has_http_port: bool
     profile: str = ""
+    present_dns_record: Callable[[str, str], None] | None = None
 
     def issue(self, subject: str, failures: int, current: bytes = b"") -> bytes:
-        """Order a certificate from the CA, and wait up to about two minutes for it. Return the new private
-        key and the certificate chain as PEM text (see `CertificateIssuer.issue`).
+        """Order a certificate from the CA, and wait for the DNS hook and then up to about two minutes. Return
+        the new private key and the certificate chain as PEM text (see `CertificateIssuer.issue`).
         """
         key, hosts = pem.generate_key(), split_subject(subject)
         addresses = [ip_address(host) for host in hosts if is_ip_address(host)]
@@ -181,7 +183,7 @@ class AcmeClient:
             order = acme_client.new_order(csr, profile)
             for authorization in order.authorizations:
                 if authorization.body.status == messages.STATUS_PENDING:
-                    self._answer_challenge(acme_client, authorization.body, failures, stack)
+                    self._answer_challenge(acme_client, subject, authorization.body, failures, stack)
             return key + acme_client.poll_and_finalize(order).fullchain_pem.encode()
 
     def get_renewal_info(self, current: bytes) -> RenewalInfo:
@@ -251,18 +253,20 @@ class AcmeClient:
     def _answer_challenge(
         self,
         acme_client: client.ClientV2,
+        subject: str,
         authorization: messages.Authorization,
         failures: int,
         stack: ExitStack,
     ) -> None:
         """Choose a challenge from an ACME authorization, publish its response, and ask the CA to
-        validate it. The response stays published until `stack` is closed.
+        validate it. The response stays published until `stack` is closed, or for DNS-01 until the hook's
+        session ends.
         """
-        supported = {
-            challenge.value
-            for challenge in ChallengeType
-            if self.has_http_port or challenge is not ChallengeType.HTTP
-        }
+        supported = {ChallengeType.TLS.value}
+        if self.has_http_port:
+            supported.add(ChallengeType.HTTP.value)
+        if self.present_dns_record is not None:
+            supported.add(ChallengeType.DNS.value)
         bodies = {
             ChallengeType(body.chall.typ): body
             for body in authorization.challenges
@@ -273,14 +277,17 @@ class AcmeClient:
             raise IssuanceError("the CA offers no challenge type that this load balancer can use")
         body, key = bodies[chosen], acme_client.net.key
         response, validation = body.chall.response_and_validation(key)
-        if chosen is ChallengeType.HTTP:
-            name, data = body.chall.encode("token"), validation.encode()
+        if chosen is ChallengeType.DNS and self.present_dns_record is not None:
+            self.present_dns_record(subject, validation)
+        elif chosen is ChallengeType.HTTP:
+            token = body.chall.encode("token")
+            stack.enter_context(self.publish_challenge(chosen, token, validation.encode()))
         else:
             host = authorization.identifier.value
             # For an IP address, the CA sends its reverse DNS name as SNI (RFC 8738, section 6).
             name = ip_address(host).reverse_pointer if is_ip_address(host) else host
             data = pem.create_self_signed(host, self.clock, validation)
-        stack.enter_context(self.publish_challenge(chosen, name, data))
+            stack.enter_context(self.publish_challenge(chosen, name, data))
         acme_client.answer_challenge(body, response)
 
 

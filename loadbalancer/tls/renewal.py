@@ -1,8 +1,8 @@
 """Orders and renews the certificates of all served hosts.
 
-A subject is the hostname, or the list of IP addresses, that one certificate covers. Each subject has its own
-order, so that one failure does not block the others. The `schedule` module decides when to order, based on
-the stored certificate and order history.
+A subject is the hostname, wildcard or list of IP addresses that one certificate covers. Each subject has its
+own order, so that one failure does not block the others. The `schedule` module decides when to order, based
+on the stored certificate and order history.
 
 Several load balancers may share the storage directory. The one that holds a subject's lock file places the
 order, and the others load the new certificate from the directory.
@@ -13,6 +13,7 @@ import concurrent.futures
 import random
 import threading
 from collections.abc import Callable, Collection, Iterator
+from contextlib import nullcontext
 from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
@@ -21,6 +22,7 @@ import structlog
 from loadbalancer.log_codes import LogCode
 from loadbalancer.tls.cache import CertificateCache, LoadedCertificate, load_certificate
 from loadbalancer.tls.context import CertificateError, KeyPair
+from loadbalancer.tls.dns_hook import DnsHook
 from loadbalancer.tls.pem import parse_certificate
 from loadbalancer.tls.schedule import (
     MAX_ARI_INTERVAL_SECONDS,
@@ -44,8 +46,8 @@ load balancer that shares the storage may have placed orders.
 """
 
 RECHECK_SECONDS = 3.0
-"""How soon a certificate is checked again if another load balancer holds its order lock or the storage
-directory is not writable.
+"""How soon a certificate is checked again if its order lock is held or the storage directory is not
+writable.
 """
 
 MAX_CONCURRENT_ORDERS = 8
@@ -123,6 +125,7 @@ class CertificateRenewer:
         rng: The source of jitter for the backoff between orders.
         jobs: Runs one task for each certificate that is being checked or ordered.
         source: The issuer type, for status reports.
+        dns_hook: The hook through which the issuer publishes DNS-01 records, or None if there is none.
     """
 
     def __init__(
@@ -135,6 +138,7 @@ class CertificateRenewer:
         jobs: JobGroup,
         *,
         source: CertificateSource = "acme",
+        dns_hook: DnsHook | None = None,
     ) -> None:
         self._list_subjects = subjects
         self._cache = cache
@@ -144,6 +148,7 @@ class CertificateRenewer:
         self._rng = rng
         self._jobs = jobs
         self._source = source
+        self._dns_hook = dns_hook
         self._subjects: dict[str, _SubjectState] = {}
         self._in_progress: set[str] = set()
         self._slots = asyncio.Semaphore(MAX_CONCURRENT_ORDERS)
@@ -198,18 +203,22 @@ class CertificateRenewer:
 
     async def _maintain(self, subject: _SubjectState) -> None:
         """Order the subject's certificate if it is missing or due for renewal, and schedule the next check.
-        Skip the order if another load balancer holds the subject's lock file.
+        Postpone the order if another order, here or in another load balancer, holds the subject's lock file.
         """
         skips_backoff, subject.skips_backoff = subject.skips_backoff, False
         subject.next_check_at = self._clock() + RECHECK_SECONDS
+        hook = self._dns_hook
         try:
             async with self._slots:
                 with self._storage.lock(subject.name) as is_acquired:
                     if is_acquired:
-                        await self._order_if_due(subject, skips_backoff=skips_backoff)
+                        async with hook.open_session(subject.name) if hook else nullcontext():
+                            await self._order_if_due(subject, skips_backoff=skips_backoff)
                         subject.next_check_at = min(
                             subject.get_due_time(self._clock()), self._clock() + MAX_CHECK_INTERVAL_SECONDS
                         )
+                    elif skips_backoff:
+                        subject.skips_backoff = True
             subject.storage_error = ""
         except CertificateStorageError as error:
             if subject.storage_error != str(error):

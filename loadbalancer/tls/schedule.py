@@ -27,7 +27,7 @@ its lifetime, instead of after `RENEWAL_FRACTION`.
 
 INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 300.0, 6 * 3600.0
 """The initial and maximum backoff after a failed order that counts toward the CA's rate limits. The first
-retry has no backoff and uses the other ACME challenge type.
+retry has no backoff and uses the next ACME challenge type, if there is one.
 """
 
 DAILY_RETRY_THRESHOLD = 20
@@ -66,10 +66,13 @@ def split_subject(subject: str) -> list[str]:
     return subject.split(",")
 
 
+def strip_wildcard(subject: str) -> str:
+    """Return the domain that the CA validates for a subject: `example.com` for `*.example.com`."""
+    return subject.removeprefix("*.")
+
+
 class IssuanceFailure(StrEnum):
-    """The reason code for a failed exchange with an ACME CA. The values appear in the log: never change or
-    reuse one.
-    """
+    """The reason code for a failed ACME order. The values appear in the log: never change or reuse one."""
 
     CHALLENGE_FAILED = "challenge_failed"
     REFUSED = "ca_refused"
@@ -77,6 +80,8 @@ class IssuanceFailure(StrEnum):
     UNTRUSTED = "ca_untrusted"
     UNREACHABLE = "ca_unreachable"
     INVALID_RESPONSE = "ca_invalid_response"
+    DNS_COMMAND_FAILED = "dns_command_failed"
+    DNS_COMMAND_TIMEOUT = "dns_command_timeout"
 
 
 class IssuanceError(Exception):
@@ -86,8 +91,8 @@ class IssuanceError(Exception):
         reason: The error message.
         retry_after: The seconds that the CA asked to wait before the next order.
         is_counted: Whether the CA accepted or rejected an order, which may count toward its rate limits.
-        code: How the exchange with the CA failed, or None if the failure has another cause, such as an
-            unreadable local file.
+        code: How the exchange with the CA or the DNS hook failed, or None if the failure has another cause,
+            such as an unreadable local file.
     """
 
     def __init__(
@@ -120,6 +125,10 @@ class RenewalInfo:
 class ChallengeType(Enum):
     """The supported ACME challenge types, in order of preference."""
 
+    DNS = "dns-01"
+    """The CA validates the host by looking up a TXT record (RFC 8555, section 8.4). Only this type can
+    validate a wildcard, or a host that the CA cannot reach.
+    """
     HTTP = "http-01"
     """The CA validates the host by fetching a token's response over HTTP on port 80 (RFC 8555, section 8.3).
     """
@@ -265,7 +274,7 @@ def _get_max_backoff(validity: ValidityPeriod | None, attempts: OrderAttempts) -
 
 def choose_challenge(offered: Collection[ChallengeType], failures: int) -> ChallengeType | None:
     """Choose an ACME challenge type. The types alternate after each failure, so if the CA cannot reach the
-    port for one type, the next order uses the other.
+    port for one type, the next order uses another.
 
     Args:
         offered: The types that both the CA and this load balancer support.
@@ -275,4 +284,7 @@ def choose_challenge(offered: Collection[ChallengeType], failures: int) -> Chall
         The challenge type, or None if none is usable.
     """
     usable = [challenge for challenge in ChallengeType if challenge in offered]
+    if len(usable) == len(ChallengeType):
+        # A host that the CA cannot reach can pass only DNS-01, so that type gets every second order.
+        usable = [ChallengeType.DNS, ChallengeType.HTTP, ChallengeType.DNS, ChallengeType.TLS]
     return usable[failures % len(usable)] if usable else None

@@ -2,6 +2,7 @@
 loads neither `cryptography` nor `acme`.
 """
 
+import shlex
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import asynccontextmanager
 from functools import cache, partial
@@ -15,8 +16,9 @@ from yarl import URL
 from loadbalancer.config.global_options import GlobalOptions
 from loadbalancer.config.settings import get_state_folder
 from loadbalancer.log_codes import LogCode
-from loadbalancer.net.hostnames import is_ip_address, normalize_hostname
+from loadbalancer.net.hostnames import covers_host, is_ip_address, normalize_hostname
 from loadbalancer.tls.context import CertificateError, CertificateSelector, KeyPair
+from loadbalancer.tls.dns_hook import DnsHook
 from loadbalancer.tls.manager import CertificateManager
 from loadbalancer.tls.manual_certificates import ManualCertificates
 from loadbalancer.tls.schedule import ChallengeType, split_subject
@@ -60,14 +62,16 @@ async def open_certificate_manager(
 
     certificate_cache, jobs = CertificateCache(get_certificate_storage(settings)), JobGroup()
     selector = SniSelector(manual.pairs, certificate_cache, _get_ip_subject(settings))
+    dns_hook = _create_dns_hook(settings, certificate_cache.storage)
     renewer = CertificateRenewer(
         create_subject_provider(settings, hosts, selector),
         certificate_cache,
-        partial(_create_issuer, settings, certificate_cache.storage),
+        partial(_create_issuer, settings, certificate_cache.storage, dns_hook),
         wall_time,
         new_rng(),
         jobs,
         source="local" if settings.tls_local else "acme",
+        dns_hook=dns_hook,
     )
     try:
         yield CertificateManager(selector, manual, renewer)
@@ -128,11 +132,11 @@ def create_selector(settings: GlobalOptions, pairs: Sequence[KeyPair]) -> Certif
 def create_subject_provider(
     settings: GlobalOptions, hosts: HostsProvider, selector: "SniSelector"
 ) -> Callable[[], list[str]]:
-    """Return a function that lists the subjects (hostnames or lists of IP addresses) for which certificates
-    must be ordered.
+    """Return a function that lists the subjects for which certificates must be ordered.
 
-    The list omits hosts that a `--tls-cert` certificate covers. It also omits service hosts that are
-    wildcards or IP addresses, with one warning for each that no other certificate covers.
+    The list omits hosts that a `--tls-cert` certificate covers, and service hosts that a listed wildcard
+    covers. It also omits service hosts that the CA cannot validate, with one warning for each that no other
+    certificate covers: IP addresses, and wildcards if there is no DNS hook.
     """
     addresses = _get_ip_subject(settings)
     fixed_subjects = [
@@ -142,7 +146,7 @@ def create_subject_provider(
     @cache
     def is_subject(host: str) -> bool:
         try:
-            if not host.startswith("*.") and normalize_hostname(host) == host:
+            if normalize_hostname(host) == host and (settings.acme_dns_command or not host.startswith("*.")):
                 return True
         except ValueError:
             pass
@@ -151,18 +155,26 @@ def create_subject_provider(
                 "no certificate for this host",
                 code=LogCode.HOST_WITHOUT_CERTIFICATE,
                 host=host,
-                reason="service hosts get an automatic certificate only if they are plain hostnames, not "
-                "wildcards or IP addresses",
+                reason="service hosts get an automatic certificate only if they are hostnames, or wildcards "
+                "with --acme-dns-command",
                 remedy="pass an IP address with --acme-host, or provide a certificate with --tls-cert and "
                 "--tls-key",
             )
         return False
 
-    return lambda: [
-        subject
-        for subject in (*fixed_subjects, *filter(is_subject, hosts()))
-        if not selector.has_manual_certificate(subject)
-    ]
+    def list_subjects() -> list[str]:
+        subjects = [
+            subject
+            for subject in (*fixed_subjects, *filter(is_subject, hosts()))
+            if not selector.has_manual_certificate(subject)
+        ]
+        wildcards = {subject for subject in subjects if subject.startswith("*.")}
+        requested = {*wildcards, *settings.acme_host}
+        return [
+            subject for subject in subjects if subject in requested or not covers_host(wildcards, subject)
+        ]
+
+    return list_subjects
 
 
 def get_certificate_storage(settings: GlobalOptions) -> CertificateStorage:
@@ -197,7 +209,15 @@ def _get_ip_subject(settings: GlobalOptions) -> str:
     return ",".join(sorted(str(address) for address in addresses if not address.is_unspecified))
 
 
-def _create_issuer(settings: GlobalOptions, storage: CertificateStorage) -> "CertificateIssuer":
+def _create_dns_hook(settings: GlobalOptions, storage: CertificateStorage) -> DnsHook | None:
+    if not settings.acme_dns_command:
+        return None
+    return DnsHook(shlex.split(settings.acme_dns_command), settings.acme_dns_timeout, storage)
+
+
+def _create_issuer(
+    settings: GlobalOptions, storage: CertificateStorage, dns_hook: DnsHook | None
+) -> "CertificateIssuer":
     if settings.tls_local:
         from loadbalancer.tls.local_ca import LocalCA
 
@@ -213,4 +233,5 @@ def _create_issuer(settings: GlobalOptions, storage: CertificateStorage) -> "Cer
         clock=wall_time,
         has_http_port=settings.http_port > 0,
         profile=settings.acme_profile,
+        present_dns_record=dns_hook.present if dns_hook is not None else None,
     )

@@ -80,21 +80,35 @@ class SniSelector(CertificateSelector):
 
     def _select_context(self, name: str) -> TlsServerContext | None:
         if not name or is_ip_address(name):
-            certificate = self._find(self._ip_subject) if self._ip_subject else None
+            certificate = self._find_for_addresses()
             return certificate.context if certificate is not None else self._current
         try:
-            certificate = self._find(normalize_hostname(name))
+            certificate = self._find_for_hostname(normalize_hostname(name))
         except ValueError:
             certificate = None
         if certificate is not None:
             return certificate.context
         return self._current if self._manual else None
 
-    def _find(self, subject: str) -> LoadedCertificate | None:
-        certificate = self._find_manual(subject)
-        if certificate is None and self._cache is not None:
-            return self._cache.get(subject) or self._cache.refresh(subject)
-        return certificate
+    def _find_for_addresses(self) -> LoadedCertificate | None:
+        if not self._ip_subject:
+            return None
+        return self._find_manual(self._ip_subject) or self._find_issued(self._ip_subject)
+
+    def _find_for_hostname(self, host: str) -> LoadedCertificate | None:
+        if (manual := self._find_manual(host)) is not None:
+            return manual
+        exact = self._find_issued(host)
+        if exact is not None and exact.validity is not None and wall_time() < exact.validity.renew_at:
+            return exact
+        # A host's own certificate stays in the storage, but nothing renews it once a wildcard has taken over.
+        wildcard = self._find_issued("*." + host.partition(".")[2])
+        return max(filter(None, (exact, wildcard)), key=_get_expiry, default=None)
+
+    def _find_issued(self, subject: str) -> LoadedCertificate | None:
+        if self._cache is None:
+            return None
+        return self._cache.get(subject) or self._cache.refresh(subject)
 
     def _find_manual(self, subject: str) -> LoadedCertificate | None:
         matching = [
@@ -118,3 +132,7 @@ class SniSelector(CertificateSelector):
 
         context.sni_callback = select_challenge
         return context
+
+
+def _get_expiry(certificate: LoadedCertificate) -> float:
+    return certificate.validity.not_after if certificate.validity is not None else 0.0

@@ -6,11 +6,16 @@
 | `HOST.unusable` | a quarantined `HOST.pem` that could not be loaded |
 | `HOST.json` | the order history, so that a restart does not retry too early |
 | `HOST.lock` | empty; locked by the process that is ordering a certificate for the host |
+| `HOST.dns` | the value of a DNS-01 record that has not been removed yet |
+| `HOST.present`, `HOST.cleanup` | the output of the last such run of the DNS hook that failed |
 | `account.key` | the private key of the ACME account |
 | `root.key`, `root.crt` | local CA only: its key with its certificate, and the certificate alone |
 | `challenges/` | the challenge responses of orders in progress |
 
-The certificate for IP addresses uses `addresses+HASH` in place of `HOST`.
+The certificate for IP addresses uses `addresses+HASH` in place of `HOST`. The one for `*.DOMAIN` uses
+`wildcards/DOMAIN`, because some file systems forbid `*`. The CA validates `*.DOMAIN` and `DOMAIN` through the
+same DNS name, so they share the `.lock` and `.dns` files of `DOMAIN`. Their orders thus take turns, and the
+name never needs two values at once, which some DNS providers cannot store.
 
 Private files are readable only by their owner. Writes are atomic, so a reader sees either the old or the new
 content. Each CA has its own directory, which is named after the CA's host.
@@ -25,7 +30,7 @@ from hashlib import sha256
 from pathlib import Path
 
 from loadbalancer.net.hostnames import is_ip_address
-from loadbalancer.tls.schedule import ChallengeType, OrderAttempts, split_subject
+from loadbalancer.tls.schedule import ChallengeType, OrderAttempts, split_subject, strip_wildcard
 from loadbalancer.util import private_files
 
 _CHALLENGE_NAME = re.compile(r"[A-Za-z0-9_.-]{1,250}")
@@ -34,6 +39,7 @@ The name cannot contain `/`.
 """
 
 _IP_FILE_PREFIX = "addresses+"
+_WILDCARD_FOLDER = "wildcards"
 
 
 class CertificateStorageError(Exception):
@@ -59,13 +65,10 @@ class CertificateStorage:
         return self._get_path(host, "pem")
 
     def list_hosts(self) -> list[str]:
-        """List the hostnames that have a certificate file. An unreadable directory gives an empty list."""
-        try:
-            files = os.listdir(self.path)
-        except OSError:
-            return []
-        hosts = (file.removesuffix(".pem") for file in files if file.endswith(".pem"))
-        return [host for host in hosts if not host.startswith(_IP_FILE_PREFIX)]
+        """List the hostnames and wildcards that have a certificate file, omitting unreadable directories."""
+        hosts = [name for name in _list_certificates(self.path) if not name.startswith(_IP_FILE_PREFIX)]
+        wildcards = [f"*.{name}" for name in _list_certificates(self.path / _WILDCARD_FOLDER)]
+        return hosts + wildcards
 
     def save_certificate(self, host: str, pem: bytes) -> None:
         """Write a host's key and certificate.
@@ -109,6 +112,36 @@ class CertificateStorage:
         """
         write_storage_file(self._get_path(host, "json"), attempts.model_dump_json().encode())
 
+    def save_dns_record(self, host: str, value: str) -> None:
+        """Store the value of a host's DNS-01 record. May raise `CertificateStorageError`."""
+        write_storage_file(self._get_path(strip_wildcard(host), "dns"), value.encode())
+
+    def load_dns_record(self, host: str) -> str:
+        """Return the stored value of a host's DNS-01 record. Return an empty string if the file is missing or
+        corrupt.
+        """
+        try:
+            value = self._get_path(strip_wildcard(host), "dns").read_text("ascii")
+        except (OSError, ValueError):
+            return ""
+        return value if _CHALLENGE_NAME.fullmatch(value) else ""
+
+    def delete_dns_record(self, host: str) -> None:
+        """Forget the value of a host's DNS-01 record. May raise `CertificateStorageError`."""
+        file = self._get_path(strip_wildcard(host), "dns")
+        try:
+            file.unlink(missing_ok=True)
+        except OSError as error:
+            raise CertificateStorageError(
+                f"cannot delete {file}: {private_files.explain_file_error(file, error)}"
+            ) from None
+
+    def save_hook_output(self, host: str, action: str, output: bytes) -> Path:
+        """Store the output of a failed DNS hook, and return its file. May raise `CertificateStorageError`."""
+        file = self._get_path(host, action)
+        write_storage_file(file, output)
+        return file
+
     def ensure_account_key(self, new_key: bytes) -> bytes:
         """Return the ACME account key, storing `new_key` if there is none yet."""
         return self.ensure_key("account.key", new_key)
@@ -149,7 +182,7 @@ class CertificateStorage:
     @contextmanager
     def lock(self, host: str, *, wait: bool = False) -> Iterator[bool]:
         """Lock a host's lock file for the duration of a `with` block, so that only one process at a time
-        orders the host's certificate.
+        orders the host's certificate. A wildcard has the same lock as its domain.
 
         Args:
             wait: Whether to block until the lock is free.
@@ -160,7 +193,7 @@ class CertificateStorage:
         Raises:
             CertificateStorageError: The directory is not writable.
         """
-        file = self._get_path(host, "lock")
+        file = self._get_path(strip_wildcard(host), "lock")
         try:
             private_files.make_folder(self.path)
             descriptor = os.open(file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -216,9 +249,19 @@ class CertificateStorage:
             return None
 
     def _get_path(self, subject: str, extension: str) -> Path:
+        if subject.startswith("*."):
+            return self.path / _WILDCARD_FOLDER / f"{strip_wildcard(subject)}.{extension}"
         if is_ip_address(split_subject(subject)[0]):
             subject = _IP_FILE_PREFIX + sha256(subject.encode()).hexdigest()[:12]
         return self.path / f"{subject}.{extension}"
+
+
+def _list_certificates(folder: Path) -> list[str]:
+    try:
+        files = os.listdir(folder)
+    except OSError:
+        return []
+    return [file.removesuffix(".pem") for file in files if file.endswith(".pem")]
 
 
 def write_storage_file(file: Path, data: bytes) -> None:
