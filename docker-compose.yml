@@ -25,6 +25,8 @@ services:
       LB_HTTP3_NO_EARLY_DATA:
       LB_ACME_EMAIL:
       LB_ACME_HOST: # one value per line
+      LB_ACME_DNS_COMMAND:
+      LB_ACME_DNS_TIMEOUT:
       LB_ACME_DIRECTORY:
       LB_ACME_PROFILE:
       LB_ACME_ROOT:

@@ -70,6 +70,7 @@ class LogCode(StrEnum):
     DESIRED_STATE_RESTORED = "desired_state_restored"
     DESIRED_STATE_RETAINED = "desired_state_retained"
     DESIRED_STATE_WRITE_FAILED = "desired_state_write_failed"
+    DNS_CLEANUP_FAILED = "dns_cleanup_failed"
     DOCKER_CREDENTIALS_UNREADABLE = "docker_credentials_unreadable"
     DOCKER_EVENTS_ENDED = "docker_events_ended"
     EJECTION_SKIPPED = "ejection_skipped"

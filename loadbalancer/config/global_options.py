@@ -22,6 +22,7 @@ from loadbalancer.config.option_types import (
     PortNumber,
     Seconds,
     SecretUrl,
+    StrictCommandLine,
 )
 
 IN_IMAGE_VARIABLE = "LOADBALANCER_IN_IMAGE"
@@ -69,8 +70,13 @@ class GlobalOptions(BaseModel):
         "and renews certificates for all hosts",
     )
     acme_host: AcmeHosts = Field(
-        (), description="host or IP address to obtain a certificate for; wildcards are not supported"
+        (), description="host or IP address to obtain a certificate for; a wildcard needs --acme-dns-command"
     )
+    acme_dns_command: Annotated[StrictCommandLine | None, NeedsOption("acme_email")] = Field(
+        None,
+        description="program for DNS-01 challenges, run as CMD present NAME VALUE and CMD cleanup NAME VALUE",
+    )
+    acme_dns_timeout: Seconds = Field(300.0, description="seconds after which --acme-dns-command is killed")
     acme_directory: HttpsUrl = Field(
         "https://acme-v02.api.letsencrypt.org/directory",
         description="URL of the CA's ACME directory (default: Let's Encrypt)",

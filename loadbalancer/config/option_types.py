@@ -206,12 +206,7 @@ def _check_acme_host(value: str) -> str:
         if address.is_unspecified or "%" in value:
             raise ValueError("must be the address by which clients reach this machine")
         return str(address)
-    name = normalize_hostname(value)
-    if name.startswith("*."):
-        raise ValueError(
-            "is a wildcard, which HTTP-01 and TLS-ALPN-01 cannot validate; list each host, or use --tls-cert"
-        )
-    return name
+    return normalize_hostname(value)
 
 
 def _check_email(value: str) -> str:

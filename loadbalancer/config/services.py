@@ -137,8 +137,9 @@ class Configuration:
 
     @property
     def hosts(self) -> list[str]:
-        """The hosts that need certificates."""
-        return list_certificate_hosts(self.settings, self.services)
+        """The hosts that need certificates, without the wildcards unless a DNS hook can validate them."""
+        hosts = list_certificate_hosts(self.settings, self.services)
+        return [host for host in hosts if self.settings.acme_dns_command or not host.startswith("*")]
 
     def reject_warnings(self) -> None:
         """Raise the configuration warnings as one `BadRequestError`, if there are any. `apply` uses this to
@@ -150,12 +151,9 @@ class Configuration:
 
 
 def list_certificate_hosts(settings: GlobalOptions, services: Iterable[ServiceSettings]) -> list[str]:
-    """Return the hosts that need certificates: those of `--acme-host`, and those of the services.
-
-    Wildcards are skipped, because the supported ACME challenges cannot validate them.
-    """
+    """Return the hosts that need certificates: those of `--acme-host`, and those of the services."""
     hosts = (host for service in services for host in service.hosts or service.settings.redirect_host)
-    routed = (host for host in hosts if not host.startswith(("*", "[")))
+    routed = (host for host in hosts if not host.startswith("["))
     return [*dict.fromkeys((*settings.acme_host, *routed))]
 
 

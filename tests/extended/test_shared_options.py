@@ -246,6 +246,18 @@ ROWS = {
     "acme_folder": Row(
         "{folder}/own", lambda run: status_with_local_ca(run, "own"), 200, {"tls_local": True}
     ),
+    "acme_dns_command": Row(
+        "false",
+        lambda run: run.lb.wait_for(LogCode.CERTIFICATE_ISSUANCE_FAILED)["reason_code"],
+        "dns_command_failed",
+        ACME,
+    ),
+    "acme_dns_timeout": Row(
+        0.2,
+        lambda run: run.lb.wait_for(LogCode.CERTIFICATE_ISSUANCE_FAILED)["reason_code"],
+        "dns_command_timeout",
+        {**ACME, "acme_dns_command": "sh -c '[ $0 = cleanup ] || sleep 60'"},
+    ),
     "acme_profile": Row(
         "odd",
         lambda run: "'odd'" in run.lb.wait_for(LogCode.CERTIFICATE_ISSUANCE_FAILED)["reason"],

@@ -446,6 +446,13 @@ def _check_https(settings: Settings, origin: DescribeOrigin) -> None:
                 f"{origin(name)}: has no effect without --acme-email or --tls-local",
                 code=ErrorCode.MISSING_OPTION,
             )
+    wildcard = next((host for host in settings.acme_host if host.startswith("*.")), "")
+    if wildcard and not settings.acme_dns_command:
+        raise SettingsError(
+            f"{origin('acme_host')}: {wildcard} is a wildcard, which only DNS-01 can validate; use "
+            "--acme-email with --acme-dns-command, list each host, or use --tls-cert",
+            code=ErrorCode.MISSING_OPTION,
+        )
     if settings.tls_local and settings.acme_email:
         raise SettingsError(
             f"{origin('tls_local')}: conflicts with --acme-email, which selects another CA; use only one of "
