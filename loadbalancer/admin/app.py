@@ -37,7 +37,7 @@ from loadbalancer.admin.common.responses import success_response, to_quart_respo
 from loadbalancer.admin.common.service_context import ManagedService, current_service
 from loadbalancer.admin.idempotency import add_idempotency
 from loadbalancer.admin.openapi import AdminOpenApiProvider
-from loadbalancer.admin.routes.apply import ApplyFunction, add_apply_route
+from loadbalancer.admin.routes.apply import ApplyFunction, DescribeChange, add_apply_route, add_change_route
 from loadbalancer.admin.routes.certificates import add_certificate_routes
 from loadbalancer.admin.routes.cron import add_cron_routes
 from loadbalancer.admin.routes.dashboard import add_dashboard_routes
@@ -89,6 +89,7 @@ class AdminContext:
         config_errors: Returns the errors that keep all or part of the configuration from being applied.
         retired: Returns the names of removed services whose versions are still saved.
         warnings: Returns the configuration warnings.
+        describe_change: Returns the state of a configuration change of the addressed service.
     """
 
     auth: AdminAuth
@@ -101,6 +102,7 @@ class AdminContext:
     config_errors: Callable[[], Sequence[str]] = tuple
     retired: Callable[[], Sequence[str]] = tuple
     warnings: Callable[[], Sequence[ConfigWarning]] = tuple
+    describe_change: DescribeChange | None = None
 
 
 def create_admin_app(context: AdminContext, role: str = "", *, needs_token: bool) -> Quart:
@@ -155,6 +157,8 @@ def create_admin_app(context: AdminContext, role: str = "", *, needs_token: bool
     add_ring_routes(app)
     add_service_routes(app, context.services, context.config_errors, context.retired)
     add_apply_route(app, context.apply, context.forget)
+    if context.describe_change is not None:
+        add_change_route(app, context.describe_change)
     add_certificate_routes(app, context.certificates)
     add_dashboard_routes(app)
     _add_alias_routes(app)

@@ -10,8 +10,9 @@ from urllib.parse import quote, urlencode
 import click
 
 from loadbalancer.cli import admin_client, job_output
+from loadbalancer.cli.change_progress import follow_changes, format_change
 from loadbalancer.cli.connection_options import add_connection_options
-from loadbalancer.cli.deploy_commands import DetachedError, print_drift, wait_for_deployment
+from loadbalancer.cli.deploy_commands import print_drift
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
 
@@ -49,36 +50,15 @@ def apply(file: Path, check: bool, force: bool, url: str, token: str | None) -> 
         _check_offline(file, table)
         return
     in_progress = [f"{service}: a deployment is already in progress" for service in applied["deploying"]]
-    changes = [_format_change(change) for change in applied["changes"]]
+    changes = [format_change(change) for change in applied["changes"]]
     for change in changes or in_progress or ["nothing changes"]:
         print(change)
     if applied["after_restart"]:
         print(f"after a restart: {', '.join(applied['after_restart'])}")
-    failures = list(applied["failures"])
-    for service in applied["deploying"]:
-        service_url = admin_client.build_service_url(url, service)
-        own = f"?id={applied['deployments'][service]}" if "deployments" in applied else ""
-        try:
-            initial = admin_client.call(service_url, "GET", f"/lb/deploy{own}", token)
-            wait_for_deployment(initial, service_url, token, "done", printers.get(service))
-        except admin_client.CommandError as error:
-            failures.append(f"{service}: {error}")
-            if isinstance(error, DetachedError):
-                break
+    failures = follow_changes(applied, url, token, printers)
     print_drift(applied.get("drift", {}))
     if failures:
         raise admin_client.CommandError("\n".join(failures))
-
-
-def _format_change(change: str) -> str:
-    """Format one line of `ApplyResult.changes` for display, replacing `comes` with "added" and `goes` with
-    "removed".
-
-    The API keeps the old words, because existing clients depend on them.
-    """
-    service, separator, details = change.partition(": ")
-    labels = {"comes": "added", "goes": "removed"}
-    return service + separator + ", ".join(labels.get(item, item) for item in details.split(", "))
 
 
 def _check_offline(file: Path, table: dict[str, Any]) -> None:

@@ -21,7 +21,7 @@ from loadbalancer.config.defaults import (
     DEFAULT_CANARY_PERCENT,
 )
 from loadbalancer.error_codes import ErrorCode
-from loadbalancer.fleet.model.names import cli_hint
+from loadbalancer.fleet.model.names import cli_hint, explain_held_controls
 
 if TYPE_CHECKING:
     from loadbalancer.cli import deploy_progress
@@ -196,8 +196,10 @@ def rollback(version: int | None, url: str, token: str | None) -> int:
     # Rolling back further than the latest deployment starts a new deployment, which ends as "done".
     wait_for_deployment(initial, url, token, "rolled-back" if initial["state"].startswith("roll") else "done")
     with suppress(admin_client.CommandError):  # The rollback has succeeded regardless.
-        drift = admin_client.call(url, "GET", "/lb/versions", token).get("drift", ())
-        print_drift({admin_client.parse_service_name(url): drift})
+        history = admin_client.call(url, "GET", "/lb/versions", token)
+        print_drift({admin_client.parse_service_name(url): history.get("drift", ())})
+        if held := history.get("held_controls"):
+            print("; ".join(explain_held_controls(held)), file=sys.stderr)
     return 0
 
 

@@ -65,7 +65,7 @@ def follow_deployment(
                 print(describe_deployment(state), file=sys.stderr, flush=True)
             shown = line
             time.sleep(POLL_INTERVAL_SECONDS)
-            state = _poll_with_retry(poll, unavailable_error)
+            state = poll_with_retry(poll, unavailable_error)
             if state["id"] != initial["id"] and "outcome" not in state:
                 state = _infer_final_state(initial, state)
 
@@ -89,7 +89,7 @@ def start_when_idle(
         try:
             return request()
         except conflict_error:
-            state = _poll_with_retry(poll, unavailable_error)
+            state = poll_with_retry(poll, unavailable_error)
             if state["id"] != reported_id:
                 print(f"waiting for {describe_deployment(state)}", file=sys.stderr, flush=True)
             reported_id = state["id"]
@@ -116,14 +116,15 @@ def _infer_final_state(initial: DeploymentJson, current: DeploymentJson) -> Depl
     }
 
 
-def _poll_with_retry(
-    poll: Callable[[], DeploymentJson], unavailable_error: type[Exception]
+def poll_with_retry(
+    poll: Callable[[], DeploymentJson], *unavailable_errors: type[Exception]
 ) -> DeploymentJson:
+    """Return the result of `poll`, waiting for a load balancer that is restarting."""
     deadline = time.monotonic() + RECONNECT_TIMEOUT_SECONDS
     while True:
         try:
             return poll()
-        except unavailable_error:
+        except unavailable_errors:
             if time.monotonic() > deadline:
                 raise
             time.sleep(POLL_INTERVAL_SECONDS)

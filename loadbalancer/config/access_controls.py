@@ -56,6 +56,30 @@ def hold_dropped_access(current: Options, remembered: Options) -> Controls:
     return _join({name: rule.hold(name, current, remembered) for name, rule in _HELD_CONTROLS.items()})
 
 
+def select_dropped_access(current: Options, remembered: Options) -> Controls:
+    """Return what `hold_dropped_access` would add to the `current` access controls."""
+    current = select_access(current)
+    dropped = {}
+    for name, value in hold_dropped_access(current, remembered).items():
+        if name not in current:
+            dropped[name] = value
+        elif isinstance(value, list) and (entries := [one for one in value if one not in current[name]]):
+            dropped[name] = entries
+    return dropped
+
+
+def refresh_access(current: Options, remembered: Options) -> Controls:
+    """Return the `remembered` access controls, each with its `current` value if it has one. Holding the
+    result later therefore restores no password or address that has been revoked in the meantime.
+    """
+    held = hold_dropped_access(current, remembered)
+    refreshed = {
+        name: value if _HELD_CONTROLS[name].describes_code else held.get(name)
+        for name, value in select_access(remembered).items()
+    }
+    return select_access(refreshed)
+
+
 def is_stricter(new: Options, old: Options) -> bool:
     """Return whether the new options may reject a request that the old ones admit."""
     new, old = select_access(new), select_access(old)

@@ -43,6 +43,11 @@ class AccessControl:
     protects_content: ClassVar[bool] = True
     """Whether a user sets the option in order to keep content from some clients."""
 
+    @property
+    def describes_code(self) -> bool:
+        """Whether the value says what a version's code exposes, so that a new one does not revoke the old."""
+        return self.hides_paths
+
     def combine(self, name: str, active: Options, desired: Options) -> dict[str, Any]:
         """Return what the control `name` contributes to controls that admit only what both `active` and
         `desired` admit.
@@ -100,6 +105,11 @@ class DenyList(AccessControl):
 
     may_be_empty: bool = True
     holds_entries: bool = False
+
+    @property
+    def describes_code(self) -> bool:
+        """Whether a version keeps the entries that the list drops."""
+        return self.holds_entries
 
     def combine(self, name: str, active: Options, desired: Options) -> dict[str, Any]:
         """Return the entries of both lists."""

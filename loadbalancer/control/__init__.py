@@ -4,10 +4,12 @@ The modules, in reading order:
 
 - `desired_state`: the immutable desired state of all services, and its updates. No I/O.
 - `htpasswd_reload`: reloads the htpasswd files of applied services.
-- `route_cutover`: decides which service owns each route during a change. No I/O.
+- `change_status`: derives the status of a service's change from the stored state. No I/O.
+- `route_cutover`: decides which routes and access controls are active during a change. No I/O.
 - `control_plane`: applies configurations and serves the admin API for one leadership term.
 - `service_manager`: the loop that runs a controller for each service and assigns the routes.
 - `service_controller`: manages one service's fleet, and applies option changes to it.
+- `service_settings`: turns a stored entry into the settings of the proxy and the fleet.
 - `process_context`: the state that a load balancer has both as leader and as standby.
 - `failure_causes`: codes for why a configuration was not applied.
 """

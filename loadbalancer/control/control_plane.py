@@ -15,8 +15,8 @@ from hypercorn.typing import ASGIReceiveCallable, ASGISendCallable, Scope
 
 from loadbalancer.admin.app import AdminContext, create_admin_app
 from loadbalancer.admin.auth.token_auth import AdminAuth
-from loadbalancer.admin.common.service_context import bind_service
-from loadbalancer.admin.routes.apply import ApplyResult
+from loadbalancer.admin.common.service_context import bind_service, current_service
+from loadbalancer.admin.routes.apply import ApplyResult, ChangeState
 from loadbalancer.admin.routes.services import split_service_path
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings, list_restart_options
 from loadbalancer.control.desired_state import DesiredServices, LoadedConfig, ServiceEntry, index_by_name
@@ -33,6 +33,7 @@ from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, LoadBalancerError, ShuttingDownError
 from loadbalancer.fleet.autoscaler import RequestDemand
 from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.fleet.state.changes import ChangeStage
 from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.message.trusted_proxies import TrustedProxies
 from loadbalancer.snapshot_publisher import SnapshotPublisher
@@ -53,6 +54,11 @@ WEBHOOK_FLUSH_SECONDS = 2.0
 
 STATE_SERVICE_NAME = "_plan"
 """The desired state is stored under this pseudo-service name, which is not valid for a real service."""
+
+SHUTDOWN_MESSAGE = (
+    "the load balancer is shutting down before the change is complete; the next one will continue it"
+)
+REPLACED_MESSAGE = "a later configuration has replaced this change; to restore it, apply it again"
 
 
 class ControlPlane:
@@ -110,6 +116,7 @@ class ControlPlane:
             ],
             warnings=lambda: node.warnings,
             retired=lambda: self._desired.retired,
+            describe_change=self._describe_change,
         )
         self._admin = create_admin_app(context, role, needs_token=bool(settings.admin_token))
 
@@ -177,13 +184,50 @@ class ControlPlane:
             )
             await self._manager.update(loaded.services, loaded if is_config_file else self._desired.given)
             self._users_errors = []
-        failures = [*await self._wait_until_applied(force=force), *unusable]
-        deployments = {
-            name: controller.fleet.deployer.describe().id
-            for name, controller in self._manager.controllers.items()
-            if controller.is_deploying_options
-        }
-        return ApplyResult(changes, restart_options, failures, [*deployments], deployments, drift)
+        result = ApplyResult(changes, restart_options, drift=drift)
+        if await self._wait_until_applied(loaded.services, force=force):
+            self._report_progress(result, loaded.services)
+        else:
+            result.failures.append(SHUTDOWN_MESSAGE)
+        result.failures.extend(unusable)
+        return result
+
+    def _report_progress(self, result: ApplyResult, services: Sequence[ServiceEntry]) -> None:
+        """Add to `result` which of the changes to `services` have failed, and which are still running."""
+        controllers = self._manager.controllers
+        own = index_by_name(services)
+        for name in {**controllers, **own}:
+            controller = controllers.get(name)
+            if name in own and (
+                controller is None or controller.fingerprint != own[name].compute_fingerprint()
+            ):
+                result.failures.append(f"{name}: {REPLACED_MESSAGE}")
+            elif controller is None or (name not in own and controller.wanted):
+                continue  # Another command has added the service.
+            elif (status := controller.status).message:
+                result.failures.append(f"{name}: {status.message}")
+            elif status.stage is ChangeStage.RUNNING and (change := controller.change) is not None:
+                result.running[name] = change.id
+                deployment = controller.fleet.store.desired.follow("", change.deployment)
+                # Clients expect a listed deployment to end as done, which a rollback need not.
+                if change.deployment and deployment is not None and not deployment.is_manual_rollback:
+                    result.deploying.append(name)
+                    result.deployments[name] = deployment.id
+
+    async def _describe_change(self, id: int | None) -> ChangeState:
+        """Return the state of the addressed service's change `id`, or of its latest change."""
+        await self._manager.cut_over()
+        name = current_service().service.name
+        controller = self._manager.controllers.get(name)
+        if controller is None or controller.wanted is None:
+            return ChangeState(id or 0, ChangeStage.FAILED, REPLACED_MESSAGE)
+        change = controller.change
+        if id is not None and controller.is_open and (change is None or change.id != id):
+            return ChangeState(id, ChangeStage.FAILED, REPLACED_MESSAGE)
+        status = controller.status
+        if change is None:
+            return ChangeState(id or 0, status.stage, status.message or None)
+        return ChangeState(change.id, status.stage, status.message or None, change.deployment)
 
     async def _reload(self, loaded: LoadedConfig | None) -> None:
         """Reload the htpasswd files, and merge the `loaded` configuration, if given, into the desired state.
@@ -202,7 +246,7 @@ class ControlPlane:
                 log.info("configuration applied", code=LogCode.CONFIG_APPLIED, changes=changes)
             await self._manager.update(merged.wanted, merged.given)
         if has_changes:
-            await self._wait_until_applied()
+            await self._wait_until_applied(merged.wanted)
 
     async def _merge(self, desired: DesiredServices, loaded: LoadedConfig | None) -> DesiredServices:
         """Return `desired` with the changes in the configuration and in the htpasswd files."""
@@ -225,25 +269,26 @@ class ControlPlane:
     def _describe_changes(
         self, services: Sequence[ServiceEntry], forced: Mapping[str, list[str]]
     ) -> list[str]:
-        unapplied = {
-            name: [*controller.unapplied_options, *forced.get(name, ())]
-            for name, controller in self._manager.controllers.items()
-        }
-        return self._desired.describe_changes(services, unapplied)
+        unapplied = {}
+        settled = []
+        for name, controller in self._manager.controllers.items():
+            progress = controller.get_progress(controller.fingerprint)
+            stage = progress.change.stage if progress.change else None
+            retried = progress.missing_fields if stage is ChangeStage.FAILED else ()
+            # `comes` is how the admin API denotes an added service.
+            options = [field.partition(".")[0] for field in retried] if controller.has_version else ["comes"]
+            unapplied[name] = [*options, *forced.get(name, ())]
+            if stage in (ChangeStage.DONE, ChangeStage.ABORTED):
+                settled.append(name)
+        return self._desired.describe_changes(services, unapplied, settled)
 
-    async def _wait_until_applied(self, *, force: bool = False) -> list[str]:
-        """Wait until every service has applied its configuration or has failed to, and return the error
-        messages. A shutdown ends the wait early with an error message of its own.
-        """
+    async def _wait_until_applied(self, services: Sequence[ServiceEntry], *, force: bool = False) -> bool:
+        """Wait as `ServiceManager.wait_until_applied` does. Return False if a shutdown has ended the wait."""
         shutdown = self._node.shutdown
-        await shutdown.run_with_grace(self._manager.wait_until_applied(force=force), 0)
-        if not shutdown.requested.is_set():
-            return self._manager.errors
-        reason = (
-            "the load balancer is shutting down before the change is complete; the next one will continue it"
-        )
-        log_config_failure(reason, ConfigFailureCause.SHUTDOWN)
-        return [reason]
+        await shutdown.run_with_grace(self._manager.wait_until_applied(services, force=force), 0)
+        if shutdown.requested.is_set():
+            log_config_failure(SHUTDOWN_MESSAGE, ConfigFailureCause.SHUTDOWN)
+        return not shutdown.requested.is_set()
 
     async def _resume(self, serving: Collection[str]) -> None:
         """Start the services from the saved desired state, merged with any configuration changes made since
@@ -377,6 +422,7 @@ class ControlPlane:
             self._make_backend,
             self._standby_demand,
             lambda: self._manager.list_neighbors(entry.name),
+            lambda: self._manager.cut_over(force=True),
         )
         if (webhook := self._webhook) is not None:
             service = {} if entry.name == DEFAULT_SERVICE else {"service": entry.name}

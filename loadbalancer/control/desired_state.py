@@ -4,7 +4,9 @@
 are stored separately (`fleet.state.desired`), so that `/add` writes only one service's state.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+import hashlib
+import json
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Self
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
@@ -45,13 +47,15 @@ class ServiceEntry(BaseModel):
     strip_path: bool = False
     without: tuple[RouteKey, ...] = ()
     gates: dict[str, Any] = Field(default={}, repr=False)
-    """Access control options that override those in `options` until a configuration change is complete. See
-    `route_cutover`.
+    """Access control options that override those in `options` until a configuration change is done, or while
+    a version holds them. See `route_cutover`.
     """
     files: dict[str, FileSource] = Field(default={}, repr=False)
     """For each option whose value was read from a file, where it was read from. State saved by earlier
     releases lacks this field.
     """
+    is_new: bool = False
+    """Whether a configuration change has added this active service, and it has not served yet."""
 
     @classmethod
     def from_service(cls, service: ServiceSettings) -> Self:
@@ -64,6 +68,11 @@ class ServiceEntry(BaseModel):
     def routes(self) -> list[RouteKey]:
         """The (host, path) pairs that are routed to this service."""
         return expand_routes(self.hosts, self.paths, self.without)
+
+    def compute_fingerprint(self) -> str:
+        """Return a hash of the routes and options, by which a service recognizes an unchanged entry."""
+        described = [self.options, self.hosts, self.paths, self.strip_path, self.without]
+        return hashlib.sha256(json.dumps(described, sort_keys=True).encode()).hexdigest()[:32]
 
     def has_routes_of(self, other: "ServiceEntry") -> bool:
         """Return whether this entry has all routes of `other`, and the same `strip_path`."""
@@ -191,6 +200,18 @@ class DesiredServices(StoredState):
         retired = tuple(name for name in self.retired if name not in names)
         return self.model_copy(update={"given": given, "wanted": tuple(services), "retired": retired})
 
+    def with_accepted(self, accepted: Mapping[str, ServiceEntry]) -> Self:
+        """Return a copy of this state in which each named service has the options of the given entry, which
+        its fleet has accepted. Its routes and access controls stay.
+        """
+        services = tuple(
+            entry.with_options(accepted[entry.name].options, entry.access)
+            if entry.name in accepted
+            else entry
+            for entry in self.services
+        )
+        return self.model_copy(update={"services": services})
+
     def merge_config(self, loaded: LoadedConfig) -> Self:
         """Return a copy of this state that includes the differences between the previously merged
         configuration and `loaded`.
@@ -250,19 +271,32 @@ class DesiredServices(StoredState):
             )
 
     def describe_changes(
-        self, services: Sequence[ServiceEntry], unapplied: Mapping[str, Sequence[str]]
+        self,
+        services: Sequence[ServiceEntry],
+        unapplied: Mapping[str, Sequence[str]],
+        settled: Collection[str] = (),
     ) -> list[str]:
         """Describe what applying `services` would change, in one line per changed service.
 
         Args:
             services: The complete new list of services.
             unapplied: The options that failed to roll out and will be retried, by service name.
+            settled: The services whose last change is done or aborted. What they still lack, such as the
+                removal of a held access control, is no change that `services` would make.
         """
-        before, after, lines = index_by_name(self.services), index_by_name(services), []
+        wanted = index_by_name(self.wanted)
+        before = index_by_name(self.services) | {name: wanted[name] for name in settled}
+        after = index_by_name(services)
+        lines = []
         for name in {**before, **after}:
             if name not in before or name not in after:
                 lines.append(f"{name}: {'goes' if name in before else 'comes'}")
-            elif options := dict.fromkeys((*before[name].diff(after[name]), *unapplied.get(name, ()))):
+                continue
+            retried = unapplied.get(name, ())
+            if retried and name in wanted:  # An option that has been edited again is not retried.
+                edited = wanted[name].diff(after[name])
+                retried = [option for option in retried if option not in edited]
+            if options := dict.fromkeys((*before[name].diff(after[name]), *retried)):
                 lines.append(f"{name}: {', '.join(options)}")
         return lines
 

@@ -1,129 +1,147 @@
-"""Decides which service owns each route while a new configuration is being applied. No I/O.
+"""Decides which routes and access controls are active while a new configuration is being applied. No I/O.
 
 A route moves to its new service only when that service can handle it:
 
-- A service receives its routes once it is serving with its desired options. A route that no service handles
-  yet is assigned earlier, so that its requests queue until the service is ready.
+- A service receives its routes once its change is done and it is serving. A route that no service handles yet
+  is assigned earlier, so that its requests queue until the service is ready.
 - A service keeps an old route until it has all its new routes and the old route's next owner is serving.
 
 Access controls take precedence over availability. An added or stricter control applies immediately, and a
-route moves immediately to a service with stricter controls. A removed control stays active until the replicas
-run with the new options, because a failed deployment would otherwise leave the old version unprotected.
+route moves immediately to a service with stricter controls. A removed control stays active until the change
+is done, and afterwards for as long as a version that holds it is serving.
+
+The functions are generators that yield between services and routes, so that other tasks can run.
 """
 
 from collections import defaultdict
 from collections.abc import Callable, Generator, Iterable, Sequence
-from dataclasses import dataclass
 from itertools import chain
-from typing import Any
 
 from loadbalancer.config.access_controls import is_stricter, merge_access
 from loadbalancer.config.services import RouteKey, expand_routes
+from loadbalancer.control.change_status import ServiceProgress as ServiceProgress
 from loadbalancer.control.desired_state import DesiredServices, ServiceEntry, index_by_name
 
-
-@dataclass(frozen=True, slots=True)
-class ServiceProgress:
-    """How far a service has got in applying a configuration change.
-
-    Args:
-        options: The options that the service's fleet last accepted.
-        is_deployed: Whether the replicas already run with those options.
-        is_serving: Whether a replica is in rotation, or the desired replica count is zero.
-    """
-
-    options: dict[str, Any]
-    is_deployed: bool
-    is_serving: bool
+_Owners = dict[RouteKey, str]
+"""Maps each route to the name of its service."""
 
 
 def compute_cutover(
-    desired: DesiredServices, get_progress: Callable[[str], ServiceProgress | None]
+    desired: DesiredServices, get_progress: Callable[[str], ServiceProgress]
 ) -> Generator[None, None, DesiredServices]:
-    """Return a copy of `desired` whose `services` field has the options and routes that should be active now,
-    given each service's progress.
-
-    This is a generator that yields between services, so that the caller can let other tasks run.
-
-    Args:
-        get_progress: Returns the progress of the named service, or None if the service has not started.
+    """Return a copy of `desired` whose `services` have the routes and access controls that should be active
+    now, given the progress of each named service.
     """
-    active, targets = index_by_name(desired.services), index_by_name(desired.wanted)
-    owners = {route: service.name for service in desired.services for route in service.routes}
+    active = index_by_name(desired.services)
+    wanted = index_by_name(desired.wanted)
+    owners_before = _list_owners(desired.services)
     yield
-    target_routes = {service.name: service.routes for service in desired.wanted}
-    served, upcoming = _RouteSet(owners), _RouteSet(chain(*target_routes.values()))
-    yield
-    released = [route for route, name in owners.items() if route not in target_routes.get(name, ())]
-    wider = {parent for route in released for parent in upcoming.find_covering(route)}
-    entries = []
-    previous_owners = dict(owners)
-    for name in {**targets, **active}:
+    owners_wanted = _list_owners(desired.wanted)
+    free_routes = yield from _find_free_routes(owners_before, owners_wanted)
+    owners = dict(owners_before)
+    entries = {}
+    for name in {**wanted, **active}:
         yield
-        progress, entry = get_progress(name), targets.get(name)
-        is_current = (
-            progress is not None
-            and entry is not None
-            and progress.options == entry.options
-            and progress.is_deployed
-        )
-        if entry is None or (name in active and not is_current):
-            entry = active[name]
-        elif progress is not None and is_current and progress.is_serving:
-            owners.update(dict.fromkeys(target_routes[name], name))
+        progress = get_progress(name)
+        if name in active:
+            entries[name], is_done = _choose_entry(active[name], wanted.get(name), progress)
         else:
-            free = [route for route in target_routes[name] if route not in wider and not served.covers(route)]
-            owners.update(dict.fromkeys(free, name))
-        if not is_current:
-            options = entry.options if progress is None else progress.options
-            access = merge_access(entry.access, targets.get(name, entry).access)
-            entry = entry.with_options(options, merge_access(options, access))
-        entries.append(entry)
-    yield from _move_protected_routes(owners, previous_owners, index_by_name(entries), targets)
-    missing = {route: name for name in targets for route in target_routes[name] if owners.get(route) != name}
-    awaited, waiting = _RouteSet(missing), set(missing.values())
-    inherited = {parent for route in missing for parent in served.find_covering(route)}
-    retained: dict[str, list[RouteKey]] = defaultdict(list)
-    for route, name in owners.items():
-        yield
-        if (
-            route in target_routes.get(name, ())
-            or name in waiting
-            or route in inherited
-            or awaited.covers(route)
-        ):
-            retained[name].append(route)
+            entries[name] = wanted[name].model_copy(update={"is_new": True})
+            is_done = False
+        if is_done and progress.is_serving:
+            owners.update(dict.fromkeys(wanted[name].routes, name))
+        elif is_done or name not in active:
+            # The service cannot take a route from another one yet, but queueing is better than a 404.
+            owners.update({route: name for route in wanted[name].routes if route in free_routes})
+    yield from _move_protected_routes(owners, owners_before, owners_wanted, entries, wanted)
+    routes = yield from _drop_released_routes(owners, owners_before, owners_wanted)
     services = []
-    for entry in entries:
+    for name, entry in entries.items():
         yield
-        services.append(_with_routes(entry, retained[entry.name]))
+        services.append(_with_routes(entry, routes[name]))
     return desired.model_copy(update={"services": tuple(services)})
 
 
+def _list_owners(services: Iterable[ServiceEntry]) -> _Owners:
+    return {route: service.name for service in services for route in service.routes}
+
+
+def _choose_entry(
+    active: ServiceEntry, wanted: ServiceEntry | None, progress: ServiceProgress
+) -> tuple[ServiceEntry, bool]:
+    """Return a service's entry with the access controls to enforce, and whether its change is done."""
+    is_done = wanted is not None and progress.is_done and active.options == wanted.options
+    if wanted is not None and is_done:
+        entry = wanted
+        access = wanted.access
+    else:
+        # The old version may serve for good if the change fails, so it loses no control. The new version may
+        # already have replicas, so it gets its controls.
+        entry = active
+        access = merge_access(active.access, (wanted or active).access)
+    entry = entry.with_options(entry.options, progress.add_held(access))
+    is_new = active.is_new and not progress.is_serving
+    return entry if entry.is_new == is_new else entry.model_copy(update={"is_new": is_new}), is_done
+
+
+def _find_free_routes(before: _Owners, wanted: _Owners) -> Generator[None, None, set[RouteKey]]:
+    """Return the wanted routes that would take no request away from a service that serves it now."""
+    served = _RouteSet(before)
+    upcoming = _RouteSet(wanted)
+    yield
+    # A route such as `*.example.com` is the next owner of a released `www.example.com`. Assigning it early
+    # would make the old service let go of its route.
+    released = [route for route, name in before.items() if wanted.get(route) != name]
+    successors = {*chain.from_iterable(map(upcoming.find_covering, released))}
+    yield
+    return {route for route in wanted if not (route in before or route in successors or served.covers(route))}
+
+
 def _move_protected_routes(
-    owners: dict[RouteKey, str],
-    previous_owners: dict[RouteKey, str],
-    active: dict[str, ServiceEntry],
-    targets: dict[str, ServiceEntry],
+    owners: _Owners,
+    before: _Owners,
+    wanted: _Owners,
+    active_entries: dict[str, ServiceEntry],
+    wanted_entries: dict[str, ServiceEntry],
 ) -> Generator[None, None, None]:
     """Give a route to its new service immediately if that service has stricter access controls than the
     route's previous service.
 
-    Requests meant for the stricter service then never reach the less protected one. `owners`, which maps
-    routes to service names, is updated in place.
+    Requests meant for the stricter service then never reach the less protected one. `owners` is updated in
+    place.
     """
-    desired = {route: name for name, entry in targets.items() for route in entry.routes}
-    before, after = _RouteSet(previous_owners), _RouteSet(desired)
-    for route in {**previous_owners, **desired}:
-        if owners.get(route) == desired.get(route):
+    old_routes = _RouteSet(before)
+    new_routes = _RouteSet(wanted)
+    for route in {**before, **wanted}:
+        if owners.get(route) == wanted.get(route):
             continue
         yield
-        old, new = before.find_route(route), after.find_route(route)
+        old = old_routes.find_route(route)
+        new = new_routes.find_route(route)
         if old is None or new is None:
             continue
-        if is_stricter(targets[desired[new]].access, active[previous_owners[old]].access):
+        if is_stricter(wanted_entries[wanted[new]].access, active_entries[before[old]].access):
             owners.pop(route, None)
-            owners[new] = desired[new]
+            owners[new] = wanted[new]
+
+
+def _drop_released_routes(
+    owners: _Owners, before: _Owners, wanted: _Owners
+) -> Generator[None, None, dict[str, list[RouteKey]]]:
+    """Return the routes of each service: those in `owners`, without the old ones that nobody needs."""
+    missing = {route: name for route, name in wanted.items() if owners.get(route) != name}
+    waiting_services = {*missing.values()}
+    awaited = _RouteSet(missing)
+    standing_in = {*chain.from_iterable(map(_RouteSet(before).find_covering, missing))}
+    routes: dict[str, list[RouteKey]] = defaultdict(list)
+    for route, name in owners.items():
+        yield
+        # An old route stays while its service would otherwise be unreachable, and while it receives requests
+        # that are meant for a route that has not moved yet, whether that one is narrower or wider.
+        is_needed = name in waiting_services or route in standing_in or awaited.covers(route)
+        if wanted.get(route) == name or is_needed:
+            routes[name].append(route)
+    return routes
 
 
 def _with_routes(entry: ServiceEntry, routes: Sequence[RouteKey]) -> ServiceEntry:

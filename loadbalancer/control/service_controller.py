@@ -2,45 +2,33 @@
 
 import asyncio
 import math
-import random
-from collections.abc import Callable, Collection, Mapping
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, replace
 
-import structlog
-
-from loadbalancer.config.access_controls import is_stricter, replace_access, select_access
-from loadbalancer.config.global_options import GlobalOptions
-from loadbalancer.config.option_types import parse_weights
+from loadbalancer.config.access_controls import Controls, select_access
 from loadbalancer.config.service_options import ServiceOptions
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
 from loadbalancer.config.settings import Settings
+from loadbalancer.control.change_status import ChangeStatus, ServiceProgress, evaluate_change
 from loadbalancer.control.desired_state import ServiceEntry
-from loadbalancer.control.failure_causes import ConfigFailureCause, log_config_failure
+from loadbalancer.control.failure_causes import log_config_failure
 from loadbalancer.control.process_context import BalancerProcessContext
-from loadbalancer.control.route_cutover import ServiceProgress
+from loadbalancer.control.service_settings import build_fleet_options, build_health_check, resolve_service
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import EngineUnavailableError, LoadBalancerError
 from loadbalancer.fleet.autoscaler import RequestDemand
 from loadbalancer.fleet.event_recorder import EventRecorder
 from loadbalancer.fleet.fleet import Fleet
-from loadbalancer.fleet.health.probe import HeartbeatConfig
 from loadbalancer.fleet.health.probe_http2 import MultiProtocolProber
 from loadbalancer.fleet.member_list_announcer import MemberListAnnouncer, MemberListClient
-from loadbalancer.fleet.model.autoscale_policy import AutoscaleOptions
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.options import FleetOptions
-from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_set import FleetPhase
 from loadbalancer.fleet.model.shared_secret import FleetToken
-from loadbalancer.fleet.model.timing import FleetTiming
 from loadbalancer.fleet.pause import ResumeCause
-from loadbalancer.fleet.state.config_merge import diff_options
-from loadbalancer.fleet.state.desired import RollbackCause
-from loadbalancer.log_codes import LogCode
-from loadbalancer.proxy.services.registry import make_snapshot_factory
-from loadbalancer.routing.ring import capacity, preset_of
+from loadbalancer.fleet.state.changes import ChangeStage, ConfigChange
 from loadbalancer.status.traffic_sampler import TrafficSampler
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.util.backoff import backoff_delays
@@ -54,8 +42,6 @@ _POSSIBLY_TRANSIENT_CODES = (
     ErrorCode.IMAGE_PULL_FAILED,
     ErrorCode.PRE_DEPLOY_FAILED,
 )
-
-log = structlog.get_logger("loadbalancer")
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +59,10 @@ class StartupContext:
 
 
 class ServiceController:
-    """Owns one service's fleet, and applies option changes to that fleet.
+    """Owns one service's fleet, passes changed options to it, and reports how far it has got.
+
+    The progress of a change is stored by the fleet (`fleet.state.changes`). The controller itself remembers
+    only when to try a failed step again.
 
     Args:
         entry: The service, with the options that were last active.
@@ -81,6 +70,7 @@ class ServiceController:
         node: The process-wide state, which outlives the leadership term.
         make_backend: Creates the backend that runs the replicas.
         standby_demand: Returns the counts of the requests that standbys send to the named service.
+        cut_over: Makes the routes and access controls of all services follow their present progress.
     """
 
     def __init__(
@@ -91,15 +81,18 @@ class ServiceController:
         make_backend: Callable[[ServiceSettings], Backend],
         standby_demand: Callable[[str], RequestDemand],
         list_neighbors: Callable[[], Mapping[str, ServiceSpec]],
+        cut_over: Callable[[], Awaitable[None]],
     ) -> None:
         self.active = entry
         """The entry whose routes and access controls the proxy enforces."""
         self.wanted: ServiceEntry | None = None
         """The entry that the service should reach, or None if the configuration no longer has the service."""
-        self._accepted = entry
-        """The entry whose options the fleet last accepted. `compute_cutover` makes these options active."""
-        self._startup, self._node = startup, node
-        service = _resolve_service(entry, node.settings)
+        self.fingerprint = ""
+        """The fingerprint of `wanted`, or "" if there is none."""
+        self._startup = startup
+        self._node = node
+        self._cut_over = cut_over
+        service = resolve_service(entry, node.settings)
         self._registered = node.registry.get_or_create(service)
         metrics = self._registered.metrics
         self._backend = backend = make_backend(service)
@@ -110,15 +103,9 @@ class ServiceController:
         self._retry_at = math.inf
         """The event loop time of the next automatic retry, or infinity if none is scheduled."""
         self._backoff = backoff_delays(INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
-        self._is_applying = False
-        """Whether `apply` is running. The fleet may then have new options, but no deployment for them yet."""
         self._logged_error = ""
-        self._is_new = startup is None
-        """Whether a configuration change added this service, and it has not served yet."""
-        self._failed_spec: ServiceSpec | None = None
-        """The spec that the last `apply` failed to roll out. Once `deploy` supplies it, `apply` reruns."""
-        self._rollout_id = 0
-        """The ID of the deployment that rolls out the current options, or 0 if there is none."""
+        self._returning: list[Collection[int]] = []
+        """The versions that each rollback is about to bring back, until the fleet has stored it."""
         self._token = FleetToken()
         self._announcer_stack = AsyncExitStack()
         self._announcer_options = "", 0.0
@@ -127,12 +114,12 @@ class ServiceController:
         """
         self.events = EventStream()
         """The lifecycle events of the replicas."""
-        self._prober = MultiProtocolProber(_build_health_check(service.settings))
+        self._prober = MultiProtocolProber(build_health_check(service.settings))
         self.fleet = Fleet(
             backend,
             self._prober,
             EventRecorder(self.events, metrics),
-            build_fleet_options(service.settings, node.rng),
+            replace(build_fleet_options(service.settings, node.rng), controls=entry.access),
             rng=node.rng,
             demand=lambda: _add_demands(
                 standby_demand(entry.name), RequestDemand(metrics.in_flight, metrics.response_count)
@@ -141,11 +128,16 @@ class ServiceController:
             wait_for_pause_ack=node.registry.wait_for_pause_ack,
             static_cache=node.static_cache,
             list_neighbors=list_neighbors,
+            hold_controls=self._hold_controls,
         )
-        self.fleet.publisher.on_change.append(self._on_snapshot)
-        self.fleet.replica_set.on_change.append(self._on_replica_change)
         metrics.attach_fleet(self.fleet)
         self.sampler = TrafficSampler(self.fleet, metrics)
+
+    def set_entries(self, active: ServiceEntry, wanted: ServiceEntry | None) -> None:
+        if wanted is not self.wanted:
+            self.fingerprint = wanted.compute_fingerprint() if wanted else ""
+        self.active = active
+        self.wanted = wanted
 
     # Observed state
 
@@ -155,19 +147,9 @@ class ServiceController:
         return self._registered.service
 
     @property
-    def awaits_route(self) -> bool:
-        """Whether the service still lacks some of its configured routes."""
-        return self.wanted is not None and not self.active.has_routes_of(self.wanted)
-
-    @property
     def is_leaving(self) -> bool:
         """Whether the service is to be removed: it has left the configuration, and has no routes left."""
         return self.wanted is None and not self.active.routes
-
-    @property
-    def has_inactive_options(self) -> bool:
-        """Whether the fleet has accepted options that the desired state does not record as active yet."""
-        return self._accepted.options != self.active.options
 
     @property
     def is_open(self) -> bool:
@@ -189,200 +171,117 @@ class ServiceController:
         )
 
     @property
-    def progress(self) -> ServiceProgress | None:
-        """The service's progress in applying its configuration, or None if the service has no version yet."""
-        if not self.has_version:
-            return None
-        is_deployed = not self.fleet.deployer.pending_options and not self._is_rolled_back
-        return ServiceProgress(self._accepted.options, is_deployed, self._is_serving)
+    def change(self) -> ConfigChange | None:
+        """The stored record of the change to `wanted`, or None if the service has not started on it."""
+        return self.get_progress(self.fingerprint).change
 
     @property
-    def is_deploying_options(self) -> bool:
-        """Whether a deployment caused by changed options is in progress."""
-        deployer = self.fleet.deployer
-        if not deployer.is_running:
-            return False
-        last = deployer.describe()
-        if last.cause == RollbackCause.MANUAL:  # It reuses the ID of the deployment that it reverses.
-            return bool(deployer.pending_options) and last.id == self._rollout_id
-        return bool(deployer.pending_options) or last.id == self._rollout_id
+    def status(self) -> ChangeStatus:
+        """The status of the change to `wanted`."""
+        return evaluate_change(self.active, self.wanted, self.get_progress(self.fingerprint))
 
-    @property
-    def unapplied_options(self) -> list[str]:
-        """The names of the options that failed to roll out.
+    def get_progress(self, fingerprint: str) -> ServiceProgress:
+        """Return how far the service has got with the entry that has this fingerprint."""
+        if not self.is_open:
+            # The error cannot be stored, because the saved state itself may be what has failed.
+            return ServiceProgress(error=str(self.failure or ""))
+        desired = self.fleet.store.desired
+        change = desired.change if desired.change and desired.change.fingerprint == fingerprint else None
+        is_undone = change is not None and change.stage is not ChangeStage.DONE
+        is_serving, replica_error = self._observe_replicas()
+        return ServiceProgress(
+            change,
+            tuple(change.list_missing_fields(desired.current_version)) if change and is_undone else (),
+            self._list_held_controls(),
+            is_serving,
+            replica_error=replica_error,
+        )
 
-        If the service has no version yet, the value is `["comes"]`, which is how the admin API denotes an
-        added service.
-        """
-        if not self.has_version:
-            return ["comes"]
-        return [] if self.fleet.deployer.is_running else self.fleet.deployer.pending_options
+    def _list_held_controls(self) -> tuple[Controls, ...]:
+        desired = self.fleet.store.desired
+        if not desired.controls.by_version:
+            return ()
+        # A replaced version still gets the requests that the new one answers with 404 (skew protection).
+        fallbacks = {upstream.version for upstream in self.fleet.snapshot.fallbacks}
+        reachable = desired.serving_versions.union(fallbacks, *self._returning)
+        return tuple(filter(None, map(desired.controls.get_held, sorted(reachable, reverse=True))))
 
-    @property
-    def is_settled(self) -> bool:
-        """Whether the service has nothing left to do: it has the wanted options and routes, no step needs
-        a retry, and a newly added service has begun to serve.
-        """
-        needs_retry = self.failure or self.unapplied_options or self.fleet.deployer.has_undeployed_options
-        has_options = self.wanted is None or self._accepted.options == self.wanted.options
-        return has_options and not (needs_retry or self._is_awaited)
-
-    @property
-    def is_pending(self) -> bool:
-        """Whether a configuration change must keep waiting until this service serves with its new options, or
-        fails.
-        """
-        if not self.is_open or not self._is_awaited or self.diagnose():
-            return False
-        return not self._is_serving or self.is_deploying_options
+    def _observe_replicas(self) -> tuple[bool, str]:
+        """Return whether the service is serving, and the reason if it is not and waiting would not help."""
+        replica_set = self.fleet.replica_set
+        snapshot = self.fleet.snapshot
+        # Workers take no requests, so only a service that was just added waits for them.
+        workers = replica_set.workers if self.active.is_new else ()
+        starting = [worker for worker in workers if worker.is_member and worker.serving_instance is None]
+        if starting:
+            return False, next((str(worker.failure) for worker in starting if worker.failure), "")
+        if snapshot.upstreams or snapshot.busy or not self.fleet.size:
+            return self.has_version, ""
+        if all(replica.failure or replica.serving_instance for replica in replica_set.members()):
+            return False, replica_set.problem or "no replica is accepting requests"
+        return False, ""
 
     @property
     def is_due(self) -> bool:
         """Whether the service manager should now retry a failed step, or remove the service."""
-        if self._failed_spec is not None and self._is_applied(self._failed_spec):
-            return True
-        if self._retry_at == math.inf:
+        if self._retry_at != math.inf:
+            return asyncio.get_running_loop().time() >= self._retry_at
+        if self.wanted is None:
             return self.is_leaving
-        return asyncio.get_running_loop().time() >= self._retry_at
-
-    def diagnose(self) -> tuple[ConfigFailureCause, str] | None:
-        """Return why the service could not apply its configuration, as (cause, message), or None if nothing
-        has failed.
-        """
-        if self.failure is not None:
-            has_new_access = self.has_version and self.active.access != select_access(self._accepted.options)
-            note = "; the new access controls are active nevertheless" if has_new_access else ""
-            return ConfigFailureCause.SERVICE_FAILED, f"{self.failure}{note}"
-        if not self.is_open or self._is_applying or self.is_deploying_options:
-            return None
-        unapplied = self.unapplied_options if self.has_version or not self.fleet.deployer.is_running else []
-        if unapplied or (self.awaits_route and self._is_rolled_back):
-            record = self.fleet.store.desired.find_deployment(lambda record: record.is_config)
-            last = self.fleet.deployer.describe(record)
-            if self.awaits_route:
-                message = f"keeps its old route, because its new version is {last.state}: {last.reason}"
-                return ConfigFailureCause.ADDRESS_KEPT, message
-            return (
-                ConfigFailureCause.ROLLED_BACK,
-                f"deployment {last.id}: {last.state}, so the change to {', '.join(unapplied)} was not "
-                f"applied: {last.reason}",
-            )
-        replica_set = self.fleet.replica_set
-        if self._is_awaited and not self._is_serving:
-            have_all_failed = all(
-                replica.failure or replica.serving_instance for replica in replica_set.members()
-            )
-            if failed := [worker for worker in self._starting_workers if worker.failure]:
-                return ConfigFailureCause.NO_HEALTHY_REPLICA, str(failed[0].failure)
-            if have_all_failed and not self._starting_workers:
-                return (
-                    ConfigFailureCause.NO_HEALTHY_REPLICA,
-                    replica_set.problem or "no replica is accepting requests",
-                )
-        return None
+        # A `deploy` has supplied the version that a change lacked, so its other options can follow.
+        return self.active.options != self.wanted.options and self.get_progress(self.fingerprint).is_done
 
     def log_new_failure(self) -> None:
         """Log why the service could not apply its configuration, unless it logged the same error last."""
-        cause, error = self.diagnose() or (None, "")
-        if cause is not None and error != self._logged_error:
-            log_config_failure(f"{self.active.name}: {error}", cause)
-        self._logged_error = error
-
-    def _is_applied(self, spec: ServiceSpec) -> bool:
-        return self.has_version and self.fleet.store.desired.applied == spec
-
-    @property
-    def _is_awaited(self) -> bool:
-        """Whether a configuration change waits for this service, because it is new or lacks a route."""
-        return self._is_new or self.awaits_route
-
-    @property
-    def _is_serving(self) -> bool:
-        is_web_up = bool(self.fleet.snapshot.upstreams) or self.fleet.snapshot.busy or not self.fleet.size
-        return is_web_up and not self._starting_workers
-
-    @property
-    def _starting_workers(self) -> list[Replica]:
-        """The workers that a newly added service still waits for."""
-        workers = self.fleet.replica_set.workers if self._is_new else ()
-        return [worker for worker in workers if worker.is_member and worker.serving_instance is None]
-
-    @property
-    def _is_rolled_back(self) -> bool:
-        last = self.fleet.store.desired.latest
-        is_reversed = last is not None and last.id == self._rollout_id and last.reason is not None
-        return is_reversed or self._keeps_access_control_after_abort
-
-    @property
-    def _keeps_access_control_after_abort(self) -> bool:
-        """Whether an access control that the file removed is still enforced, because a user aborted that
-        deployment. The change counts as applied, so no later `apply` or start deploys it.
-        """
-        desired, enforced = self.fleet.store.desired, self.active.access
-        if not (is_stricter(enforced, self.active.options) and is_stricter(enforced, self._accepted.options)):
-            return False
-        if desired.aborted_config_change is None or desired.applied is None:
-            return False
-        return bool(diff_options(desired.current_version.spec, desired.applied))
-
-    def _on_snapshot(self) -> None:
-        self._is_new = self._is_new and not (self.has_version and self._is_serving)
-
-    def _on_replica_change(self) -> None:
-        if self._is_new and self.fleet.replica_set.workers:  # Workers publish no snapshot.
-            self._on_snapshot()
+        status = self.status
+        if status.cause is not None and status.message != self._logged_error:
+            log_config_failure(f"{self.active.name}: {status.message}", status.cause)
+        self._logged_error = status.message
 
     # Reconciliation steps
 
-    async def apply(self, *, force: bool = False) -> None:
+    async def apply(self, *, force: bool = False) -> ServiceEntry:
         """Start the service with the wanted options, or switch the running service to those options. A
         service that is no longer wanted keeps its active options.
 
-        If that fails, the old options stay in effect, and the error is stored in `failure` instead of being
-        raised.
+        Returns:
+            The entry whose options the fleet has now. After an error, which is stored in `failure` instead of
+            being raised, that is still the active entry.
         """
-        entry, deployer = self.wanted or self.active, self.fleet.deployer
-        settings = _resolve_service(entry, self._node.settings).settings
-        options, previous_id = build_fleet_options(settings, self._node.rng), deployer.describe().id
+        entry = self.wanted or self.active
+        settings = resolve_service(entry, self._node.settings).settings
+        options = replace(
+            build_fleet_options(settings, self._node.rng),
+            controls=select_access(entry.options),
+            fingerprint=entry.compute_fingerprint(),
+            is_leaving=self.wanted is None,
+        )
         await self._configure_components(settings)
-        self._failed_spec, self._is_applying = None, True
         try:
             if self.is_open:
                 await self.fleet.configure(options, force=force)
             else:
                 await self._open(options)
-                previous_id = deployer.describe().id
         except LoadBalancerError as error:
-            if self.is_open and not self._is_applied(options.service):
-                self._failed_spec = options.service
-            if self.has_version or not self.is_open:
-                await self._configure_components(
-                    _resolve_service(self._accepted, self._node.settings).settings
-                )
             # No user is present to retry a failed startup. A failed migration during `apply` is left to the
             # user.
             is_unattended = self._startup is not None and not self.has_version
             self.record_result(error, should_retry=is_unattended or isinstance(error, EngineUnavailableError))
-            return
-        finally:
-            self._is_applying = False
-        self._accepted = entry
-        latest = deployer.describe()
-        # Options that need no deployment of their own may depend on one that is rolling forward.
-        is_forced = force and bool(
-            diff_options(self.fleet.store.desired.current_version.spec, options.service)
-        )
-        is_continued = latest.cause is None and (
-            self.is_deploying_options or (is_forced and deployer.is_running)
-        )
-        self._rollout_id = latest.id if latest.id != previous_id or is_continued else 0
-        self.record_result(None)
+        else:
+            self.record_result(None)
+            if self.fleet.replica_set.options is options:
+                return entry
+        # A service that waits for its first version keeps the new settings, because `deploy` builds on them.
+        if self.has_version or not self.is_open:
+            await self._configure_components(resolve_service(self.active, self._node.settings).settings)
+        return self.active
 
     def record_result(self, error: LoadBalancerError | None, *, should_retry: bool = False) -> None:
         """Store the outcome of an attempt to start, reconfigure or remove the service. If there is an `error`
         and `should_retry` is set, schedule a retry with exponential backoff.
         """
-        self.failure, self._retry_at = error, math.inf
+        self.failure = error
+        self._retry_at = math.inf
         if error is None:
             self._backoff = backoff_delays(INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
         elif should_retry:
@@ -392,17 +291,24 @@ class ServiceController:
         """Continue the work of a closed controller of the same service, without resetting its backoff or
         logging its error again.
         """
-        self.wanted, self._backoff, self._logged_error = (
-            retired.wanted,
-            retired._backoff,
-            retired._logged_error,
-        )
+        self.set_entries(self.active, retired.wanted)
+        self._backoff = retired._backoff
+        self._logged_error = retired._logged_error
 
     def attach_publisher(self) -> None:
         """Make the proxy use this fleet's routing snapshots for the service's requests."""
         self._registered.switch.select(self.fleet.publisher)
         if self.is_open and not self.fleet.size:  # Replace a previous fleet's last snapshot.
             self.fleet.replica_set.publish()
+
+    @asynccontextmanager
+    async def _hold_controls(self, versions: Collection[int]) -> AsyncIterator[None]:
+        self._returning.append(versions)
+        try:
+            await self._cut_over()
+            yield
+        finally:
+            self._returning.remove(versions)
 
     async def retire(self, *, forget: bool = False) -> bool:
         """Remove the service's replicas, and close the controller. Return whether the version history was
@@ -447,7 +353,7 @@ class ServiceController:
         """Apply `settings` to the heartbeat prober and the backend. Start, restart or stop sending member
         lists, according to `--members-path`.
         """
-        self._prober.configure(_build_health_check(settings))
+        self._prober.configure(build_health_check(settings))
         self._backend.token = self._token if settings.members_path else None
         self._backend.grace = settings.stop_timeout
         path, timeout = settings.members_path, settings.heartbeat_timeout
@@ -470,99 +376,5 @@ class ServiceController:
             self._announcer_stack.push_async_callback(announcer.close)
 
 
-def build_active_service(entry: ServiceEntry, global_settings: GlobalOptions) -> ServiceSettings:
-    """Return what the proxy needs to serve `entry`: its routes, and its options with the access controls that
-    are in effect.
-    """
-    enforced = entry.with_options(replace_access(entry.options, entry.access), entry.access)
-    return _resolve_service(enforced, global_settings)
-
-
-def build_fleet_options(settings: Settings, rng: random.Random) -> FleetOptions:
-    return FleetOptions(
-        make_snapshot_factory(settings, rng),
-        service=settings.service_spec(),
-        replicas=len(settings.upstream) or settings.replicas,
-        capacity=_get_capacity(settings),
-        timing=_build_timing(settings),
-        weights=parse_weights(settings.weights),
-        scaling=_build_autoscale_options(settings),
-        before=settings.before or "",
-        build_command=settings.build_command or "",
-        release_command=settings.release_command or "",
-        keep_versions=settings.keep_versions,
-        request_headers=settings.request_header,
-        copies_state=bool(settings.members_path),
-        start_first=settings.start_first_types,
-    )
-
-
-def _resolve_service(entry: ServiceEntry, global_settings: GlobalOptions) -> ServiceSettings:
-    """Build a service's settings, falling back to the default ring if the stored one fails to load.
-
-    The desired state stores a custom ring's source code, but not the modules that it imports.
-    """
-    service = entry.build_service(global_settings)
-    try:
-        preset_of(service.settings.ring)
-    except ValueError as error:
-        hint = "the default ring is used instead; fix the file and apply it again"
-        log.error(
-            "cannot load the saved ring",
-            code=LogCode.STORED_RING_FAILED,
-            service=entry.name,
-            reason=str(error),
-            remedy=hint,
-        )
-        return replace(service, settings=service.settings.model_copy(update={"ring": "default"}))
-    return service
-
-
 def _add_demands(first: RequestDemand, second: RequestDemand) -> RequestDemand:
     return RequestDemand(first.in_flight + second.in_flight, first.completed + second.completed)
-
-
-def _build_health_check(settings: ServiceOptions) -> HeartbeatConfig:
-    """Return the default heartbeat settings, which apply to versions that define none of their own. See
-    `HeartbeatConfig.for_spec`.
-    """
-    return HeartbeatConfig(settings.heartbeat_path, settings.heartbeat_timeout)
-
-
-def _build_timing(settings: ServiceOptions) -> FleetTiming:
-    return FleetTiming(
-        interval=settings.heartbeat_interval,
-        max_fail_count=settings.max_fail_count,
-        start=settings.start_timeout,
-        before=settings.before_timeout,
-        drain=settings.drain_timeout,
-        stop=settings.stop_timeout,
-        eject_after=settings.eject_after,
-        eject=settings.eject_time,
-        slow_start=settings.slow_start,
-        skew=settings.skew_window,
-        response=settings.response_timeout,
-    )
-
-
-def _build_autoscale_options(settings: ServiceOptions) -> AutoscaleOptions | None:
-    """Return the autoscaling options, or None if autoscaling is disabled."""
-    if not settings.target_concurrency:
-        return None
-    return AutoscaleOptions(
-        target=settings.target_concurrency,
-        min_replicas=settings.min_replicas,
-        max_replicas=_get_capacity(settings),
-        window=settings.scale_window,
-        panic_window=settings.panic_window,
-        sleep_after=settings.sleep_after,
-    )
-
-
-def _get_capacity(settings: ServiceOptions) -> int:
-    """Return the maximum replica count: `--max-replicas`, or the capacity of the consistent hash ring if the
-    service uses one and it is smaller.
-    """
-    if settings.policy != "consistent-hash":
-        return settings.max_replicas
-    return min(settings.max_replicas, capacity(settings.ring))

@@ -15,13 +15,16 @@ import structlog
 
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
+from loadbalancer.control.change_status import ServiceProgress, is_awaited
 from loadbalancer.control.desired_state import DesiredServices, LoadedConfig, ServiceEntry, index_by_name
 from loadbalancer.control.process_context import BalancerProcessContext
 from loadbalancer.control.route_cutover import compute_cutover
-from loadbalancer.control.service_controller import ServiceController, StartupContext, build_active_service
+from loadbalancer.control.service_controller import ServiceController, StartupContext
+from loadbalancer.control.service_settings import build_active_service
 from loadbalancer.errors import BackendError, EngineUnavailableError, NotLeaderError
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.lock import FifoReadWriteLock
+from loadbalancer.fleet.state.changes import ChangeStage
 from loadbalancer.fleet.state.store import StateStore
 from loadbalancer.log_codes import LogCode
 from loadbalancer.status.summary import ServiceConfigProblem
@@ -65,6 +68,8 @@ class ServiceManager:
         self.controllers: dict[str, ServiceController] = {}
         """The controller of each existing service, in the order of the desired state."""
         self.store = StateStore(DesiredServices(), backend, FifoReadWriteLock(), self._apply_state)
+        self._accepted: dict[str, ServiceEntry] = {}
+        """The entries whose options the next state update will store as active, by service name."""
         self._removed: dict[str, bool] = {}
         """Maps each service that the next state update will drop to whether its versions remain stored."""
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
@@ -79,9 +84,9 @@ class ServiceManager:
     def errors(self) -> list[str]:
         """An error message for each service that cannot reach its desired state."""
         return [
-            ServiceConfigProblem.of(name, failure[1])
+            ServiceConfigProblem.of(name, message)
             for name, controller in self.controllers.items()
-            if (failure := controller.diagnose())
+            if (message := controller.status.message)
         ]
 
     @property
@@ -115,7 +120,7 @@ class ServiceManager:
             BackendError: No service can start, or the Docker Engine is unreachable.
         """
         self._startup, is_stopping = startup, self._node.shutdown.requested.is_set
-        await self.store.update(lambda _: self._compute_cutover(state))
+        await self.store.update(lambda _: self._compute_first_cutover(state))
         starting = {name: other for name, other in self.controllers.items() if not other.is_leaving}
         pending = {*await self._start_for_each(starting, self._reconcile_service)}
         while pending:
@@ -133,7 +138,7 @@ class ServiceManager:
                     str(error) if name == DEFAULT_SERVICE else f"service {name}: {error}",
                     code=error.code if error else None,
                 )
-        await self._cut_over()
+        await self.cut_over()
         await self.store.open()
         self._startup = None
         for name, controller in self.controllers.items():
@@ -148,24 +153,38 @@ class ServiceManager:
         """
         await self.store.update(lambda state: self._compute_cutover(state.with_services(services, given)))
 
-    async def wait_until_applied(self, *, force: bool = False) -> None:
-        """Reconcile the services, and return when each has reached its desired state or has failed."""
-        changing = [
-            name
-            for name, controller in self.controllers.items()
-            if controller.wanted and (force or self._locks[name].locked() or not controller.is_settled)
-        ]
+    async def wait_until_applied(self, services: Sequence[ServiceEntry], *, force: bool = False) -> None:
+        """Reconcile `services` and the removed ones. Return when each has its routes, has failed, or has been
+        given another entry. A deployment that moves no route may still be running.
+        """
+        changing = {
+            entry.name: entry.compute_fingerprint()
+            for entry in services
+            if (controller := self.controllers.get(entry.name)) is not None
+            and (force or self._locks[entry.name].locked() or controller.status.stage is not ChangeStage.DONE)
+        }
         await self._run_for_each(changing, lambda name: self._reconcile_service(name, force=force))
         while True:
+            await self.cut_over()
             controllers = filter(None, map(self.controllers.get, changing))
-            is_pending = any(controller.wanted and controller.is_pending for controller in controllers)
-            await self._cut_over()
-            if not is_pending:
+            if not any(
+                _is_pending(one) and one.fingerprint == changing[one.active.name] for one in controllers
+            ):
                 break
             await asyncio.sleep(FAST_POLL_SECONDS)
         leaving = [name for name, controller in self.controllers.items() if controller.is_leaving]
         await self._run_for_each(leaving, self._reconcile_service)
         await self._log_errors()
+
+    async def cut_over(self, *, force: bool = False) -> None:
+        """Make the active options, routes and access controls follow the services' progress.
+
+        Args:
+            force: Compute them even if they are the wanted ones, because a version may hold a control.
+        """
+        state = self.store.desired
+        if force or self._accepted or state.services != state.wanted or self.store.is_updating:
+            await self.store.update(self._compute_cutover)
 
     async def forget(self, name: str) -> None:
         """Delete the stored versions of a service that has been removed. See `DesiredServices.check_retired`
@@ -207,17 +226,30 @@ class ServiceManager:
             controller.log_new_failure()
 
     async def _compute_cutover(self, state: DesiredServices) -> DesiredServices:
-        return await run_in_steps(
-            compute_cutover(
-                state, lambda name: self.controllers[name].progress if name in self.controllers else None
-            )
-        )
+        if self._accepted:
+            state = state.with_accepted(self._accepted)
+            self._accepted = {}
+        wanted = index_by_name(state.wanted)
 
-    async def _cut_over(self) -> None:
-        state = self.store.desired
-        has_progress = any(controller.has_inactive_options for controller in self.controllers.values())
-        if has_progress or state.services != state.wanted or self.store.is_updating:
-            await self.store.update(self._compute_cutover)
+        def get_progress(name: str) -> ServiceProgress:
+            if (controller := self.controllers.get(name)) is None:
+                return ServiceProgress()
+            if (entry := wanted.get(name)) is None or entry is controller.wanted:
+                return controller.get_progress(controller.fingerprint)
+            return controller.get_progress(entry.compute_fingerprint())  # This update brings the entry.
+
+        return await run_in_steps(compute_cutover(state, get_progress))
+
+    async def _compute_first_cutover(self, state: DesiredServices) -> DesiredServices:
+        """Like `_compute_cutover`, but no command waits for the services that a start adds."""
+        awaited = {entry.name for entry in state.services if entry.is_new}
+        state = await self._compute_cutover(state)
+        services = [entry.model_copy(update={"is_new": entry.name in awaited}) for entry in state.services]
+        return state.model_copy(update={"services": tuple(services)})
+
+    async def _store_accepted(self, state: DesiredServices) -> DesiredServices:
+        # When many services finish at once, the first update covers them all.
+        return await self._compute_cutover(state) if self._accepted else state
 
     async def _apply_state(self) -> None:
         """React to a change of the desired state: create controllers for new services, give the proxy the
@@ -242,7 +274,7 @@ class ServiceManager:
         self.controllers.clear()
         for entry in state.services:
             controller = self.controllers[entry.name] = controllers[entry.name]
-            controller.active, controller.wanted = entry, wanted.get(entry.name)
+            controller.set_entries(entry, wanted.get(entry.name))
         self._changed.set()
 
     async def _run(self) -> None:
@@ -251,14 +283,14 @@ class ServiceManager:
         """
         while True:
             self._changed.clear()
-            await self._cut_over()
+            await self.cut_over()
             due = [name for name, controller in self.controllers.items() if controller.is_due]
             await self._start_for_each(
                 [name for name in due if not self._locks[name].locked()], self._reconcile_service
             )
             await self._log_errors()
             await self.store.maintain()
-            has_pending = any(other.awaits_route and other.is_pending for other in self.controllers.values())
+            has_pending = any(map(_is_pending, self.controllers.values()))
             with suppress(TimeoutError):
                 async with asyncio.timeout(FAST_POLL_SECONDS if has_pending else SLOW_POLL_SECONDS):
                     await self._changed.wait()
@@ -275,8 +307,12 @@ class ServiceManager:
                 return
             if not controller.is_leaving:
                 # Cancelling a start may leak resources, so it gets a grace period to finish first.
-                await shutdown.run_with_grace(controller.apply(force=force), self._node.settings.stop_timeout)
+                await shutdown.run_with_grace(
+                    self._apply(controller, force), self._node.settings.stop_timeout
+                )
                 if self._startup is None:
+                    # The replicas get requests only once the controls that their versions hold are active.
+                    await self.store.update(self._store_accepted)
                     controller.attach_publisher()
                 return
             error = None
@@ -290,6 +326,10 @@ class ServiceManager:
                 successor = self.controllers[name] = self._create_controller(controller.active, None)
                 successor.inherit_state(controller)
                 successor.record_result(error, should_retry=True)
+
+    async def _apply(self, controller: ServiceController, force: bool) -> None:
+        entry = await controller.apply(force=force)
+        self._accepted[entry.name] = entry
 
     def _drop_removed(self, state: DesiredServices) -> DesiredServices:
         removed, self._removed = self._removed, {}
@@ -315,6 +355,13 @@ class ServiceManager:
             await asyncio.wait(tasks)
         for task in tasks:
             get_task_result(task)
+
+
+def _is_pending(controller: ServiceController) -> bool:
+    """Return whether a service is about to begin serving or to get a route."""
+    wanted = controller.wanted
+    is_waiting = wanted is not None and is_awaited(controller.active, wanted)
+    return is_waiting and controller.status.stage is ChangeStage.RUNNING
 
 
 def bind_service_name(service: str) -> AbstractContextManager[None]:

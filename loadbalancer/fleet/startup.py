@@ -15,7 +15,8 @@ from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.reason_codes import Reason
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.replica_count import check_capacity, compute_replica_count
-from loadbalancer.fleet.state import adoption
+from loadbalancer.fleet.state import adoption, reconfiguration
+from loadbalancer.fleet.state.changes import ChangeStage
 from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.fleet.state.request_headers import complete_request_headers
 from loadbalancer.fleet.static_files import MISSING_STATIC_FILES_ERRORS
@@ -96,7 +97,9 @@ class FleetStartup:
             if failure is None or not (may_wait or self._was_waiting):
                 raise
         await self.remove_instances()
-        return desired, failure
+        if failure is not None:
+            return reconfiguration.record_refusal(desired, options, str(failure)), failure
+        return reconfiguration.record_without_deployment(desired, options), None
 
     async def _find_instances(self, *, was_watched: bool = False) -> Sequence[Instance]:
         """Open the backend, and return the instances that the previous load balancer process left behind.
@@ -153,7 +156,7 @@ def _has_nothing_to_resume(stored: DesiredFleet, spec: ServiceSpec, found: Seque
     """
     if stored.served or stored.running or (stored.applied is None and stored.members is None):
         return False
-    if not stored.current:
-        return True
+    if not stored.current:  # Starting over would deploy a first version that a user has aborted.
+        return stored.change is None or stored.change.stage is not ChangeStage.ABORTED
     is_changed = bool(spec.folder) or stored.applied not in (None, spec)
     return is_changed and not stored.deployments and all(instance.exited.done() for instance in found)

@@ -2,6 +2,7 @@
 
 import hashlib
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from typing import IO
 
 import structlog
@@ -117,12 +118,12 @@ class StaticFilePublisher:
         if any(version.spec.static for version in desired.versions):
             current, other, retained = order_versions(desired)
             spec, other_spec = desired.get_version(current).spec, desired.get_version(other).spec
-            files = [self._describe(desired.get_version(number)) for number in (current, other, *retained)]
+            protected = [self._describe_retained(desired, number) for number in retained]
             plan = StaticPlan(
                 str(self._manager.store.root),
-                current=files[0],
-                other=files[1],
-                retained=tuple(filter(None, files[2:])),
+                current=self._describe(desired.get_version(current)),
+                other=self._describe(desired.get_version(other)),
+                retained=tuple(filter(None, protected)),
                 spa=spec.spa,
                 asset_paths=tuple(sorted({*spec.asset_paths, *other_spec.asset_paths})),
                 needs_replicas=all(
@@ -149,6 +150,15 @@ class StaticFilePublisher:
         key = hashlib.sha256(repr((build, spec.static)).encode()).hexdigest()[:32]
         folder = str(self._backend.folders().root / spec.files) if spec.files else ""
         return StaticVersion(key, spec.static, spec.image, version.image_id, folder)
+
+    def _describe_retained(self, desired: DesiredFleet, number: int) -> StaticVersion | None:
+        """Describe the files of a version that is not serving, as far as its access controls permit."""
+        files = self._describe(desired.get_version(number))
+        held = desired.controls.get_held(number)
+        if files is None or not held:
+            return files
+        # Asking for the old password would tell that the file exists, so such a version gives no file at all.
+        return replace(files, private=tuple(held["private"])) if held.keys() == {"private"} else None
 
     async def _copy_from_image(self, files: StaticVersion, path: str, archive: IO[bytes]) -> str | None:
         version = ServiceVersion(spec=ServiceSpec(image=files.image), image_id=files.image_id)

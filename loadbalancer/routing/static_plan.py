@@ -16,6 +16,7 @@ class StaticVersion:
         image: The name of the image that contains the directories, or empty if replicas are processes.
         folder: The version folder that contains the directories. If it and `image` are both empty, the
             directories are relative to the load balancer's working directory.
+        private: The path prefixes that were private when a retained version last served, and no longer are.
     """
 
     key: str
@@ -23,6 +24,7 @@ class StaticVersion:
     image: str = ""
     image_id: str | None = None
     folder: str = ""
+    private: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ from loadbalancer.config.services import ConfigWarning, ServiceSettings
 from loadbalancer.fleet.cron import CronJobView
 from loadbalancer.fleet.model import exit_reasons
 from loadbalancer.fleet.model.api_views import ProcessTypeState
-from loadbalancer.fleet.model.names import cli_hint
+from loadbalancer.fleet.model.names import cli_hint, explain_held_controls
 from loadbalancer.fleet.state.desired import Deployment
 from loadbalancer.net.hostnames import covers_host
 from loadbalancer.status.diagnosis import Diagnosis, ServiceStatus
@@ -225,6 +225,12 @@ def describe_failed_rollback(service: str, fleet_name: str, deployment: Deployme
     message = f"version {deployment.old} did not replace version {deployment.new}: {deployment.reason}"
     hint = f"fix the cause and run `{cli_hint('rollback', fleet_name)}` again, or deploy another version"
     return StatusProblem(Severity.WARN, title, message, hint, services=(service,))
+
+
+def describe_held_controls(service: str, fleet_name: str, controls: Sequence[str]) -> StatusProblem:
+    """Return a warning that access controls still apply although the configuration has dropped them."""
+    title = f"{fleet_name or 'the service'} keeps an access control"
+    return StatusProblem(Severity.WARN, title, *explain_held_controls(controls), services=(service,))
 
 
 def describe_exposure(service: str, exposed: Sequence[tuple[str, Sequence[str]]]) -> StatusProblem:

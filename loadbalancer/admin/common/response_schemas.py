@@ -111,6 +111,7 @@ class ApplyResultSchema:
     deploying: list[str]
     deployments: dict[str, int]
     drift: dict[str, list[str]]
+    running: dict[str, int]
 
 
 @dataclass
@@ -129,6 +130,7 @@ class VersionList:
     current: int | None
     rollback_target: int | None
     drift: list[str]
+    held_controls: list[str]
 
 
 @dataclass

@@ -1,17 +1,18 @@
-"""The endpoint `PUT /lb/services`, which applies a configuration file to the running load balancer."""
+"""The endpoints that apply a configuration file to the running load balancer, and report the progress."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import asdict, dataclass, field
-from typing import Any
+from typing import Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 from quart import Quart, Response, request
 from quart_schema import document_querystring, document_response
 
 from loadbalancer.admin.common.add_remove_requests import parse_json_object
-from loadbalancer.admin.common.query_parsing import parse_query
+from loadbalancer.admin.common.query_parsing import QueryInt, parse_query
 from loadbalancer.admin.common.response_schemas import ApplyResponse, FailureResponse, MessageResponse
 from loadbalancer.admin.common.responses import success_response
+from loadbalancer.fleet.state.changes import ChangeStage
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +27,7 @@ class ApplyResult:
         deployments: Maps the services in `deploying` to the IDs of their deployments.
         drift: Maps a service name to the fields in which the service will still differ from the file after
             the deployment.
+        running: Maps each service whose change is still running to the ID of that change.
     """
 
     changes: list[str]
@@ -34,6 +36,36 @@ class ApplyResult:
     deploying: list[str] = field(default_factory=list)
     deployments: dict[str, int] = field(default_factory=dict)
     drift: dict[str, list[str]] = field(default_factory=dict)
+    running: dict[str, int] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeState:
+    """A service's configuration change. It is `done` once its version, routes and access controls serve."""
+
+    id: int
+    stage: ChangeStage
+    reason: str | None = None
+    deployment: int | None = None
+
+
+@dataclass
+class ChangeResponse:
+    """The stage of a configuration change, with the reason if it has failed or was aborted."""
+
+    message: ChangeState
+    status: Literal["successful"]
+
+
+DescribeChange = Callable[[int | None], Awaitable[ChangeState]]
+
+
+class ChangeQuery(BaseModel):
+    """Selects a configuration change; by default the latest."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    id: QueryInt | None = Field(None, description="id of the change; one that was replaced has failed")
 
 
 ApplyFunction = Callable[[Mapping[str, Any], bool, bool], Awaitable[ApplyResult]]
@@ -80,3 +112,18 @@ def add_apply_route(app: Quart, apply: ApplyFunction, forget: Callable[[str], Aw
         """Delete the saved versions of a removed service."""
         await forget(name)
         return success_response(f"deleted the saved versions of {name}")
+
+
+def add_change_route(app: Quart, describe_change: DescribeChange) -> None:
+
+    @app.get("/lb/change")
+    @document_querystring(ChangeQuery)
+    @document_response(ChangeResponse)
+    @document_response(FailureResponse, 400)
+    async def get_change() -> Response:
+        """Get the stage of the latest or a given configuration change."""
+        messages = {
+            "extra_forbidden": "unknown parameter '{field}'; expected id",
+            "int_parsing": "id must be the number of a change, not {value}",
+        }
+        return success_response(asdict(await describe_change(parse_query(ChangeQuery, messages).id)))

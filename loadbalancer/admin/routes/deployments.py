@@ -277,7 +277,7 @@ def add_deployment_routes(app: Quart) -> None:
         if isinstance(parsed, int):
             state = await fleet.deployer.roll_back(parsed, key)
         else:
-            state = await fleet.deployer.deploy(parsed, key, fleet.configured_spec)
+            state = await fleet.deployer.deploy(parsed, key)
         return success_response(state.as_dict(), 202)
 
     @app.get("/lb/deploy")
@@ -324,5 +324,6 @@ def add_deployment_routes(app: Quart) -> None:
                 "current": fleet.store.desired.current or None,
                 "rollback_target": fleet.store.desired.rollback_target,
                 "drift": drift,
+                "held_controls": fleet.store.desired.list_held_controls(),
             }
         )

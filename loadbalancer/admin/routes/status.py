@@ -148,6 +148,8 @@ def _find_warnings(inputs: StatusInputs, rows: Sequence[ServiceSummary]) -> Iter
             )
         if failed := sampler.fleet.store.desired.failed_rollback:
             yield summary.describe_failed_rollback(service.name, sampler.fleet.name, failed)
+        if held := sampler.fleet.store.desired.list_held_controls():
+            yield summary.describe_held_controls(service.name, sampler.fleet.name, held)
         yield from list_cron_problems(service.name, sampler.fleet.name, row.cron)
         if exposed:
             yield summary.describe_exposure(service.name, exposed)

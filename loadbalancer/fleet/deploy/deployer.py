@@ -5,8 +5,8 @@ runs. `VersionPreparation` then prepares its version, and `RolloutRunner` rolls 
 """
 
 import asyncio
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Collection
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from datetime import datetime
 from typing import Any, Protocol
 
@@ -30,7 +30,7 @@ from loadbalancer.fleet.model.external import check_own_replicas
 from loadbalancer.fleet.model.names import cli_hint
 from loadbalancer.fleet.model.process_plan import choose_versions
 from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet
-from loadbalancer.fleet.state import config_merge
+from loadbalancer.fleet.state import config_merge, reconfiguration
 from loadbalancer.fleet.state.desired import (
     Deployment,
     DeploymentStage,
@@ -59,6 +59,18 @@ class DeploymentObserver(Protocol):
         """Record that a deployment has entered a new stage."""
 
 
+HoldControls = Callable[[Collection[int]], AbstractAsyncContextManager[object]]
+"""Returns a context in which the proxy enforces the access controls of the versions with these numbers."""
+
+
+class _UnprotectedVersionsError(LoadBalancerError):
+    """A rollback would serve versions whose access controls the proxy may not enforce yet."""
+
+    def __init__(self, numbers: set[int]) -> None:
+        super().__init__("the access controls of a version are not active yet")
+        self.numbers = numbers
+
+
 class Deployer:
     """Starts deployments, one at a time.
 
@@ -74,12 +86,14 @@ class Deployer:
         runner: RolloutRunner,
         observer: DeploymentObserver,
         wall_clock: WallClock,
+        hold_controls: HoldControls,
     ) -> None:
         self._replica_set = replica_set
         self._store = store
         self._make_preparation = make_preparation
         self._runner = runner
         self._observer = observer
+        self._hold_controls = hold_controls
         self._now: Callable[[], datetime] = lambda: to_datetime(wall_clock())
         self._preparation = make_preparation()
         """The preparation of the most recent deployment. It is kept so that `describe` can show the output of
@@ -116,37 +130,13 @@ class Deployer:
         """Whether a deployment is in progress, including its preparation."""
         return self._runner.run is not None or self.is_preparing
 
-    @property
-    def pending_options(self) -> list[str]:
-        """The names of the options whose configured values are not deployed yet, because their deployment is
-        still running or has failed.
-        """
-        applied, options = self._store.desired.applied, self._replica_set.options.service
-        if applied is None or applied == options:
-            return []
-        return [option.removeprefix("--") for option in config_merge.diff_options(applied, options)]
-
-    @property
-    def has_undeployed_options(self) -> bool:
-        """Whether the configuration has a changed option that has not been deployed and is not being
-        deployed.
-        """
-        desired, options = self._store.desired, self._replica_set.options.service
-        expected = (desired.preparing and desired.preparing.options) or desired.baseline[0]
-        return expected is not None and bool(config_merge.diff_options(expected, options))
-
     # Commands
 
-    async def deploy(
-        self, request: DeploymentRequest, key: str = "", configured: ServiceSpec | None = None
-    ) -> DeploymentState:
+    async def deploy(self, request: DeploymentRequest, key: str = "") -> DeploymentState:
         """Start a deployment and return its state.
 
         Args:
             key: The idempotency key. If an earlier request had the same key, nothing is started.
-            configured: The service spec in the configuration. If this spec failed to deploy earlier and the
-                new version includes all its changes, the spec is recorded as applied once this deployment is
-                done.
 
         Raises:
             BadRequestError: No replica of the new version can be started.
@@ -171,15 +161,13 @@ class Deployer:
             new = request.plan_version(base)
             pace = {"batch": request.batch, "canary": request.canary, "bake": request.bake}
             applied = None if desired.current else options.service
-            if configured and config_merge.completes_change(desired.applied, configured, new.spec):
-                applied = configured
             return self._begin(desired, new, keys=(key,), options=applied, **pace)
 
         id = await self._start(begin, request)
         return self.describe(self._store.desired.follow(key, id))
 
     async def deploy_changed_options(self, *, force: bool = False) -> None:
-        """Start a deployment of the options that have changed in the configuration, if there are any.
+        """Record the change to the fleet's options, and start a deployment if it needs one.
 
         If a deployment is in progress, the new one builds on its version and supersedes it. Errors are raised
         as in `deploy`.
@@ -190,10 +178,18 @@ class Deployer:
         """
         options = self._replica_set.options
 
+        def plan(desired: DesiredFleet) -> ServiceVersion | None:
+            if not force and not reconfiguration.has_undeployed_options(desired, options):
+                return None
+            if desired.preparing is not None:
+                raise ConflictError("a deployment is being prepared", code=ErrorCode.DEPLOYMENT_IN_PROGRESS)
+            return config_merge.plan_version(*desired.baseline, options.service, force=force)
+
+        def is_due(desired: DesiredFleet) -> bool:
+            return force or reconfiguration.needs_attempt(desired, options)
+
         def begin(desired: DesiredFleet) -> DesiredFleet:
-            applied, base = desired.baseline
-            new = config_merge.plan_version(applied, base, options.service, force=force)
-            if new is None:
+            if not is_due(desired) or (new := plan(desired)) is None:
                 return desired
             log.info(
                 "deploying changed options",
@@ -201,16 +197,27 @@ class Deployer:
                 options=", ".join(config_merge.diff_options(self.version.spec, new.spec)),
                 instead_of_deployment=desired.running and desired.running.id,
             )
-            return self._begin(
+            desired = reconfiguration.begin_change(desired, options, force=force)
+            desired = self._begin(
                 desired, new, is_config=True, options=options.service, bake=DEFAULT_BAKE_SECONDS
             )
+            return desired.with_change(desired.change and desired.change.wait_for(desired.deployments[-1].id))
+
+        def record(desired: DesiredFleet) -> DesiredFleet:
+            desired = self._runner.merge_observed_state(desired)
+            if not is_due(desired):
+                return desired
+            if plan(desired) is not None:
+                raise ConflictError("the version has changed", code=ErrorCode.DEPLOYMENT_IN_PROGRESS)
+            return reconfiguration.record_without_deployment(desired, options, force=force)
 
         while True:
-            await self._replica_set.wait_until(lambda: not self.is_preparing)  # Let a migration finish.
-            with suppress(ConflictError):  # A `deploy` came first.
+            with suppress(ConflictError):  # Another command came first.
+                # Unlike a deployment, a change that needs none takes effect even if it cannot be saved.
                 if not await self._start(begin, DeploymentRequest()):
-                    await self._store.update(lambda desired: desired.mark_applied(options.service))
+                    await self._store.update(record)
                 return
+            await self._replica_set.wait_until(lambda: not self.is_preparing)  # Let a migration finish.
 
     async def roll_back(self, to: int | None = None, key: str = "") -> DeploymentState:
         """Start a rollback and return the deployment's state, without waiting for the rollback to finish. See
@@ -221,11 +228,24 @@ class Deployer:
             self._replica_set.check_not_closing()
             if desired.is_retry(key):
                 return desired
-            desired = self._runner.merge_observed_state(desired)
-            return desired.roll_back(to, key, self._now(), self._replica_set.name)
+            observed = self._runner.merge_observed_state(desired)
+            changed = observed.roll_back(to, key, self._now(), self._replica_set.name)
+            returning = changed.serving_versions - observed.serving_versions - protected
+            if any(map(changed.controls.get_held, returning)):
+                raise _UnprotectedVersionsError(returning)
+            return changed
 
-        await self._store.update(begin)
-        return self.describe(self._store.desired.follow(key))
+        # A version's static files return at the moment of the update, so the proxy must enforce the version's
+        # access controls beforehand. If it has any, the first attempt only finds out which version that is.
+        protected: set[int] = set()
+        async with AsyncExitStack() as stack:
+            while True:
+                try:
+                    await self._store.update(begin)
+                    return self.describe(self._store.desired.follow(key))
+                except _UnprotectedVersionsError as error:
+                    await stack.enter_async_context(self._hold_controls(error.numbers))
+                    protected |= error.numbers
 
     def cancel_preparation(self) -> None:
         """Cancel the image pull or pre-deploy command in progress, if any. The version that was being
@@ -344,7 +364,8 @@ class Deployer:
             if preparation.cancelled.done():
                 return desired.record(record.interrupt(now))
             if failure is not None and not preparation.responded.done():
-                return desired.withdraw(record)  # The caller gets the error, and nothing has changed.
+                # The caller gets the error, and nothing has changed.
+                return desired.withdraw(record, str(failure))
             if failure is not None:
                 record = record.update(now, reason=str(failure), cause=RollbackCause.PREPARATION_FAILED)
                 return desired.record(record.interrupt(now))

@@ -1,7 +1,7 @@
 """Chooses hostnames and ring numbers for new replicas, and formats the commands that messages suggest."""
 
 import random
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from itertools import count
 
 MOVED_TAG = "image-id"
@@ -59,3 +59,12 @@ def cli_hint(arguments: str, service: str) -> str:
         service: The service name, or an empty string for the unnamed service.
     """
     return f"loadbalancer {arguments} --service {service}" if service else f"loadbalancer {arguments}"
+
+
+def explain_held_controls(controls: Sequence[str]) -> tuple[str, str]:
+    """Return why the access controls with these keys still apply, and how to release them."""
+    return (
+        f"the running version keeps {', '.join(controls)}, which it last served with and the configuration "
+        "has dropped",
+        "to release that, deploy other code, or apply the configuration once with it and once without",
+    )

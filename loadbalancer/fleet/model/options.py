@@ -5,6 +5,7 @@ see configuration changes.
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from loadbalancer.config.access_controls import Controls
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.model.autoscale_policy import AutoscaleOptions
 from loadbalancer.fleet.model.timing import FleetTiming
@@ -32,6 +33,9 @@ class FleetOptions:
         keep_versions: How many of the versions that have served are retained, including the current one.
         start_first: The process types for which the user has chosen `start-first`. A version cannot tell that
             choice from the default, because earlier releases did not store it.
+        controls: The configured access controls, which the versions remember.
+        fingerprint: Identifies the configuration from which these options come (see `ConfigChange`).
+        is_leaving: Whether the configuration has dropped the service, so that it begins no change.
     """
 
     make_snapshot: Callable[[Sequence[Upstream]], Snapshot]
@@ -48,6 +52,9 @@ class FleetOptions:
     release_command: str = ""
     start_first: frozenset[str] = frozenset()
     request_headers: tuple[str, ...] = field(default=(), repr=False)
+    controls: Controls = field(default_factory=dict, repr=False)
+    fingerprint: str = field(default="", repr=False)
+    is_leaving: bool = False
 
     @property
     def size(self) -> int:

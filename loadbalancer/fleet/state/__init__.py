@@ -3,6 +3,9 @@
 The modules, in reading order:
 
 - `desired`: the desired state, its version history and their transitions. No I/O.
+- `changes`: the record of the latest configuration change. No I/O.
+- `version_controls`: the access controls under which each version last served. No I/O.
+- `reconfiguration`: records a configuration change in the desired state. No I/O.
 - `migration`: converts the saved state from and to the format of earlier releases. No I/O.
 - `request_headers`: gives the versions of earlier releases their request headers. No I/O.
 - `cron`: the state of cron jobs, and the decisions about which times fire. No I/O.

@@ -14,6 +14,7 @@ from typing import Any, Self
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationInfo, model_serializer, model_validator
 
+from loadbalancer.config.access_controls import select_dropped_access
 from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS, DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
@@ -21,8 +22,10 @@ from loadbalancer.errors import BackendError, BadRequestError, ConflictError, Id
 from loadbalancer.fleet.model.instance import ReplicaIdentity
 from loadbalancer.fleet.model.names import cli_hint
 from loadbalancer.fleet.state import config_merge, migration
+from loadbalancer.fleet.state.changes import ChangeStage, ConfigChange
 from loadbalancer.fleet.state.cron import CronState
 from loadbalancer.fleet.state.store import StoredState
+from loadbalancer.fleet.state.version_controls import VersionControls, get_code_field
 
 
 class DeploymentStage(StrEnum):
@@ -132,6 +135,12 @@ class Deployment(BaseModel):
         """Whether the deployment failed or triggered an automatic rollback."""
         return self.reason is not None and not self.is_manual_rollback
 
+    @property
+    def target(self) -> int:
+        """The number of the version that serves if the deployment goes on as it is going."""
+        is_aborted = self.stage is DeploymentStage.PREPARING and self.cause is not None
+        return self.old if is_aborted or self.stage is DeploymentStage.ROLLING_BACK else self.new
+
     def count_canaries(self, replicas: int) -> int:
         """Return the number of canaries for a fleet of the given size."""
         return min(replicas, max(1, -(-replicas * self.canary // 100)))
@@ -189,6 +198,8 @@ class DesiredFleet(StoredState):
         rejected: The versions that a user rolled back. `rollback` skips them unless it is given their number.
         is_rolled_back: Whether the current version became current through a user's rollback.
         deployments: The most recent deployments, oldest first.
+        change: The latest configuration change, or None if an earlier release has saved this state.
+        controls: The access controls under which each version last served.
         applied: The configured spec that has taken effect. Only differences from it are deployed.
         applied_replicas: The configured replica count that has taken effect, or 0 if it is unknown.
         worker_counts: The replica count of each process type other than `web`. A type that is missing has the
@@ -210,6 +221,8 @@ class DesiredFleet(StoredState):
     rejected: tuple[int, ...] = ()
     is_rolled_back: bool = False
     deployments: tuple[Deployment, ...] = ()
+    change: ConfigChange | None = None
+    controls: VersionControls = VersionControls()
     applied: ServiceSpec | None = None
     applied_replicas: int = 0
     worker_counts: dict[str, int] = {}  # noqa: RUF012
@@ -250,17 +263,22 @@ class DesiredFleet(StoredState):
         return self.find_deployment(lambda record: record.is_running)
 
     @property
-    def latest(self) -> Deployment | None:
-        """The deployment in progress, or else the most recent one."""
-        return self.preparing or self.running or (self.deployments[-1] if self.deployments else None)
+    def in_progress(self) -> Deployment | None:
+        """The deployment that is being prepared, or else the one that is replacing replicas, if any."""
+        return self.preparing or self.running
 
     @property
-    def aborted_config_change(self) -> Deployment | None:
-        """The last configuration change that did not fail, if a user rolled it back and the version before it
-        is still current. Otherwise None.
-        """
-        record = self.find_deployment(lambda record: record.is_config and not record.has_failed)
-        return record if record and record.is_manual_rollback and record.old == self.current else None
+    def latest(self) -> Deployment | None:
+        """The deployment in progress, or else the most recent one."""
+        return self.in_progress or (self.deployments[-1] if self.deployments else None)
+
+    @property
+    def serving_versions(self) -> set[int]:
+        """The numbers of the versions that have replicas or are about to get some."""
+        numbers = {self.current, *(member.version for member in self.members or ())}
+        if (running := self.running) is not None:
+            numbers |= {running.old, running.new}
+        return numbers
 
     @property
     def failed_rollback(self) -> Deployment | None:
@@ -420,11 +438,7 @@ class DesiredFleet(StoredState):
         records = (*self.deployments, record)
         if record.is_config and self._retries_interrupted_change(new):
             records = (*records[:-2], records[-2].update(now, included_in=id), record)
-        # The last configuration change is retained too, because it explains why options are not applied. So
-        # is an aborted one, because a removed access control depends on it.
-        retained = [*[other for other in records if other.is_config][-1:], self.aborted_config_change]
-        older = [other for other in records[:-MAX_DEPLOYMENTS] if other in retained]
-        return self.copy_with([new], deployments=(*older, *records[-MAX_DEPLOYMENTS:]))
+        return self.copy_with([new], deployments=records[-MAX_DEPLOYMENTS:])
 
     def _retries_interrupted_change(self, new: ServiceVersion) -> bool:
         """Return whether the last deployment is a configuration change that a shutdown has interrupted, and
@@ -437,15 +451,18 @@ class DesiredFleet(StoredState):
             for last in self.deployments[-1:]
         )
 
-    def withdraw(self, record: Deployment) -> Self:
-        """Return a copy of this state without its newest deployment, `record`, whose request was refused. The
-        deployment's version number can be used again.
+    def withdraw(self, record: Deployment, reason: str) -> Self:
+        """Return a copy of this state without its newest deployment, `record`, whose request was refused for
+        `reason`. The deployment's ID and version number can be used again.
         """
+        change = self.change
+        if change is not None and change.is_waiting_for(record.id):
+            change = change.fail(reason)
         deployments = tuple(
             other.update(other.since, included_in=None) if other.included_in == record.id else other
             for other in self.deployments[:-1]
         )
-        return self.copy_with(deployments=deployments).copy_with(last_version=record.new - 1)
+        return self.copy_with(deployments=deployments, change=change).copy_with(last_version=record.new - 1)
 
     def start_rollout(
         self, record: Deployment, new: ServiceVersion, now: datetime, *, is_baked: bool
@@ -470,13 +487,14 @@ class DesiredFleet(StoredState):
                 ending.update(reason=f"superseded by deployment {record.id}", cause=RollbackCause.SUPERSEDED)
             desired = self.record(running.update(now, **ending))
         record = record.update(now, stage=DeploymentStage.REPLACING, old=desired.current)
-        return desired.copy_with([new]).record(record)
+        controls = desired.controls.inherit(new, (self.baseline[1], desired.current_version))
+        return desired.copy_with([new], controls=controls).record(record)
 
     def record(self, record: Deployment) -> Self:
         """Return a copy of this state in which `record` replaces the deployment with the same ID.
 
         If the deployment has ended without failing, the current version and the applied spec are updated too.
-        No other method changes the current version.
+        No other method changes the current version. A configuration change ends with its deployment.
         """
         changes: dict[str, Any] = {}
         if record.stage is DeploymentStage.ROLLING_BACK and record.old == NO_VERSION.number:
@@ -493,6 +511,8 @@ class DesiredFleet(StoredState):
             record = record.update(record.since, options=None)
         deployments = tuple(record if other.id == record.id else other for other in self.deployments)
         desired = self.copy_with(deployments=deployments, **changes)
+        if record.get_outcome() != "pending":
+            desired = desired._follow_ended_deployment(record)
         if record.is_manual_rollback and changes.get("current") in self.served:
             # A later deployment may take over before any replica runs the version that the user chose.
             return desired.mark_served(desired.current, record.since)
@@ -527,13 +547,12 @@ class DesiredFleet(StoredState):
             can_undo = last is not None and last.stage is not DeploymentStage.ROLLED_BACK
         if last is not None and can_undo and to in (None, last.old):
             last = last.update(now, rollback_keys=(*last.rollback_keys, key))
-            if not last.is_config:  # Only an aborted configuration change counts as applied.
-                last = last.update(now, options=None)
+            if last.stage is DeploymentStage.ROLLING_BACK:  # The command joins that rollback.
+                return self.record(last)
+            desired, last = self._abort_change(last)
             if last.stage is DeploymentStage.PREPARING:  # It ends once its command has stopped.
-                last = last.update(now, **manual)
-            elif last.stage is not DeploymentStage.ROLLING_BACK:
-                last = last.update(now, stage=DeploymentStage.ROLLING_BACK, **manual)
-            return self.record(last)
+                return desired.record(last.update(now, **manual))
+            return desired.record(last.update(now, stage=DeploymentStage.ROLLING_BACK, **manual))
         if last is not None and last.get_outcome() == "pending":
             advice = "wait for it to finish" if last.cause else "wait for it to finish, or roll it back first"
             raise ConflictError(
@@ -560,6 +579,71 @@ class DesiredFleet(StoredState):
             detail = f"a user already rolled back to version {self.current}"
         hint = f"; to choose a version, pass one from `{cli_hint('versions', service)}`" if others else ""
         raise BadRequestError(f"nothing to roll back: {detail}{hint}", code=ErrorCode.NO_PREVIOUS_VERSION)
+
+    # Configuration changes
+
+    def list_held_controls(self) -> list[str]:
+        """Return the keys of the access controls that the configuration has dropped and the current version
+        still has. While a change is running, they are about to go, so none is listed.
+        """
+        if self.change is None or self.change.stage is ChangeStage.RUNNING:
+            return []
+        held = select_dropped_access(self.change.controls, self.controls.get(self.current))
+        return [name.replace("_", "-") for name in held]
+
+    def with_change(self, change: ConfigChange | None) -> Self:
+        return self.model_copy(update={"change": change})
+
+    def finish_change(self) -> Self:
+        """Return a copy of this state in which the change has ended, as the current version decides. If it is
+        done, its spec and its access controls count as applied.
+        """
+        if self.change is None:
+            return self
+        change = self.change.finish(self.current_version)
+        if change.stage is not ChangeStage.DONE:
+            return self.with_change(change)
+        retained = [version.number for version in self.versions]
+        controls = self.controls.apply(change.controls, retained, self.serving_versions)
+        if get_code_field(self.current_version) in change.fields:
+            # The user has named the running code together with these controls. An unrelated edit releases
+            # nothing, because the configuration may have been written for newer code than a rollback left.
+            controls = controls.release(self.current)
+        return self.model_copy(update={"change": change, "controls": controls, "applied": change.spec})
+
+    def _follow_ended_deployment(self, record: Deployment) -> Self:
+        change = self.change
+        if change is None or change.stage is ChangeStage.DONE:
+            return self
+        if change.is_waiting_for(record.id):
+            if record.cause == RollbackCause.SHUTDOWN:  # The next start deploys the change.
+                return self.with_change(change.wait_for(None))
+            if record.has_failed:
+                reason = f"deployment {record.id}: {record.stage}: {record.reason}"
+                return self.with_change(change.fail(reason, record.id))
+            return self.finish_change()
+        if change.stage is ChangeStage.RUNNING or record.has_failed or not self.current:
+            return self
+        # `deploy` can supply what a failed or aborted change lacks, including a first version. A change that
+        # edits no field has failed for a reason that no version removes.
+        lacked_version = bool(change.fields) or change.stage is ChangeStage.ABORTED or not record.old
+        is_supplied = lacked_version and not change.list_missing_fields(self.current_version)
+        return self.finish_change() if is_supplied else self
+
+    def _abort_change(self, record: Deployment) -> tuple[Self, Deployment]:
+        """Return this state and `record` as they are once a user has reversed that deployment.
+
+        The edits that the deployment carries count as applied, so that nothing deploys them again.
+        """
+        change = self.change
+        if change is not None and change.is_waiting_for(record.id):
+            return self.with_change(change.abort()), record
+        if not record.is_config:
+            return self, record.update(record.since, options=None)
+        if change is not None and self.applied is not None and record.options is not None:
+            # The deployment belongs to an earlier change, and has outlasted the failure of this one.
+            change = change.inherit_abort(config_merge.diff_fields(self.applied, record.options))
+        return self.with_change(change), record
 
     def copy_with(self, versions: Iterable[ServiceVersion] = (), **fields: Any) -> Self:
         """Return a copy of this state with `fields` updated and `versions` added. A version is dropped unless

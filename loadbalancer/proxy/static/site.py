@@ -6,6 +6,7 @@ from urllib.parse import quote_from_bytes
 
 from loadbalancer.artifacts.static_checks import PRECOMPRESSED
 from loadbalancer.artifacts.static_store import OWN_CHARSET_MARK, STALE_MARK, StaticManifest
+from loadbalancer.proxy.message.private_paths import PrivatePaths
 from loadbalancer.proxy.message.raw_head import get_header_values, parse_qualities
 from loadbalancer.proxy.static.conditions import get_ranges
 from loadbalancer.proxy.static.file_types import get_content_coding, get_media_type, has_content_hash
@@ -48,6 +49,22 @@ def list_originals(path: bytes) -> list[bytes]:
         end = path.rindex(b".", 0, end)
     # The steps in between are left out, because a client could make them arbitrarily many.
     return [path, path.rpartition(b".")[0], path[:end]]
+
+
+def _match_private_paths(prefixes: tuple[str, ...]) -> PrivatePaths | None:
+    """Return a matcher for the file paths that `prefixes` may have covered.
+
+    A prefix may start with segments that `strip-path` removed, and the version's routes are not stored. So
+    every tail of a prefix counts.
+    """
+    tails = [prefix[start:] for prefix in prefixes for start in range(len(prefix)) if prefix[start] == "/"]
+    return PrivatePaths.from_options([tail for tail in tails if tail != "/" or tail in prefixes])
+
+
+def _is_private(private: PrivatePaths, path: bytes) -> bool:
+    names = list_originals(path)
+    names.append(names[-1].removesuffix(PAGE_EXTENSION))
+    return any(private.covers(quote_path(name)) for name in names)
 
 
 class StaticFile:
@@ -114,7 +131,12 @@ class StaticSite:
         self._objects = objects
         self._current = manifests.get(plan.current.key, {}) if plan.current else {}
         self._serving = [manifests[version.key] for version in plan.serving if version.key in manifests]
-        self._all = [manifests[version.key] for version in plan.versions if version.key in manifests]
+        self._all = [
+            (manifests[version.key], _match_private_paths(version.private))
+            for version in plan.versions
+            if version.key in manifests
+        ]
+        """Each version's manifest, with the paths that are private only in that version."""
         self._asset_prefixes = tuple([f"{path}/".encode() for path in plan.asset_paths])
         mounts = plan.current.mounts if plan.current else ()
         self._prefixes = sorted([prefix.encode() for prefix, _ in mounts], reverse=True)
@@ -159,7 +181,14 @@ class StaticSite:
 
     def _find_named(self, path: bytes) -> StaticFile | None:
         is_asset = path.startswith(self._asset_prefixes)
-        owners = [manifest for manifest in (self._all if is_asset else self._serving) if path in manifest]
+        if is_asset:
+            owners = [
+                manifest
+                for manifest, private in self._all
+                if path in manifest and (private is None or not _is_private(private, path))
+            ]
+        else:
+            owners = [manifest for manifest in self._serving if path in manifest]
         if not owners:
             return None
         # A name that has had two different contents is no hash, whatever it looks like.

@@ -25,7 +25,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 from analysis.product_simulation.engine import SimulatedContainer
 from loadbalancer.cli.deploy_progress import FINAL_STATES
 from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion
-from loadbalancer.control import service_controller
+from loadbalancer.control import service_settings
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.deploy import deployer
@@ -237,7 +237,7 @@ class VersionHistoryMachine(RuleBasedStateMachine):
         # The event loop never lags in virtual time, and measuring that ten times a second is costly.
         self._stack.enter_context(mock.patch.object(traffic_sampler, "LAG_PROBE_SECONDS", 1.0))
         timing = partial(FleetTiming, min_uptime=UPTIME_SECONDS)
-        self._stack.enter_context(mock.patch.object(service_controller, "FleetTiming", timing))
+        self._stack.enter_context(mock.patch.object(service_settings, "FleetTiming", timing))
         self.world, runner = self._stack.enter_context(rig.open_rig(seed))
         self._run = runner.run
         self._run(self.world.start(self._format_file()))
@@ -399,6 +399,8 @@ class VersionHistoryMachine(RuleBasedStateMachine):
         if isinstance(request.command, Apply):
             if not status:
                 return None
+            if SERVICE in message["running"] and not await self._follow_change(message["running"][SERVICE]):
+                return False
             if SERVICE not in message["deployments"]:
                 return True
             query = f"id={message['deployments'][SERVICE]}"
@@ -415,6 +417,14 @@ class VersionHistoryMachine(RuleBasedStateMachine):
                 return has_succeeded
             await advance_time(seconds)
         raise AssertionError(f"the deployment never ends: {deployment}")
+
+    async def _follow_change(self, id: int) -> bool:
+        for seconds in POLL_SECONDS:
+            stage = (await self.world.call("GET", f"/{SERVICE}/change?id={id}"))["stage"]
+            if stage != "running":
+                return bool(stage == "done")
+            await advance_time(seconds)
+        raise AssertionError("the change never ends")
 
     # Checks
 

@@ -73,6 +73,7 @@ class History:
         applied: The last file whose changes took effect.
         was_rolled_back: Whether a user's rollback chose the current version.
         has_release: Whether the service has a release command.
+        aborted: The fields whose edits a user has aborted. No `apply` succeeds until they serve as edited.
     """
 
     tags: Mapping[str, str]
@@ -81,6 +82,7 @@ class History:
     applied: Spec
     was_rolled_back: bool = False
     has_release: bool = False
+    aborted: frozenset[str] = frozenset()
 
     @property
     def current(self) -> Spec:
@@ -115,7 +117,8 @@ def start(tags: Mapping[str, str], file: Spec, has_release: bool = False) -> His
 def run(history: History, command: Command) -> tuple[History, bool]:
     """Return the history after a command, and whether the command succeeds."""
     if isinstance(command, Rollback):
-        return _roll_back(history, command.position)
+        history, ok = _roll_back(history, command.position)
+        return _supply_change(history) if ok else history, ok
     candidate = _build_candidate(history, history.current, command)
     return _roll_out(_accept(history, command), history.current, candidate, command)
 
@@ -138,23 +141,37 @@ def run_on_full_disk(history: History, command: Command) -> tuple[History, bool]
 
 def overlap(history: History, first: Command, second: Command) -> Iterator[tuple[History, bool, bool]]:
     """Yield each permitted history after two overlapping commands, and whether each of them succeeds."""
+    is_replaced = isinstance(first, Apply) and isinstance(second, Apply) and first.file != second.file
+    for after, first_ok, second_ok in _list_overlaps(history, first, second):
+        yield after, first_ok and not is_replaced, second_ok
+    if is_replaced:  # The first command may have exited before the second one arrived.
+        yield next(_list_overlaps(history, first, second))
+
+
+def _list_overlaps(history: History, first: Command, second: Command) -> Iterator[tuple[History, bool, bool]]:
     after_first, first_ok = run(history, first)
     after_both, second_ok = run(after_first, second)
     yield after_both, first_ok, second_ok
     if isinstance(second, Deploy):  # It is refused while another deployment runs.
         yield after_first, first_ok, False
+    elif isinstance(second, Apply) and not second.force and second.file == _accept(history, first).file:
+        # An unchanged file starts nothing while a deployment runs. It reports the change as it is.
+        yield after_first, first_ok, first_ok if isinstance(first, Apply) else not _list_missing(history)
+        if isinstance(first, Apply) and first.force:  # The failure of an earlier change does not count.
+            yield after_first, first_ok, not _list_missing(_accept(history, first))
     elif isinstance(first, Rollback):
         if isinstance(second, Rollback) and first_ok:  # It joins the rollback in progress.
             yield after_first, True, True
+        elif isinstance(second, Apply) and first_ok:  # The rollback has not supplied a failed change yet.
+            after_both, second_ok = run(_roll_back(history, first.position)[0], second)
+            yield after_both, True, second_ok
     elif isinstance(second, Rollback):
         if _build_candidate(history, history.current, first) is None or (
             first_ok and after_first.served == history.served
         ):
             return  # The first command has started no deployment.
-        # It aborts the deployment. An aborted file counts as applied, so that a restart does not deploy it.
-        aborted = _mark_applied(_accept(history, first), first) if isinstance(first, Apply) else history
-        yield replace(aborted, was_rolled_back=True), False, True
-        if first_ok:
+        yield _supply_change(replace(_abort(history, first), was_rolled_back=True)), False, True
+        if after_first.served != history.served:
             # It reverses the finished deployment before the first command has seen its end. That command
             # fails, because its change does not serve when it exits.
             yield after_both, False, True
@@ -162,26 +179,22 @@ def overlap(history: History, first: Command, second: Command) -> Iterator[tuple
             yield after_first, False, True
     elif pending := _build_candidate(history, history.current, first):
         # The second command deploys its changes on top of the first one's, as a single version.
-        candidate = _build_candidate(_mark_applied(history, first), pending, second)
-        if candidate == pending:  # It adds nothing, and follows that deployment if its file depends on it.
-            if (
-                isinstance(first, Deploy)
-                and _build_candidate(history, history.current, second) == history.current
-            ):
-                return
-        elif not _can_release(history, pending):
+        expected = replace(history, applied=first.file) if isinstance(first, Apply) else history
+        candidate = _build_candidate(expected, pending, second)
+        if candidate != pending and not _can_release(history, pending):
             return  # It waits for the release command, which fails.
         merged, second_ok = _roll_out(_accept(history, second), pending, candidate, second)
-        yield merged, second_ok and _includes(history.current, pending, merged.current), second_ok
+        is_deployed = merged.served != history.served
+        is_included = is_deployed and _includes(history.current, pending, merged.current)
+        yield merged, is_included and (second_ok or isinstance(first, Deploy)), second_ok
 
 
 def interrupt_preparation(history: History, command: Command, restart: Apply) -> tuple[History, bool]:
     """Return the history after a restart that comes before the rollout of `command`, and whether `command`
-    succeeds. Only an `apply` can, because the restart deploys the file.
+    succeeds. Only an `apply` of the same file can, because the restart deploys that.
     """
     after, ok = run(history, restart)
-    pending = _build_candidate(history, history.current, command) if isinstance(command, Apply) else None
-    return after, ok and pending is not None and _includes(history.current, pending, after.current)
+    return after, ok and isinstance(command, Apply) and command.file == restart.file
 
 
 def _includes(base: Spec, first: Spec, second: Spec) -> bool:
@@ -200,14 +213,24 @@ def _accept(history: History, command: Command) -> History:
     return replace(history, file=command.file) if isinstance(command, Apply) else history
 
 
-def _mark_applied(history: History, command: Command) -> History:
-    """Record a successful command. A `deploy` applies the file if its version has all pending changes."""
-    if isinstance(command, Apply):
-        return replace(history, applied=command.file)
-    spec = {**history.current, **command.changes} if isinstance(command, Deploy) else {}
-    pending = _diff(history.applied, history.file)
-    is_complete = all(spec.get(name) == value for name, value in pending.items())
-    return replace(history, applied=history.file) if is_complete else history
+def _list_missing(history: History) -> set[str]:
+    """Return the edited fields of the file that the current version lacks."""
+    edited = {*_diff(history.applied, history.file), *history.aborted}
+    return edited & {*_diff(history.current, history.file)}
+
+
+def _supply_change(history: History) -> History:
+    """Count the file as applied if the current version has all its edits, whatever command brought them."""
+    return history if _list_missing(history) else replace(history, applied=history.file, aborted=frozenset())
+
+
+def _abort(history: History, command: Command) -> History:
+    """An aborted file counts as applied, so that a restart does not deploy it."""
+    if not isinstance(command, Apply):
+        return history
+    forced = _diff(history.current, command.file).keys() - {"image-id"} if command.force else ()
+    aborted = history.aborted.union(_diff(history.applied, command.file), forced)
+    return replace(history, file=command.file, applied=command.file, aborted=aborted)
 
 
 def _build_candidate(history: History, base: Spec, command: Deploy | Apply) -> Spec | None:
@@ -232,13 +255,14 @@ def _roll_out(
         return history, False
     if not _can_release(history, candidate):
         return history, False
-    history = _mark_applied(history, command)
-    if isinstance(command, Apply) and candidate == base == history.current:
-        return history, True
-    version = Version(history.oldest_first[-1].serial + 1, candidate)
-    return replace(
-        history, served=(*history.served, version)[-RETAINED_VERSIONS:], was_rolled_back=False
-    ), True
+    if isinstance(command, Deploy) or not candidate == base == history.current:
+        version = Version(history.oldest_first[-1].serial + 1, candidate)
+        served = (*history.served, version)[-RETAINED_VERSIONS:]
+        history = replace(history, served=served, was_rolled_back=False)
+    if isinstance(command, Deploy):
+        return _supply_change(history), True
+    history = _supply_change(replace(history, applied=command.file))
+    return history, not history.aborted
 
 
 def _roll_back(history: History, position: int | None) -> tuple[History, bool]:

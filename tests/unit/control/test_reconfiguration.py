@@ -22,6 +22,7 @@ SCALARS = (str, bytes, int, float, type(None), Enum, re.Pattern, URL, PurePath)
 
 IGNORED_ATTRIBUTES = {"__dict__", "_key", "_updated_at", "_started_at", "_listed_at"}
 """`_key` is the random key of the password cache, and the last three are creation times."""
+IGNORED_ATTRIBUTES.add("__pydantic_fields_set__")  # It says how a value was built, not what it is.
 
 FULL = {name: value for name, (value, _) in OPTIONS.items()} | {"replicas": 2}
 """A service with every option, so that each change leaves all other options in place."""

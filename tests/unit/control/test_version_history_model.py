@@ -75,12 +75,12 @@ def test_rollback_skips_rejected_and_failed_versions(machine: VersionHistoryMach
 
 
 @pytest.mark.parametrize("has_migration", [False, True])
-def test_apply_retries_a_failed_change_during_a_deploy(
+def test_apply_does_not_retry_a_failed_change_during_a_deploy(
     machine: VersionHistoryMachine, has_migration: bool
 ) -> None:
     machine.apply(Edit({"command": BROKEN}))
     machine.race(Deploy({"env.B": "1"}, has_migration), 0.1, Edit())
-    assert "command" in machine.histories[0].observe().drift
+    assert machine.histories[0].observe().drift == ["command", "env.B"]
 
 
 def test_unchanged_file_can_be_applied_during_its_rollback(machine: VersionHistoryMachine) -> None:

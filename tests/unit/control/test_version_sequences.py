@@ -90,7 +90,7 @@ async def test_failed_change_keeps_its_reason_through_many_deployments(world: Co
         await deploy(world)
     assert errors
     assert await world.get_config_errors() == errors
-    assert len(world.controllers["shop"].fleet.store.desired.deployments) == MAX_DEPLOYMENTS + 1
+    assert len(world.controllers["shop"].fleet.store.desired.deployments) == MAX_DEPLOYMENTS
 
 
 @scenario

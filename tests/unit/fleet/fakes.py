@@ -205,3 +205,10 @@ def scenario(body: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], None
 
 def upstream_names(fleet: Fleet) -> list[str]:
     return [upstream.hostname for upstream in fleet.snapshot.upstreams]
+
+
+def list_missing_fields(fleet: Fleet) -> list[str]:
+    """Return the fields of the latest configuration change that the current version lacks."""
+    desired = fleet.store.desired
+    assert desired.change is not None
+    return desired.change.list_missing_fields(desired.current_version)

@@ -12,6 +12,7 @@ from tests.unit.fleet.fakes import (
     FakeBackend,
     advance_time,
     configure,
+    list_missing_fields,
     make_fleet,
     now,
     running_fleet,
@@ -234,7 +235,7 @@ async def test_changed_options_wake_service() -> None:
         await configure(fleet, service=ServiceSpec(image="bad"))
         await wait_until(lambda: fleet.deployer.describe().state == "rolled-back", within=60)
         assert fleet.deployer.version.image != "bad"
-        assert fleet.deployer.pending_options == ["image"]
+        assert list_missing_fields(fleet) == ["image"]
 
 
 @scenario

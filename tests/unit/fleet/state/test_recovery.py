@@ -27,6 +27,7 @@ from tests.unit.fleet.fakes import (
     FakeBackend,
     advance_time,
     configure,
+    list_missing_fields,
     make_fleet,
     run,
     running_fleet,
@@ -233,13 +234,13 @@ def test_pending_changes_merge_with_later_ones(how: str) -> None:
         for wait in (0.0, 60.0):
             async with start_fleet(engine, ServiceSpec(image="shop:2")) as fleet:
                 await advance_time(wait)
-                assert (fleet.deployer.pending_options, fleet.deployer.is_running) == (["image"], not wait)
+                assert (list_missing_fields(fleet), fleet.deployer.is_running) == (["image"], not wait)
                 await stop_fleet(fleet, how, engine)
         fixed = ServiceSpec(image="shop:2", env=(("A", "1"),))
         async with start_fleet(engine, fixed) as fleet:
             await wait_until(lambda: not fleet.deployer.is_running, within=60)
             assert fleet.deployer.version.spec == fixed
-            assert fleet.deployer.pending_options == []
+            assert list_missing_fields(fleet) == []
             await fleet.close()
 
     run(body())

@@ -1,0 +1,117 @@
+"""Turns a stored service entry into the settings of its proxy, its fleet and its heartbeats."""
+
+import random
+from dataclasses import replace
+
+import structlog
+
+from loadbalancer.config.access_controls import replace_access
+from loadbalancer.config.global_options import GlobalOptions
+from loadbalancer.config.option_types import parse_weights
+from loadbalancer.config.service_options import ServiceOptions
+from loadbalancer.config.services import ServiceSettings
+from loadbalancer.config.settings import Settings
+from loadbalancer.control.desired_state import ServiceEntry
+from loadbalancer.fleet.health.probe import HeartbeatConfig
+from loadbalancer.fleet.model.autoscale_policy import AutoscaleOptions
+from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.timing import FleetTiming
+from loadbalancer.log_codes import LogCode
+from loadbalancer.proxy.services.registry import make_snapshot_factory
+from loadbalancer.routing.ring import capacity, preset_of
+
+log = structlog.get_logger("loadbalancer")
+
+
+def build_active_service(entry: ServiceEntry, global_settings: GlobalOptions) -> ServiceSettings:
+    """Return what the proxy needs to serve `entry`: its routes, and its options with the access controls that
+    are in effect.
+    """
+    enforced = entry.with_options(replace_access(entry.options, entry.access), entry.access)
+    return resolve_service(enforced, global_settings)
+
+
+def build_fleet_options(settings: Settings, rng: random.Random) -> FleetOptions:
+    return FleetOptions(
+        make_snapshot_factory(settings, rng),
+        service=settings.service_spec(),
+        replicas=len(settings.upstream) or settings.replicas,
+        capacity=_get_capacity(settings),
+        timing=_build_timing(settings),
+        weights=parse_weights(settings.weights),
+        scaling=_build_autoscale_options(settings),
+        before=settings.before or "",
+        build_command=settings.build_command or "",
+        release_command=settings.release_command or "",
+        keep_versions=settings.keep_versions,
+        copies_state=bool(settings.members_path),
+        start_first=settings.start_first_types,
+        request_headers=settings.request_header,
+    )
+
+
+def resolve_service(entry: ServiceEntry, global_settings: GlobalOptions) -> ServiceSettings:
+    """Build a service's settings, falling back to the default ring if the stored one fails to load.
+
+    The desired state stores a custom ring's source code, but not the modules that it imports.
+    """
+    service = entry.build_service(global_settings)
+    try:
+        preset_of(service.settings.ring)
+    except ValueError as error:
+        hint = "the default ring is used instead; fix the file and apply it again"
+        log.error(
+            "cannot load the saved ring",
+            code=LogCode.STORED_RING_FAILED,
+            service=entry.name,
+            reason=str(error),
+            remedy=hint,
+        )
+        return replace(service, settings=service.settings.model_copy(update={"ring": "default"}))
+    return service
+
+
+def build_health_check(settings: ServiceOptions) -> HeartbeatConfig:
+    """Return the default heartbeat settings, which apply to versions that define none of their own. See
+    `HeartbeatConfig.for_spec`.
+    """
+    return HeartbeatConfig(settings.heartbeat_path, settings.heartbeat_timeout)
+
+
+def _build_timing(settings: ServiceOptions) -> FleetTiming:
+    return FleetTiming(
+        interval=settings.heartbeat_interval,
+        max_fail_count=settings.max_fail_count,
+        start=settings.start_timeout,
+        before=settings.before_timeout,
+        drain=settings.drain_timeout,
+        stop=settings.stop_timeout,
+        eject_after=settings.eject_after,
+        eject=settings.eject_time,
+        slow_start=settings.slow_start,
+        skew=settings.skew_window,
+        response=settings.response_timeout,
+    )
+
+
+def _build_autoscale_options(settings: ServiceOptions) -> AutoscaleOptions | None:
+    """Return the autoscaling options, or None if autoscaling is disabled."""
+    if not settings.target_concurrency:
+        return None
+    return AutoscaleOptions(
+        target=settings.target_concurrency,
+        min_replicas=settings.min_replicas,
+        max_replicas=_get_capacity(settings),
+        window=settings.scale_window,
+        panic_window=settings.panic_window,
+        sleep_after=settings.sleep_after,
+    )
+
+
+def _get_capacity(settings: ServiceOptions) -> int:
+    """Return the maximum replica count: `--max-replicas`, or the capacity of the consistent hash ring if the
+    service uses one and it is smaller.
+    """
+    if settings.policy != "consistent-hash":
+        return settings.max_replicas
+    return min(settings.max_replicas, capacity(settings.ring))

@@ -1,0 +1,111 @@
+"""Records a configuration change in a fleet's desired state. No I/O.
+
+These transitions start a change. `DesiredFleet.record` ends it together with its deployment, in one update.
+"""
+
+from loadbalancer.config.access_controls import Controls
+from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.state import config_merge
+from loadbalancer.fleet.state.changes import ChangeStage, ConfigChange
+from loadbalancer.fleet.state.desired import DesiredFleet
+from loadbalancer.fleet.state.version_controls import VersionControls
+
+
+def find_change(desired: DesiredFleet, options: FleetOptions) -> ConfigChange | None:
+    """Return the record of the change to `options`, or None if the latest change is another one."""
+    change = desired.change
+    is_same = change and (change.fingerprint, change.spec) == (options.fingerprint, options.service)
+    return change if is_same else None
+
+
+def needs_attempt(desired: DesiredFleet, options: FleetOptions) -> bool:
+    """Return whether `options` are new, or their change may be tried again now."""
+    if options.is_leaving:
+        return False
+    if (change := find_change(desired, options)) is None:
+        return True
+    if change.stage is ChangeStage.FAILED:
+        # A retry would build on the deployment in progress, and take it down if it failed again.
+        return desired.in_progress is None
+    return change.stage is ChangeStage.RUNNING and change.deployment is None
+
+
+def has_undeployed_options(desired: DesiredFleet, options: FleetOptions) -> bool:
+    """Return whether `options` edit the spec in a way that no deployment has covered or is covering."""
+    if not desired.current and desired.in_progress is None:
+        return True
+    preparing = desired.preparing
+    expected = (preparing and preparing.options) or desired.baseline[0]
+    return expected is None or bool(config_merge.diff_options(expected, options.service))
+
+
+def begin_change(desired: DesiredFleet, options: FleetOptions, *, force: bool = False) -> DesiredFleet:
+    """Return a copy of `desired` with a running change to `options`.
+
+    Args:
+        force: Whether the fields that `deploy` or `rollback` have overridden count as edited too.
+    """
+    previous = desired.change
+    fields = []
+    if desired.current:
+        fields = config_merge.diff_fields(desired.applied or options.service, options.service)
+        if force:
+            fields += config_merge.diff_fields(desired.baseline[1].spec, options.service)
+    number = previous.id if previous else 0
+    change = ConfigChange(
+        id=number if find_change(desired, options) else number + 1,
+        stage=ChangeStage.RUNNING,
+        fingerprint=options.fingerprint,
+        spec=options.service,
+        controls=options.controls,
+        fields=tuple(dict.fromkeys(fields)),
+        aborted_fields=previous.aborted_fields if previous else _infer_aborted_fields(desired),
+    )
+    controls = desired.controls.refresh(options.controls)
+    return desired.model_copy(update={"change": change, "controls": controls})
+
+
+def record_without_deployment(
+    desired: DesiredFleet, options: FleetOptions, *, force: bool = False
+) -> DesiredFleet:
+    """Return a copy of `desired` with a change to `options`, which need no version of their own. The change
+    ends at once, unless it depends on the deployment in progress.
+    """
+    desired = begin_change(desired, options, force=force)
+    if desired.preparing is None:
+        desired = desired.mark_applied(options.service)
+    change = desired.change
+    deployment = desired.in_progress
+    if change is not None and deployment is not None and not deployment.has_failed:
+        missing_now = {*change.list_missing_fields(desired.current_version)}
+        missing_then = {*change.list_missing_fields(desired.get_version(deployment.target))}
+        if missing_then < missing_now or not desired.current:
+            return desired.with_change(change.wait_for(deployment.id))
+    return desired.finish_change()
+
+
+def record_refusal(desired: DesiredFleet, options: FleetOptions, reason: str) -> DesiredFleet:
+    """Return a copy of `desired` in which the change to `options` has failed without a deployment."""
+    desired = begin_change(desired, options)
+    return desired.with_change(desired.change and desired.change.fail(reason))
+
+
+def assume_controls(desired: DesiredFleet, enforced: Controls) -> DesiredFleet:
+    """Give all versions the `enforced` access controls, if an earlier release has saved `desired` without
+    their own.
+    """
+    if desired.change is not None:
+        return desired
+    return desired.model_copy(update={"controls": VersionControls(applied=enforced)})
+
+
+def _infer_aborted_fields(desired: DesiredFleet) -> tuple[str, ...]:
+    """Return the aborted fields of a state that an earlier release has saved without a change record."""
+    record = desired.find_deployment(lambda record: record.is_config and not record.has_failed)
+    if record is None or not record.is_manual_rollback or record.old != desired.current:
+        return ()
+    if record.new in desired.served:  # The change was done before the user rolled it back.
+        return ()
+    specs = {version.number: version.spec for version in desired.versions}
+    aborted = specs.get(record.new, desired.applied)
+    return tuple(config_merge.diff_fields(desired.current_version.spec, aborted)) if aborted else ()

@@ -1,0 +1,11 @@
+"""Many more random sequences than `make test` runs agree with the model of configuration changes."""
+
+import pytest
+
+from tests.fuzzing import FUZZ_FACTOR
+from tests.unit.control.test_change_model import check_sequences
+
+
+@pytest.mark.parametrize("shard", range(1, 13))
+def test_random_sequences_agree_with_the_model(shard: int) -> None:
+    check_sequences(shard, 25 * FUZZ_FACTOR)
