@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from contextlib import suppress
+from datetime import datetime
 from typing import Any
 from urllib.parse import urlencode
 
@@ -116,17 +117,37 @@ def certificates(retry: bool, url: str, token: str | None) -> int:
     "--tail",
     "-n",
     type=click.IntRange(0, 1000),
-    default=100,
-    show_default=True,
-    help="Number of recent lines.",
+    help="Number of recent lines per replica; default: 100, or all with --since or --version.",
 )
+@click.option(
+    "--since", metavar="AGE|TIME", help="Start at an age such as 2h, or a time such as 2026-01-31T03:00."
+)
+@click.option("--version", type=click.IntRange(1), metavar="N", help="Show only the output of this version.")
+@click.option("--timestamps", "-t", is_flag=True, help="Show the time of each line, in UTC.")
 @click.option("--heartbeats", is_flag=True, help="Include lines about heartbeats.")
 @add_service_options
 def logs(
-    hostname: str | None, follow: bool, tail: int, heartbeats: bool, url: str, token: str | None
+    hostname: str | None,
+    follow: bool,
+    tail: int | None,
+    since: str | None,
+    version: int | None,
+    timestamps: bool,
+    heartbeats: bool,
+    url: str,
+    token: str | None,
 ) -> None:
-    """Show the output of a replica, a process type or all."""
-    query = {"tail": tail, "follow": "true" if follow else "false"}
+    """Show the output of a replica, a process type or all, including earlier instances and jobs."""
+    query: dict[str, object] = {}
+    if tail is not None or (since is None and version is None):
+        query["tail"] = 100 if tail is None else tail
+    query["follow"] = "true" if follow else "false"
+    if since is not None:
+        query["since"] = _add_local_offset(since)
+    if version is not None:
+        query["version"] = version
+    if timestamps:
+        query["timestamps"] = "true"
     if heartbeats:
         query["heartbeats"] = "true"
     if hostname and (target := find_process_target(hostname, url, token)):
@@ -141,3 +162,10 @@ def logs(
         admin_client.stream(url, path, token, write)
     except BrokenPipeError:  # The reader, such as `head`, closed the pipe.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
+def _add_local_offset(since: str) -> str:
+    """Give a time without an offset this machine's time zone. The load balancer checks any other text."""
+    with suppress(ValueError, OverflowError, OSError):
+        return datetime.fromisoformat(since).astimezone().isoformat()
+    return since

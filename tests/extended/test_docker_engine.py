@@ -21,7 +21,7 @@ def engine(tmp_path: Path) -> Iterator[FakeEngine]:
         yield engine
 
 
-def test_closes_engine_connections_of_log_readers(engine: FakeEngine) -> None:
+def test_log_readers_need_no_engine_connections(engine: FakeEngine) -> None:
     with engine.load_balancer(replicas=3) as lb:
         for _ in range(40):
             with socket.create_connection(("127.0.0.1", lb.port)) as reader:
@@ -29,8 +29,7 @@ def test_closes_engine_connections_of_log_readers(engine: FakeEngine) -> None:
                 answer = b""
                 while answer.count(b"| hello") < 3:
                     answer += reader.recv(4096)
-        # Those that have gone are noticed at the next line, or when there are more than 16.
-        eventually(lambda: engine.connections <= 16 * 3 + 10, "the connections of readers are closed")
+        eventually(lambda: engine.connections <= 3 + 10, "all readers share one connection for each replica")
         assert lb.call("POST", "/add", {"n": 1, "hostnames": ["S4"]}).status == 200
         engine.kill("S4")
         lb.wait_for(LogCode.REPLICA_UP, 2, replica="S4")

@@ -14,7 +14,7 @@ import pytest
 from loadbalancer.backends.process import output_buffer as output_module
 from loadbalancer.backends.process.output_buffer import OutputBuffer
 from loadbalancer.error_codes import ErrorCode
-from loadbalancer.fleet.logs import MAX_FOLLOWERS
+from loadbalancer.fleet.logs.reader import MAX_FOLLOWERS
 from loadbalancer.log_codes import LogCode
 from tests.harness import PYTHON, WAIT_TIMEOUT, LoadBalancer, eventually, loadbalancer, request
 from tests.integration.messages import find_numbers

@@ -8,6 +8,7 @@ The modules, in reading order:
 - `container_config`: container configuration and labels.
 - `container_names`: container naming.
 - `logs`: reads container logs line by line.
+- `log_feed`: follows a log with its timestamps, for the log archive.
 - `stats`: reads the memory and CPU counters of containers.
 - `job_streams`: attaches to the standard streams of a job.
 - `log_limits`: default log rotation options.

@@ -69,6 +69,7 @@ from loadbalancer.backends.docker.images import (
 )
 from loadbalancer.backends.docker.job_streams import ContainerStreams, configure_attachment
 from loadbalancer.backends.docker.log_driver import DockerLogConfigDetector
+from loadbalancer.backends.docker.log_feed import EngineLogFeed, get_log_folder
 from loadbalancer.backends.docker.log_limits import build_log_options
 from loadbalancer.backends.docker.logs import make_container_output
 from loadbalancer.backends.docker.own_container import OwnContainer
@@ -158,6 +159,8 @@ class DockerBackend(Backend):
         self._job_cleanups = JobGroup()
         """Tasks that stop the containers of jobs that are left over from an earlier run."""
         self._start_cleanup = FailedStartCleanup(self._remove_failed_start)
+        self.log_folder = get_log_folder(fleet)
+        self._closed: asyncio.Future[None]
 
     # Backend interface
 
@@ -179,6 +182,7 @@ class DockerBackend(Backend):
             self._own_container = OwnContainer(self._docker, own_details, self._shut_down)
             self._connectivity = EngineConnectivity(self._own_container.on_engine_unreachable)
         self._state_store = EngineStateStore(VolumeObjectStore(self._docker, self._fleet))
+        self._closed = asyncio.get_running_loop().create_future()
         self._image_loader = ImageLoader(self._docker, self._fleet)
         self._default_log_config = DockerLogConfigDetector(self._docker, self._fleet, self._connectivity)
         self._watcher = ContainerWatcher(
@@ -201,6 +205,8 @@ class DockerBackend(Backend):
         await self._job_cleanups.join()
         await self._start_cleanup.close()
         await self._watcher.close()
+        if not self._closed.done():
+            self._closed.set_result(None)
         for replica_network in filter(None, (*self._networks.values(), self._former_network)):
             if replica_network.is_managed and self.problem:
                 log.warning(
@@ -378,6 +384,8 @@ class DockerBackend(Backend):
                         and (await container.show())["State"]["ExitCode"] == exit_reasons.SIGKILL_EXIT_CODE
                     ):
                         instance.log_stop_timeout(grace)
+        if instance.exited.done() or grace > 0:
+            await instance.wait_until_output_recorded()
         await remove_container(self._docker, instance.id, keep_volumes=not instance.spec.is_job)
         self._watcher.unwatch(instance, "stopped")
         self._invalidate_unused_networks()
@@ -515,6 +523,7 @@ class DockerBackend(Backend):
             problem = "" if address else "was no longer on its network"
         if address is None:
             instance.mark_started(details["Id"], "", 0)
+            instance.attach(InstanceInspector(instance.output, feed=self._make_feed(instance)))
             instance.mark_exited(problem)
         else:
             self._watch(instance, details, address)
@@ -527,6 +536,7 @@ class DockerBackend(Backend):
             InstanceInspector(
                 make_container_output(container),
                 recent_output=partial(make_container_output, container),
+                feed=self._make_feed(instance),
                 is_stopped=lambda: self._is_stopped(instance),
                 check_health=partial(run_health_command, container, health_command)
                 if health_command
@@ -536,6 +546,9 @@ class DockerBackend(Backend):
         )
         instance.set_paused(bool(details["State"].get("Paused")))
         self._watcher.watch(instance, details)
+
+    def _make_feed(self, instance: Instance) -> EngineLogFeed:
+        return EngineLogFeed(self._docker, f"containers/{instance.id}/logs", instance.exited, self._closed)
 
     async def _is_stopped(self, instance: Instance) -> bool:
         """Whether a signal such as SIGSTOP has suspended the container's program. This inspects the process

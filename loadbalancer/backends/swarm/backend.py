@@ -21,6 +21,7 @@ from loadbalancer.backends.docker.container_watcher import LOG_TAIL_TIMEOUT_SECO
 from loadbalancer.backends.docker.failed_start_cleanup import LABEL_START_ID, FailedStartCleanup
 from loadbalancer.backends.docker.image_files import copy_from_image
 from loadbalancer.backends.docker.images import read_image_config, retain_images
+from loadbalancer.backends.docker.log_feed import EngineLogFeed, get_log_folder
 from loadbalancer.backends.docker.network import ReplicaNetwork, inspect_own_container
 from loadbalancer.backends.docker.state_store import LABEL_DOCUMENT, EngineStateStore
 from loadbalancer.backends.docker.stats import read_container_resources
@@ -111,6 +112,7 @@ class SwarmBackend(Backend):
         self._service = service
         self._in_container = in_container
         self.grace = grace
+        self.log_folder = get_log_folder(fleet)
         self._start_cleanup = FailedStartCleanup(self._remove_failed_start)
         self._instances: dict[Instance, SwarmService] = {}
         self._pending_nodes: list[str] = []
@@ -128,6 +130,7 @@ class SwarmBackend(Backend):
         self._retained_images: Collection[str] | None = None
         self._is_legacy_state_removed = False
         self._task_watcher: TaskWatcher
+        self._closed: asyncio.Future[None]
         self._services: SwarmServiceManager
         self._rebalancer: SupervisedTask | None = None
         self._leftover_tasks: set[str] = set()
@@ -148,6 +151,7 @@ class SwarmBackend(Backend):
         self._own_labels = self._own_details["Config"]["Labels"] if self._own_details else {}
         self._object_store = ConfigObjectStore(self._docker, self._fleet, self._get_stack_label())
         self._state_store = EngineStateStore(self._object_store)
+        self._closed = asyncio.get_running_loop().create_future()
         self._services = SwarmServiceManager(self._docker)
         self._task_watcher = TaskWatcher(self._docker, f"{LABEL_FLEET}={self._fleet}")
 
@@ -167,6 +171,8 @@ class SwarmBackend(Backend):
             await self._rebalancer.stop()
         await self._start_cleanup.close()
         await self._task_watcher.close()
+        if not self._closed.done():
+            self._closed.set_result(None)
         await self._docker.close()
 
     def validate_hostname(self, hostname: str) -> None:
@@ -294,6 +300,7 @@ class SwarmBackend(Backend):
             self._suspect_since[swarm_service.node_id] = asyncio.get_running_loop().time()  # It is hung.
         if instance.exited.done():
             await asyncio.wait({instance.log_tail}, timeout=LOG_TAIL_TIMEOUT_SECONDS)
+            await instance.wait_until_output_recorded()
         self._task_watcher.unwatch(swarm_service.task_id)
         async with swarm_call("stop a replica"):
             await self._services.remove(swarm_service.id)
@@ -471,6 +478,7 @@ class SwarmBackend(Backend):
             InstanceInspector(
                 output,
                 recent_output=partial(self._task_watcher.make_output, task["ID"]),
+                feed=EngineLogFeed(self._docker, f"tasks/{task['ID']}/logs", instance.exited, self._closed),
                 check_health=partial(self._task_watcher.check_health, task["ID"]),
                 anonymous_volumes=list_named_anonymous_volumes(task),
             )

@@ -8,6 +8,7 @@ restarted without affecting the instance (see `SupervisedTask`).
 import asyncio
 import re
 from collections import deque
+from collections.abc import Callable
 
 import structlog
 
@@ -85,9 +86,19 @@ log = structlog.get_logger("loadbalancer.fleet")
 class InstanceRunner:
     """Runs one background task for each instance of a fleet. The task starts, monitors and stops the
     instance.
+
+    Args:
+        on_started: Called with each instance that has been started or adopted.
     """
 
-    def __init__(self, backend: Backend, probe: HealthProbe, replica_set: ReplicaSet) -> None:
+    def __init__(
+        self,
+        backend: Backend,
+        probe: HealthProbe,
+        replica_set: ReplicaSet,
+        on_started: Callable[[Instance], None] = lambda _: None,
+    ) -> None:
+        self._on_started = on_started
         self._backend = backend
         self._probe = probe
         self._replica_set = replica_set
@@ -105,6 +116,8 @@ class InstanceRunner:
 
     def launch(self, replica: Replica, instance: Instance) -> None:
         """Start the task that manages `instance` from its current phase until it is removed."""
+        if instance.id:
+            self._on_started(instance)
         task = self._tasks[instance] = SupervisedTask(
             lambda: self._run(replica, instance), f"instance of {replica.hostname}"
         )
@@ -218,6 +231,7 @@ class InstanceRunner:
                 f"{instance.spec.hostname} could not be started within {timeout:g} s (see --start-timeout)",
                 code=ErrorCode.START_TIMEOUT,
             ) from None
+        self._on_started(instance)
         self._replica_set.notify_changed()
         self._replica_set.request_reconcile()  # A start slot has become free.
 

@@ -64,6 +64,7 @@ class Reconciler:
 
     Args:
         on_replacement_failed: Called when a new instance fails to replace a running one.
+        on_started: Called with each instance that has been started or adopted.
     """
 
     def __init__(
@@ -72,11 +73,12 @@ class Reconciler:
         probe: HealthProbe,
         replica_set: ReplicaSet,
         on_replacement_failed: Callable[[Replica, Instance], None],
+        on_started: Callable[[Instance], None] = lambda _: None,
     ) -> None:
         self._replica_set = replica_set
         self._on_replacement_failed = on_replacement_failed
         self._clock = asyncio.get_running_loop().time
-        self._runner = InstanceRunner(backend, probe, replica_set)
+        self._runner = InstanceRunner(backend, probe, replica_set, on_started)
         self._task = SupervisedTask(self._run, "fleet")
         self._is_outage = False
         self._shared_volumes: list[str] = []

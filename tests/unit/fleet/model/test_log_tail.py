@@ -5,8 +5,7 @@ import sys
 
 import pytest
 
-from loadbalancer.backends.process.output_buffer import OutputBuffer
-from loadbalancer.fleet.health.log_filter import HeartbeatLogFilter, filter_heartbeats
+from loadbalancer.fleet.health.log_filter import HeartbeatLogFilter
 from loadbalancer.fleet.model.exit_reasons import MAX_QUOTED_CHARS, extract_log_tail
 
 NODE = """node:internal/modules/cjs/loader:1143
@@ -86,12 +85,3 @@ def test_recognizes_health_check_lines(path: str, line: str, is_health_check: bo
 def test_keeps_lines_of_one_request_together() -> None:
     sorter, visit = HeartbeatLogFilter("/heartbeat"), [NOT_FOUND_LINE, ACCESS_LINE.format("/shop")]
     assert [own for line in HEARTBEAT + visit + HEARTBEAT for own in sorter.partition([line])[0]] == visit
-
-
-@pytest.mark.parametrize(("tail", "expected"), [(0, ""), (2, "bc"), (9, "abc")])
-async def test_tail_excludes_health_check_lines(tail: int, expected: str) -> None:
-    output = OutputBuffer()
-    for line in (line for own in "abc" for line in (own, *HEARTBEAT * 20)):
-        output.append(line)
-    read = filter_heartbeats(output.read, "/heartbeat")
-    assert [line async for lines in read(tail, False) for line in lines] == [*expected]

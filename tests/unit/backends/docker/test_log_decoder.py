@@ -1,0 +1,35 @@
+"""The engine's log stream with timestamps."""
+
+import struct
+
+import pytest
+
+from loadbalancer.backends.docker.log_feed import LogDecoder
+
+
+def frame(stream: int, nanoseconds: int, text: bytes) -> bytes:
+    payload = b"1970-01-01T00:00:01.%09dZ " % nanoseconds + text
+    return struct.pack(">BxxxL", stream, len(payload)) + payload
+
+
+@pytest.mark.parametrize("size", [1, 7, 1000])
+def test_joins_the_parts_of_a_line_however_the_stream_is_split(size: int) -> None:
+    data = b"".join(
+        [
+            frame(1, 1, b"caf\xc3"),
+            frame(2, 2, b"error\r\n"),
+            frame(1, 3, b"\xa9\n"),
+            frame(2, 4, b"\n"),
+            frame(1, 5, b"end"),
+        ]
+    )
+    decoder = LogDecoder()
+    lines = [
+        line for start in range(0, len(data), size) for line in decoder.feed(data[start : start + size], 0)
+    ]
+    assert [(time - 10**9, text) for time, text in (*lines, *decoder.finish())] == [
+        (2, "error"),
+        (3, "café"),
+        (4, ""),
+        (5, "end"),
+    ]
