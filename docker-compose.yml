@@ -87,6 +87,7 @@ services:
       LB_UPDATE_ORDER:
       LB_PROCFILE:
       LB_KEEP_VERSIONS:
+      LB_LOG_SIZE:
       LB_LANE:
       LB_WORKERS:
       LB_POLICY:
@@ -150,7 +151,7 @@ services:
       LB_LOG_FORMAT:
     volumes:
       - /var/run/docker.sock:/var/run/docker.sock
-      - certificates:/var/lib/loadbalancer # ACME certificates, static files, and image layers during an upload
+      - certificates:/var/lib/loadbalancer # ACME certificates, static files, logs, and image layers during an upload
     restart: unless-stopped
     # This must exceed --drain-timeout plus --stop-timeout, because the load balancer stops its replicas first.
     stop_grace_period: 60s

@@ -109,6 +109,7 @@ class LogCode(StrEnum):
     LEASE_UNAVAILABLE = "lease_unavailable"
     LISTENER_TAKEOVER_FAILED = "listener_takeover_failed"
     LOAD_BALANCER_FAILED = "load_balancer_failed"
+    LOG_STORE_FAILED = "log_store_failed"
     LOCAL_CA_ENABLED = "local_ca_enabled"
     LOGIN = "login"
     LOGOUT = "logout"

@@ -38,6 +38,7 @@ from loadbalancer.config.replica_options import ReplicaOptions
 from loadbalancer.config.service_spec import UpdateOrder
 from loadbalancer.config.static_options import StaticOptions
 from loadbalancer.config.upstream_options import UpstreamOptions
+from loadbalancer.config.validators import check_log_size
 from loadbalancer.config.version_options import VersionOptions
 from loadbalancer.routing.own_ring import OwnRing
 
@@ -152,6 +153,9 @@ class ServiceOptions(MiddlewareOptions, UpstreamOptions, StaticOptions, VersionO
     ] = Field({}, description="the commands that run on a schedule, by name")
     keep_versions: int = Field(
         10, ge=1, le=100, description="number of versions to keep for rollbacks, including the current one"
+    )
+    log_size: Annotated[str, AfterValidator(check_log_size), NeedsReplicas()] = Field(
+        "50m", description="disk space for the output of a service's replicas and jobs; 0 stores none"
     )
     policy: Literal[
         "consistent-hash",

@@ -121,6 +121,13 @@ def parse_memory(text: str) -> int:
     return size
 
 
+def check_log_size(text: str) -> str:
+    """Validate a `--log-size` value."""
+    if 0 < parse_size(text) < parse_size("10m"):
+        raise ValueError("must be 0 or at least 10m")
+    return text
+
+
 def parse_size(text: str) -> int:
     """Parse a number with the unit b, k, m or g (powers of 1024) into bytes."""
     match = _MEMORY.fullmatch(text.strip())

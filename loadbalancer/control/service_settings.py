@@ -11,6 +11,7 @@ from loadbalancer.config.option_types import parse_weights
 from loadbalancer.config.service_options import ServiceOptions
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.config.settings import Settings
+from loadbalancer.config.validators import parse_size
 from loadbalancer.control.desired_state import ServiceEntry
 from loadbalancer.fleet.health.probe import HeartbeatConfig
 from loadbalancer.fleet.model.autoscale_policy import AutoscaleOptions
@@ -46,6 +47,7 @@ def build_fleet_options(settings: Settings, rng: random.Random) -> FleetOptions:
         keep_versions=settings.keep_versions,
         copies_state=bool(settings.members_path),
         start_first=settings.start_first_types,
+        log_size=parse_size(settings.log_size),
         request_headers=settings.request_header,
     )
 

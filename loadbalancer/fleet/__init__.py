@@ -21,6 +21,6 @@ The modules, in reading order:
 - `pause`: pauses requests and controls maintenance mode.
 - `member_list_announcer`: sends the member list to each replica.
 - `event_recorder`: writes events to the log, the event stream and the metrics.
-- `logs`: reads the output of replicas.
+- `logs`: stores and reads the output of replicas and jobs.
 - `resource_usage`: measures the memory and CPU of replicas on demand.
 """

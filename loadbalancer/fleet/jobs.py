@@ -11,6 +11,7 @@ import re
 import shlex
 import signal
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
@@ -74,6 +75,8 @@ class JobStatus(StrEnum):
     """The command could not be started, exited with a status other than 0, or was killed."""
     TIMED_OUT = "timed-out"
     CANCELLED = "cancelled"
+    UNKNOWN = "unknown"
+    """No load balancer saw the command end."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -240,6 +243,8 @@ class JobRunner:
         self._closing = asyncio.Event()
         self.adopted: list[Job] = []
         """The jobs that were taken over from the previous load balancer."""
+        self.on_job: list[Callable[[Job], None]] = []
+        """Callbacks that get each new job."""
 
     @property
     def jobs(self) -> list[Job]:
@@ -307,6 +312,8 @@ class JobRunner:
 
     def _launch(self, job: Job) -> None:
         self._jobs[job.id] = job
+        for callback in self.on_job:
+            callback(job)
         self._running[job] = self._tasks.start(self._run(job), "job")
 
     @property

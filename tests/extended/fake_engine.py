@@ -414,8 +414,9 @@ class FakeEngine:
             return _error_response(501, "configured logging driver does not support reading")
         response = web.StreamResponse()
         await response.prepare(request)
-        for line in container.output:
-            text = f"{line}\n".encode()
+        for number, line in enumerate(container.output):
+            stamp = f"{container.created[:20]}{number:09}Z " if "timestamps" in request.query else ""
+            text = f"{stamp}{line}\n".encode()
             await response.write(struct.pack(">BxxxL", 1, len(text)) + text)
         while request.query.get("follow", "0").lower() in ("1", "true") and container.status == "running":
             await asyncio.sleep(0.05)

@@ -52,6 +52,8 @@ OUTCOMES = {
     "steering": (Outcome.RESUMED, "steering"),
     "wait": (Outcome.RESUMED, "fleet"),
     "output of Server-N": (Outcome.RESUMED, "output of Server-N"),
+    "log of Server-N": (Outcome.RESUMED, "log of Server-N"),
+    "log writer": (Outcome.RESUMED, "log writer"),
     "process of Server-N": (Outcome.RESUMED, "process of Server-N"),
     "admin server": (Outcome.RESUMED, "admin server"),
     "announcement": (Outcome.RESUMED, "announcement"),

@@ -15,9 +15,11 @@ from tests.releases import ROOT, WITH_IMPORT_ALIASES, extract_release
 
 REMOVED = {
     *(f"loadbalancer.fleet.changed_options.{name}" for name in ("noted", "settled", "to_deploy")),
+    "loadbalancer.fleet.backends.heartbeat_lines.without_heartbeats",
     "loadbalancer.fleet.backends.reasons.split",
     "loadbalancer.fleet.beforehand.run_once",
     "loadbalancer.fleet.deployment.Rollout",
+    "loadbalancer.fleet.health.log_filter.filter_heartbeats",
     "loadbalancer.publication.at_once",
     "server.ratings.table.number",
 }

@@ -132,7 +132,7 @@ def add_job_routes(app: Quart, identify_client: Callable[[], str]) -> None:
     async def list_jobs() -> Response:
         """List the running and the most recent jobs."""
         return success_response(
-            {"jobs": [asdict(job.describe()) for job in current_service().fleet.jobs.jobs]}
+            {"jobs": [asdict(job) for job in await current_service().fleet.job_history.list_jobs()]}
         )
 
     @app.get("/lb/jobs/<id>")
@@ -144,8 +144,10 @@ def add_job_routes(app: Quart, identify_client: Callable[[], str]) -> None:
         """Get the state and the output of a job."""
         message = "offset must be a number of lines, not {value}"
         query = parse_query(JobQuery, dict.fromkeys(("int_parsing", "greater_than_equal"), message))
-        job = _find_job(id)
-        return success_response({**asdict(job.describe()), "output": job.output.read(query.offset)})
+        if (found := await current_service().fleet.job_history.read_job(id, query.offset)) is None:
+            raise _make_unknown_job_error(id)
+        state, output = found
+        return success_response({**asdict(state), "output": output})
 
     @app.delete("/lb/jobs/<id>")
     @document_response(JobResponse)
@@ -153,10 +155,13 @@ def add_job_routes(app: Quart, identify_client: Callable[[], str]) -> None:
     @document_response(FailureResponse, 404)
     async def stop_job(id: str) -> Response:
         """Stop a job. Responds once it has exited."""
-        job = _find_job(id)
-        job.cancel()
-        await job.wait()
-        return success_response(asdict(job.describe()))
+        fleet = current_service().fleet
+        if (job := fleet.jobs.find(id)) is not None:
+            job.cancel()
+            await job.wait()
+        if (state := await fleet.job_history.find(id)) is None:
+            raise _make_unknown_job_error(id)
+        return success_response(asdict(state))
 
     _add_run_routes(app, identify_client)
 
@@ -252,10 +257,12 @@ async def _wait_until_started(job: Job) -> None:
 
 def _find_job(id: str) -> Job:
     if (job := current_service().fleet.jobs.find(id)) is None:
-        raise UnknownJobError(
-            f"there is no job '{id}'; only recent jobs are listed, and none from before the last restart"
-        )
+        raise _make_unknown_job_error(id)
     return job
+
+
+def _make_unknown_job_error(id: str) -> UnknownJobError:
+    return UnknownJobError(f"there is no job '{id}'; only recent jobs are listed")
 
 
 async def _parse_body(model: type[ModelT]) -> ModelT:

@@ -101,6 +101,7 @@ class ProcessBackend(Backend):
         self._owns_host = host is None
         self._host = host or ProcessSupervisor()
         self._state_file = file
+        self.log_folder = file.with_suffix(".logs") if file else None
         self._job_locks = JobLocks(file)
         self._startup_failures = StartupFailureDetector(shut_down)
         self._environ = dict(os.environ if environ is None else environ)

@@ -4,14 +4,10 @@ Many servers log every request. At one heartbeat per second, those lines would b
 """
 
 import re
-from collections.abc import AsyncIterator
 
 from loadbalancer.fleet.health.probe import USER_AGENT
-from loadbalancer.fleet.model.instance import Lines, OutputSource
+from loadbalancer.fleet.model.instance import Lines
 from loadbalancer.util.printable import make_printable
-
-MAX_SEARCHED_LINES = 2000
-"""Maximum number of trailing lines to search. The search blocks the event loop, so it is limited."""
 
 _GOOD_STATUS = re.compile(r"(?<![\w.])[234]\d\d(?![\w.])")
 
@@ -60,27 +56,3 @@ class HeartbeatLogFilter:
         if f"GET {self._path} HTTP/" in line or line.endswith(f"Not Found: {self._path}"):
             return True
         return "GET" in line and bool(self._path_pattern.search(line) and _GOOD_STATUS.search(line))
-
-
-def filter_heartbeats(output: OutputSource, path: str) -> OutputSource:
-    """Return an output source that reads from `output` but omits the log lines of heartbeats sent to `path`.
-    Omitted lines do not count towards the number of trailing lines that a reader requests.
-    """
-
-    async def read(tail: int, follow: bool) -> AsyncIterator[Lines]:
-        if tail:
-            past = [line async for lines in output(MAX_SEARCHED_LINES, False) for line in lines]
-            tail = _compute_unfiltered_tail(past, tail, path)
-        log_filter = HeartbeatLogFilter(path)
-        async for lines in output(tail, follow):
-            if regular := log_filter.partition(lines)[0]:
-                yield regular
-
-    return read
-
-
-def _compute_unfiltered_tail(lines: Lines, tail: int, path: str) -> int:
-    """Return how many trailing lines must be read to get `tail` lines that are not heartbeats."""
-    log_filter = HeartbeatLogFilter(path)
-    indexes = [index for index, line in enumerate(lines) for _ in log_filter.partition([line])[0]]
-    return len(lines) - indexes[-tail - 1] - 1 if len(indexes) > tail else MAX_SEARCHED_LINES

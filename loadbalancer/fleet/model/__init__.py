@@ -11,6 +11,7 @@ The modules, in reading order:
 - `external`: rules for a version whose servers run elsewhere.
 - `replica`: a stable identity and its instances.
 - `replica_set`: the observed state of all replicas, and its observers.
+- `output_feed`: an instance's output, with the time of each line.
 - `update_order`: whether a replica's new instance may run next to its old one.
 - `process_plan`: which process types run, and which workers to add and remove.
 - `lock`: the FIFO read/write lock that guards the replica set.

@@ -68,6 +68,8 @@ class Backend(Protocol):
     """Whether `start` can connect a job's standard streams to its `Instance.attachment`."""
     can_adopt_jobs: bool = False
     """Whether `start` stores `Instance.job_label`, so that `find_jobs` can return the job."""
+    log_folder: Path | None = None
+    """Where the output of the instances is stored, or None to keep it in memory only."""
 
     @property
     def problem(self) -> str:

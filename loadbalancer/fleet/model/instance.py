@@ -20,6 +20,7 @@ from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.busy_detection import ProbeHistory
 from loadbalancer.fleet.model.exit_reasons import append_log_tail
 from loadbalancer.fleet.model.job_streams import Attachment
+from loadbalancer.fleet.model.output_feed import OutputFeed
 from loadbalancer.fleet.model.reason_codes import Reason
 from loadbalancer.log_codes import LogCode
 from loadbalancer.routing.origin import Origin
@@ -68,6 +69,8 @@ PRE_DEPLOY_SPEC = ReplicaIdentity("before", 0)
 
 EXIT_OUTPUT_SECONDS = 60.0
 """How long before its last sign of health an instance's output may still explain its exit."""
+
+RECORD_TIMEOUT_SECONDS = 3.0
 
 Lines = Sequence[str]
 """Output lines without line endings."""
@@ -121,6 +124,7 @@ class InstanceInspector:
         output: Reads the instance's output.
         filtered_output: Reads the instance's output without the access log lines of heartbeats.
         recent_output: Returns a source of the output of the given number of last seconds.
+        feed: Provides the output with its original times. Without it, `output` is recorded.
         is_output_logged: Whether the backend copies the output to the load balancer's log.
         is_stopped: Returns whether a signal has suspended the program.
         find_listen_addresses: Returns the addresses on which the instance listens, or None if they are
@@ -140,6 +144,7 @@ class InstanceInspector:
     find_exposed_addresses: Callable[[], Awaitable[Sequence[str]]] | None = None
     check_health: Callable[[], Awaitable[str]] | None = None
     recent_output: Callable[[float], OutputSource] | None = None
+    feed: OutputFeed | None = None
     anonymous_volumes: Sequence[str] = ()
 
 
@@ -234,6 +239,8 @@ class Instance:
     """Whether the instance may finish its requests before it is stopped. A hung instance may not."""
     is_lingering: bool = False
     """Whether the stopping instance still gets the requests to which another version responds with 404."""
+    output_recorded: "asyncio.Future[None] | None" = field(default=None, repr=False)
+    """Resolved when the last output is in the log archive, or None if the output is not being recorded."""
     missed_at_deferral: int = 0
     """The number of missed heartbeats at the time when the reconciler last postponed replacing this instance.
     """
@@ -433,6 +440,9 @@ class Instance:
         """Change the instance's host address, for example to `::1` if it turns out to listen only there."""
         self.host = host
 
+    def set_output_recorded(self, recorded: "asyncio.Future[None]") -> None:
+        self.output_recorded = recorded
+
     def report_problem(self, problem: str) -> None:
         """Record why the instance is stuck in its phase."""
         self.problem = problem
@@ -543,6 +553,11 @@ class Instance:
         self.phase, self.problem = phase, ""
         phase_changed, self.phase_changed = self.phase_changed, _new_future()
         phase_changed.set_result(phase.value)
+
+    async def wait_until_output_recorded(self) -> None:
+        """Give the log recorder time to read the last output, before the backend discards it."""
+        if self.output_recorded is not None:
+            await asyncio.wait({self.output_recorded}, timeout=RECORD_TIMEOUT_SECONDS)
 
     async def wait_for_exit_reason(self, timeout: float) -> Reason:
         """Return the exit reason, including the last output if it arrives within `timeout` seconds."""

@@ -31,6 +31,7 @@ class FleetOptions:
         request_headers: The configured `--request-header` values.
         copies_state: Whether the replicas hold replicated state in memory.
         keep_versions: How many of the versions that have served are retained, including the current one.
+        log_size: How many bytes the stored output may take on disk. With 0, none is stored.
         start_first: The process types for which the user has chosen `start-first`. A version cannot tell that
             choice from the default, because earlier releases did not store it.
         controls: The configured access controls, which the versions remember.
@@ -50,6 +51,7 @@ class FleetOptions:
     keep_versions: int = 10
     build_command: str = ""
     release_command: str = ""
+    log_size: int = 0
     start_first: frozenset[str] = frozenset()
     request_headers: tuple[str, ...] = field(default=(), repr=False)
     controls: Controls = field(default_factory=dict, repr=False)

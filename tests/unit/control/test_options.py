@@ -55,6 +55,7 @@ OPTIONS: dict[str, tuple[Any, dict[str, Any]]] = {
     "release_command": ("0", {"fleet.release_command": "0"}),
     "before": ("1", {"fleet.before": "1"}),
     "keep_versions": (4, {"fleet.keep_versions": 4}),
+    "log_size": ("12m", {"fleet.log_size": 12 << 20}),
     "before_timeout": (32, {"timing.before": 32}),
     "eject_after": (8, {"timing.eject_after": 8}),
     "eject_time": (33, {"timing.eject": 33}),
