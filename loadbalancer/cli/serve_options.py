@@ -36,15 +36,14 @@ HELP_TOPICS = {
     "routing": "policy weights ring load-factor hash-on sticky",
     "scaling": "*-replicas target-* *-window sleep-* wake-*",
     "access": "host port admin-* private trusted-* proxy-* via",
-    "front": "redirect-* allow rate-* basic-* forward-* skip-auth-* *-header compress error-*",
-    "docker": "image pull replica-port volume tmpfs read-only memory cpus pids-* user label log-opt network "
-    "entrypoint init fleet standby placement swarm-*",
+    "front": "",
+    "docker": "fleet standby",
     "limits": "*-timeout max-* queue-* half-close",
     "logging": "log-* access-log* webhook otlp trace-*",
     "other": "*",
 }
 """Maps each help topic to space-separated glob patterns for its option names. An option belongs to the first
-topic that matches.
+topic that matches. Middleware options, and those that need containers, need no pattern (see `_find_topic`).
 """
 
 _LISTED_BEFORE = {
@@ -143,6 +142,13 @@ def _list_options_in_help_order() -> list[str]:
 
 
 def _find_topic(option: click.Parameter) -> str:
+    from loadbalancer.config.middleware_options import MiddlewareOptions
+    from loadbalancer.config.settings import BACKEND_OPTIONS
+
+    if option.name in MiddlewareOptions.model_fields:
+        return "front"
+    if option.name in BACKEND_OPTIONS and "process" not in BACKEND_OPTIONS[option.name].backends:
+        return "docker"
     name = option.opts[0].removeprefix("--")
     return next(
         topic

@@ -1,5 +1,6 @@
 """Each declaration has the traits that the rest of the program relies on."""
 
+import re
 from typing import Annotated
 
 import pytest
@@ -13,6 +14,7 @@ from loadbalancer.config.replica_options import ReplicaOptions
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.settings import DEPENDENT_OPTIONS, PATH_OPTIONS, VERSION_OPTIONS, Settings
 from loadbalancer.config.version_options import VersionOptions
+from tools.compose_variables import COMPOSE_FILE, add_missing_variables
 
 
 @pytest.mark.parametrize("name", MiddlewareOptions.model_fields)
@@ -45,3 +47,11 @@ def test_traits_are_found_on_the_field_and_in_its_type() -> None:
 
     assert [*collect_traits(Options, HoldsCommand)] == ["direct", "optional"]
     assert collect_traits(Options, Versioned) == {"direct": Versioned("other")}
+
+
+def test_compose_variables_are_generated_from_the_declarations() -> None:
+    text = COMPOSE_FILE.read_text(encoding="utf-8")
+    assert add_missing_variables(text) == text, "run python -m tools.compose_variables"
+    without = re.sub(r" +LB_(ALLOW|CPUS):.*\n", "", text)
+    assert without != text
+    assert sorted(add_missing_variables(without).splitlines()) == sorted(text.splitlines())
