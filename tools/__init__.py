@@ -1,1 +1,1 @@
-"""Static checks of the project's source code."""
+"""Static checks of the project's source code, and a generator."""

@@ -9,6 +9,7 @@ from difflib import get_close_matches
 from enum import StrEnum
 from typing import Self
 
+from loadbalancer.config.middleware_options import REJECTING_MIDDLEWARE
 from loadbalancer.config.services import ConfigWarning, ServiceSettings
 from loadbalancer.fleet.cron import CronJobView
 from loadbalancer.fleet.model import exit_reasons
@@ -17,7 +18,7 @@ from loadbalancer.fleet.model.names import cli_hint, explain_held_controls
 from loadbalancer.fleet.state.desired import Deployment
 from loadbalancer.net.hostnames import covers_host
 from loadbalancer.status.diagnosis import Diagnosis, ServiceStatus
-from loadbalancer.telemetry.counters import MAINTENANCE, REJECTING_MIDDLEWARE, UnmatchedRequest
+from loadbalancer.telemetry.counters import MAINTENANCE, UnmatchedRequest
 from loadbalancer.telemetry.rates import TrafficStats
 from loadbalancer.tls import status
 from loadbalancer.tls.status import CertificateState
@@ -109,8 +110,9 @@ def summarize_middleware(
     middlewares = [*service.settings.describe_middleware()]
     if maintenance:
         middlewares.append((MAINTENANCE, "until resume"))
+    rejecting = REJECTING_MIDDLEWARE | {MAINTENANCE}
     return tuple(
-        MiddlewareSummary(name, value, rejections.get(name, 0) if name in REJECTING_MIDDLEWARE else None)
+        MiddlewareSummary(name, value, rejections.get(name, 0) if name in rejecting else None)
         for name, value in middlewares
     )
 

@@ -28,11 +28,6 @@ RETRY_REASONS = ("refused", "closed", "left", "stale", "declined", "skew")
 
 MAINTENANCE = "maintenance"
 
-REJECTING_MIDDLEWARE = ("redirect-host", "allow", "rate-limit", "basic-auth", "forward-auth", MAINTENANCE)
-"""The names of the middleware that can reject or redirect a request before it reaches a replica (see
-`proxy.middleware`).
-"""
-
 LAG_BUCKETS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
 """Upper bounds of the buckets of the event loop lag histogram, in seconds."""
 
