@@ -138,7 +138,8 @@ def deploy(
     """Roll out a new version to all replicas without dropping requests.
 
     Without options, this performs a rolling restart and resolves the image tag again. If the deployment is
-    rolled back, the exit status is 1 and the reason is printed to standard error.
+    rolled back, the exit status is 1 and the reason is printed to standard error. The previous version then
+    serves already, so do not run `rollback` as well.
     """
     from loadbalancer.cli import deploy_progress
 
@@ -312,7 +313,7 @@ def wait_for_deployment(
         if output := deploy_progress.format_pre_deploy_output(final):
             print(output, file=sys.stderr)
         raise admin_client.CommandError(
-            deploy_progress.describe_deployment(final), code=ErrorCode.DEPLOYMENT_FAILED
+            deploy_progress.describe_failure(final, is_rollback=is_rollback), code=ErrorCode.DEPLOYMENT_FAILED
         )
     print(deploy_progress.describe_deployment(final))
     return 0

@@ -177,6 +177,26 @@ def describe_deployment(state: DeploymentJson) -> str:
     return f"deployment {state['id']}: {state['state']}, {progress}{reason}{waiting}"
 
 
+def describe_failure(state: DeploymentJson, *, is_rollback: bool) -> str:
+    """Describe a deployment that has not reached its goal, and say what state it has left the service in.
+
+    Args:
+        is_rollback: Whether the deployment was a user's rollback to an earlier version.
+    """
+    line = describe_deployment(state)
+    # After a first or a superseded deployment, `from` does not say which version serves.
+    if state["state"] != "rolled-back" or state["from"] is None or state.get("cause") == "superseded":
+        return line
+    previous = _format_version(state["from"])
+    # A deployment that a user has aborted looks like a rollback too, but that rollback has succeeded.
+    if is_rollback and state.get("cause") != "manual":
+        return f"{line}\nthe rollback has failed, so the service stays at {previous}"
+    return (
+        f"{line}\nthe deployment has already been rolled back to {previous}; do not run `rollback`, which "
+        "would leave that version too"
+    )
+
+
 def describe_drift(service: str, fields: Sequence[str]) -> list[str]:
     """Return lines that tell the user how a service's running version differs from its configuration, and how
     to reconcile the two.

@@ -12,7 +12,13 @@ from rich.live import Live
 from rich.segment import SegmentLines
 
 from loadbalancer.cli import terminal
-from loadbalancer.cli.status_render import list_drift, list_workers, render_status, render_summary
+from loadbalancer.cli.status_render import (
+    list_drift,
+    list_selected,
+    list_workers,
+    render_status,
+    render_summary,
+)
 
 POLL_INTERVAL_SECONDS = 1.0
 
@@ -92,8 +98,9 @@ def show_once(poll: StatusPoller, *, as_json: bool, is_service_named: bool = Fal
     else:
         if (status := state.get("status")) and status["level"] != "good":
             Console(stderr=True).print(render_summary(status))
-        for line in list_drift(status["services"]) if status else ():
-            print(line, file=sys.stderr)
+        if status:
+            for line in list_drift(list_selected(status) if is_service_named else status["services"]):
+                print(line, file=sys.stderr)
         terminal.print_tsv(
             build_replica_rows([*state["fleet"]["replicas"], *(list_workers(status) if status else ())], {})
         )

@@ -54,7 +54,7 @@ def render_status(state: Json, rates: Mapping[str, float | None], *, is_service_
         )
     if len(status["services"]) > 1 and not is_service_named:
         return render_services(status)
-    selected = [service for service in status["services"] if service["service"] == status["service"]]
+    selected = list_selected(status)
     lines = [
         f"service {service['service']} at {_format_routes(service)}"
         for service in selected
@@ -81,12 +81,16 @@ def shorten_commit(commit: str) -> str:
     return id[:8] + separator + suffix
 
 
+def list_selected(status: Json) -> list[Json]:
+    """Return the entry of the service that a `/lb/status` report addresses, as a list."""
+    return [service for service in status["services"] if service["service"] == status["service"]]
+
+
 def list_workers(status: Json) -> list[Json]:
     """Return the workers of the service that a `/lb/status` report addresses, each with its `process`."""
     return [
         {**worker, "process": process["name"]}
-        for service in status["services"]
-        if service["service"] == status["service"]
+        for service in list_selected(status)
         for process in service.get("workers", ())
         for worker in process["replicas"]
     ]

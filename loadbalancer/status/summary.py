@@ -15,7 +15,7 @@ from loadbalancer.fleet.cron import CronJobView
 from loadbalancer.fleet.model import exit_reasons
 from loadbalancer.fleet.model.api_views import ProcessTypeState
 from loadbalancer.fleet.model.names import cli_hint, explain_held_controls
-from loadbalancer.fleet.state.desired import Deployment
+from loadbalancer.fleet.state.desired import Deployment, DeploymentStage, DesiredFleet
 from loadbalancer.net.hostnames import covers_host
 from loadbalancer.status.diagnosis import Diagnosis, ServiceStatus
 from loadbalancer.telemetry.counters import MAINTENANCE, UnmatchedRequest
@@ -233,6 +233,25 @@ def describe_held_controls(service: str, fleet_name: str, controls: Sequence[str
     """Return a warning that access controls still apply although the configuration has dropped them."""
     title = f"{fleet_name or 'the service'} keeps an access control"
     return StatusProblem(Severity.WARN, title, *explain_held_controls(controls), services=(service,))
+
+
+def find_reverted_rollback(desired: DesiredFleet) -> Deployment | None:
+    """Return the user's rollback that failed and left the current version in place, or None. Later
+    deployments that have failed too change nothing about it.
+    """
+    # Only a rollback deploys a version that has served before.
+    record = desired.find_deployment(lambda other: other.new in desired.served or not other.has_failed)
+    is_reverted = record is not None and record.has_failed and record.stage is DeploymentStage.ROLLED_BACK
+    return record if is_reverted else None
+
+
+def describe_reverted_rollback(service: str, fleet_name: str, deployment: Deployment) -> StatusProblem:
+    """Return a warning that a service still runs the version that a user wanted to leave."""
+    title = f"the rollback of {fleet_name or 'the service'} has failed"
+    message = f"version {deployment.new} did not replace version {deployment.old}: {deployment.reason}"
+    command = cli_hint(f"rollback {deployment.new}", fleet_name)
+    hint = f"fix the cause and run `{command}` again, or deploy another version"
+    return StatusProblem(Severity.WARN, title, message, hint, services=(service,))
 
 
 def describe_exposure(service: str, exposed: Sequence[tuple[str, Sequence[str]]]) -> StatusProblem:

@@ -95,7 +95,11 @@ def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None
     @document_response(StatusResponse)
     async def status() -> Response:
         """Get the status of all services, or of the one in the path, with problems and suggested fixes."""
-        inputs, current = get_inputs(), current_service().sampler
+        inputs = get_inputs()
+        current = current_service().sampler
+        name = current.fleet.name or DEFAULT_SERVICE
+        if has_service_prefix():
+            inputs = _select_config_problems(inputs, name)
         diagnoses = await asyncio.gather(
             *(start_task(sampler.monitor.diagnose_with_output()) for _, sampler in inputs.services)
         )
@@ -116,7 +120,6 @@ def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None
         problems = summary.list_problems(
             services, inputs.certificates, inputs.config_errors, unmatched, warnings
         )
-        name = current.fleet.name or DEFAULT_SERVICE
         level, verdict = summary.summarize_status(rows, problems)
         if has_service_prefix():
             problems = [problem for problem in problems if not problem.services or name in problem.services]
@@ -128,6 +131,19 @@ def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None
         return success_response(
             StatusReport(level, verdict, problems, rows, [*inputs.certificates], name, replicas)
         )
+
+
+def _select_config_problems(inputs: StatusInputs, service: str) -> StatusInputs:
+    """Return `inputs` without the configuration errors and warnings of other services. An error that names no
+    service, such as an unreadable file, holds up the changes of all.
+    """
+    errors = [
+        error
+        for error in inputs.config_errors
+        if not isinstance(error, summary.ServiceConfigProblem) or error.service == service
+    ]
+    warnings = [warning for warning in inputs.warnings if warning.service in ("", service)]
+    return replace(inputs, config_errors=errors, warnings=warnings)
 
 
 def _find_warnings(inputs: StatusInputs, rows: Sequence[ServiceSummary]) -> Iterator[StatusProblem]:
@@ -150,6 +166,8 @@ def _find_warnings(inputs: StatusInputs, rows: Sequence[ServiceSummary]) -> Iter
             yield summary.describe_failed_rollback(service.name, sampler.fleet.name, failed)
         if held := sampler.fleet.store.desired.list_held_controls():
             yield summary.describe_held_controls(service.name, sampler.fleet.name, held)
+        if reverted := summary.find_reverted_rollback(sampler.fleet.store.desired):
+            yield summary.describe_reverted_rollback(service.name, sampler.fleet.name, reverted)
         yield from list_cron_problems(service.name, sampler.fleet.name, row.cron)
         if exposed:
             yield summary.describe_exposure(service.name, exposed)

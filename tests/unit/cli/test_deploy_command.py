@@ -6,7 +6,8 @@ from typing import Any
 import click
 import pytest
 
-from loadbalancer.cli.deploy_commands import _parse_env_options
+from loadbalancer.cli.admin_client import CommandError
+from loadbalancer.cli.deploy_commands import _parse_env_options, wait_for_deployment
 from loadbalancer.cli.deploy_progress import describe_deployment, follow_deployment
 
 
@@ -91,3 +92,22 @@ def test_follow_infers_outcome_of_superseded_deployment(
         make_deployment("replacing"), lambda: {**make_deployment("done", 3), **later}, ConnectionError
     )
     assert (last["id"], last["state"]) == (7, end)
+
+
+@pytest.mark.wording
+@pytest.mark.parametrize(
+    ("stage", "fields", "is_rolled_back"),
+    [
+        ("rolled-back", {"cause": "start_failed"}, True),
+        ("rolled-back", {"cause": "superseded"}, False),
+        ("rolled-back", {"cause": "start_failed", "from": None}, False),
+        ("failed", {"cause": "start_failed"}, False),
+    ],
+)
+def test_failure_says_whether_it_has_rolled_back(
+    stage: str, fields: dict[str, object], is_rolled_back: bool
+) -> None:
+    with pytest.raises(CommandError) as failure:
+        wait_for_deployment(make_deployment(stage, reason="it died") | fields, "http://unused", None, "done")
+    advice = "has already been rolled back to version 1 (shop:1); do not run `rollback`"
+    assert (advice in str(failure.value)) == is_rolled_back
