@@ -8,6 +8,7 @@ persisted, because it must work on a full disk.
 
 import asyncio
 import math
+import sys
 
 import structlog
 
@@ -53,6 +54,9 @@ class DeploymentRun:
     def __init__(self, record: Deployment, desired: DesiredFleet) -> None:
         self.record = record
         self.old, self.new = desired.get_version(record.old), desired.get_version(record.new)
+        # Replicas that keep running have nothing to prove, and lose no capacity while they change versions.
+        if self.old.shares_replicas_with(self.new):
+            record = record.update(record.since, canary=100, bake=0.0, batch=sys.maxsize)
         self.state_machine = RolloutStateMachine(record)
         self.stats = VersionStats(record.old, record.new)
 
@@ -121,12 +125,17 @@ class RolloutRunner:
         async with replica_set.lock.write():
             if run is not self.run or run.state_machine.stage is not stage:
                 return 0.0  # The planned changes are stale.
+            versions = [replica.version.number for replica, _ in actions]
             for replica, action in actions:
                 if not isinstance(action, ReplaceReplica):
                     if replica.serving_instance is not None:
                         replica_set.set_target(replica, replica.serving_instance.version)
                 elif replica.successor_version is None and replica.should_run:
                     replica_set.set_target(replica, run.new if action.version == run.new.number else run.old)
+            # The reconciler sees nothing to do for an instance that has changed its version in place.
+            if versions != [replica.version.number for replica, _ in actions]:
+                replica_set.publish()
+                replica_set.notify_changed()
         return STEP_INTERVAL_SECONDS
 
     def _awaits_web_replicas(self, run: DeploymentRun) -> bool:

@@ -436,6 +436,12 @@ class Instance:
         """Keep the output of an adopted job out of the load balancer's log."""
         self.is_output_private = True
 
+    def switch_version(self, version: ServiceVersion) -> None:
+        """Pass the instance on to a version that shares its replicas with the present one."""
+        self.version = version.for_process(self.spec.process)
+        if self.upstream is not None:
+            self.upstream.version = version.number
+
     def switch_host(self, host: str) -> None:
         """Change the instance's host address, for example to `::1` if it turns out to listen only there."""
         self.host = host

@@ -321,9 +321,12 @@ class Replica:
 
     def set_target(self, version: ServiceVersion) -> None:
         """Set the version that the replica should run. If the replica is down, it restarts without waiting
-        for its backoff.
+        for its backoff. An instance that suits the version as it is keeps running.
         """
         self.target = version
+        for instance in self.live_instances:
+            if instance.version.number != version.number and instance.version.shares_replicas_with(version):
+                instance.switch_version(version)
         self.retry_now()
         if (serving := self.serving_instance) is not None and serving.version.number == version.number:
             self.generation = serving.generation  # The current instance stays.
