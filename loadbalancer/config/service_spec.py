@@ -256,6 +256,12 @@ class ServiceVersion(BaseModel):
     """The number of the version that this one was built on, if that is not the preceding number, as after a
     rollback.
     """
+    replicas_of: int | None = None
+    """The number of the earlier version whose replicas this one keeps, because only cron jobs differ."""
+
+    def shares_replicas_with(self, other: "ServiceVersion") -> bool:
+        """Return whether a replica of one version can pass to the other without a restart."""
+        return (self.replicas_of or self.number) == (other.replicas_of or other.number)
 
     def with_defaults(self, defaults: ServiceSpec) -> "ServiceVersion":
         """Return this version with any missing heartbeat and protocol settings taken from `defaults`."""

@@ -46,11 +46,13 @@ class ConfigWarning:
         message: Names the option and its source, and says how to fix it.
         is_unprotected: Whether the error leaves an access control option without effect.
         code: The error code with which `apply` rejects the configuration.
+        service: The name of the only service that the error concerns, or empty.
     """
 
     message: str
     is_unprotected: bool = False
     code: ErrorCode = ErrorCode.INVALID_OPTION
+    service: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,7 @@ from loadbalancer.config.htpasswd import LOCKED_ENTRY, parse_htpasswd
 from loadbalancer.config.services import FileSource
 from loadbalancer.config.text_file import decode_text, detect_encoding
 from loadbalancer.control.desired_state import DesiredServices, LoadedConfig
+from loadbalancer.status.summary import ServiceConfigProblem
 from loadbalancer.util.time_slicing import yield_if_needed
 
 
@@ -24,7 +25,8 @@ async def reload_users(
     current = (
         {service.name: service.files.get("basic_auth") for service in just_read.services} if just_read else {}
     )
-    services, errors = [], []
+    services = []
+    errors: list[str] = []
     for entry in desired.wanted:
         reloaded, source = entry, entry.files.get("basic_auth")
         if source is not None and source != current.get(entry.name):
@@ -32,16 +34,12 @@ async def reload_users(
             try:
                 users, problems = _read_valid_users(source)
             except OSError as error:
-                errors.append(
-                    f"{entry.name}: basic-auth-file: cannot read {source.paths[0]}: {error.strerror}; "
-                    "the previous users stay active"
-                )
+                reason = f"cannot read {source.paths[0]}: {error.strerror}; the previous users stay active"
+                errors.append(ServiceConfigProblem.of(entry.name, f"basic-auth-file: {reason}"))
             else:
                 if problems:
-                    errors.append(
-                        f"{entry.name}: basic-auth-file: {problems[0]}; "
-                        "only users with a valid, unambiguous entry have access"
-                    )
+                    reason = f"{problems[0]}; only users with a valid, unambiguous entry have access"
+                    errors.append(ServiceConfigProblem.of(entry.name, f"basic-auth-file: {reason}"))
                 reloaded = entry.model_copy(update={"options": entry.options | {"basic_auth": users}})
         services.append(reloaded)
     return desired.model_copy(update={"wanted": tuple(services)}), errors

@@ -19,6 +19,7 @@ from loadbalancer.fleet.state import adoption, reconfiguration
 from loadbalancer.fleet.state.changes import ChangeStage
 from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.fleet.state.request_headers import complete_request_headers
+from loadbalancer.fleet.state.shared_replicas import restore_inherited_version
 from loadbalancer.fleet.static_files import MISSING_STATIC_FILES_ERRORS
 from loadbalancer.util.clock_and_random import WallClock, to_datetime
 
@@ -71,6 +72,7 @@ class FleetStartup:
         stored = complete_request_headers(stored or DesiredFleet(), options.service)
         self._replica_set.restore_replica_headers(stored.replica_headers or ())
         for instance in found:
+            instance.complete_version(restore_inherited_version(instance, stored))
             instance.complete_version(adoption.restore_process_types(instance, stored))
             instance.complete_version(adoption.complete_version(instance.version, stored, options.service))
         desired = adoption.adopt_instances(stored, found, serving, options, to_datetime(self._wall_clock()))

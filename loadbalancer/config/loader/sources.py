@@ -200,11 +200,13 @@ def _load_in_steps(
         notices.append(f"{option}: creates a service 'default' for all requests that match no other service")
     shared = {name: getattr(settings, name) for name in GLOBAL_OPTIONS}
     for name, service_sources in tables.items():
-        service_settings, files = _build_settings(service_sources, environ, notices, warnings, shared)
+        own_warnings: list[ConfigWarning] = []
+        service_settings, files = _build_settings(service_sources, environ, notices, own_warnings, shared)
         service = replace(service_tables.build_service(name, service_settings, service_sources), files=files)
         service = process_tables.drop_unused_route(service)
         is_alone = len(tables) == 1 and not has_default_service
-        warnings += tolerated_errors.check_service(service, service_sources, is_alone=is_alone)
+        own_warnings += tolerated_errors.check_service(service, service_sources, is_alone=is_alone)
+        warnings += [replace(warning, service=name) for warning in own_warnings]
         services.append(middleware_checks.add_redirect_hosts(service.with_global_settings(settings)))
         yield
     if reason := find_route_conflict(services):

@@ -24,6 +24,7 @@ from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.procfile_reader import resolve_procfile
 from loadbalancer.fleet.state import config_merge
 from loadbalancer.fleet.state.desired import DesiredFleet
+from loadbalancer.fleet.state.shared_replicas import inherit_replicas
 from loadbalancer.fleet.static_files import StaticFilePublisher
 from loadbalancer.log_codes import LogCode
 from loadbalancer.util.waiting import wait_for_first
@@ -150,7 +151,7 @@ class VersionPreparation:
             self.respond()  # The caller polls for the commands' output.
             await self._run_commands(requests, new, options.timing.stop)
         await self._store_static_files(new)
-        return config_merge.inherit_commit(new, base)
+        return inherit_replicas(config_merge.inherit_commit(new, base), base)
 
     async def _resolve(self, new: ServiceVersion, base: ServiceVersion) -> None:
         is_image_kept = new.image_id is not None and new.image_id == base.image_id
