@@ -68,19 +68,18 @@ def serve_static(
     Raises:
         LoadBalancerError: No file matches and the service has no replicas, or the file cannot be read.
     """
-    request, loader = session.request, service.static
+    request = session.request
     if service.dispatcher.source.snapshot.maintenance:
         return False  # The dispatcher rejects the request.
     spelling = request.target.partition(b"?")[0]
-    is_read = _is_read(request)
-    site = loader.site
+    site = service.static.site
     key = spelling if service.strip_prefix is None else b"%b %b" % (service.strip_prefix.path, spelling)
     file: StaticFile | None = None
-    if site is not None and is_read:
+    if site is not None and request.method == b"GET" and not request.upgrade:
         file = site.lookup_cache.get(key)
     if file is None:
         path = _get_file_path(service, spelling)
-        if site is None or path is None or not is_read:
+        if site is None or path is None or not _is_read(request):
             if _has_replicas(service):
                 return False
             raise _explain_miss(session, service, path)
@@ -142,9 +141,10 @@ def _is_protected(session: DownstreamSession, service: ProxiedService, url_path:
 
     The request has passed the controls of its own path, but that may be only one of the file's names.
     """
-    private, routes = service.private_paths, session.context.route_table
-    if private is None and routes.only_service is not None:
+    if service.private_paths is None and session.context.route_table.only_service is not None:
         return False
+    private = service.private_paths
+    routes = session.context.route_table
     request = session.request
     names = list_originals(url_path if service.strip_prefix is None else service.strip_prefix.path + url_path)
     if names[-1].endswith(PAGE_EXTENSION):
