@@ -32,7 +32,7 @@ def write_config(folder: Path, text: str) -> str:
 
 def run(lb: LoadBalancer, *words: str) -> list[str]:
     """Run a command that must succeed, and return its lines."""
-    done = loadbalancer(*words, "--url", f"http://127.0.0.1:{lb.port}")
+    done = loadbalancer(*words, env={"LB_URL": f"http://127.0.0.1:{lb.port}"})
     assert done.returncode == 0, done.stderr
     return done.stdout.splitlines()
 

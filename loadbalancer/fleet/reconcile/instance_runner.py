@@ -25,6 +25,7 @@ from loadbalancer.fleet.health.probe import (
 from loadbalancer.fleet.health.worker import wait_until_healthy, wait_until_unhealthy
 from loadbalancer.fleet.model import exit_reasons
 from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.fleet.model.dependencies import ListDependencies, wait_for_dependencies
 from loadbalancer.fleet.model.instance import Instance, InstancePhase
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.model.replica import Replica
@@ -97,8 +98,10 @@ class InstanceRunner:
         probe: HealthProbe,
         replica_set: ReplicaSet,
         on_started: Callable[[Instance], None] = lambda _: None,
+        list_dependencies: ListDependencies = list,
     ) -> None:
         self._on_started = on_started
+        self._list_dependencies = list_dependencies
         self._backend = backend
         self._probe = probe
         self._replica_set = replica_set
@@ -218,8 +221,17 @@ class InstanceRunner:
                 code=ErrorCode.REPLICA_START_FAILED,
             )
 
+    async def _wait_for_dependencies(self, instance: Instance, timeout: float) -> None:
+        def report(reason: Reason) -> None:
+            instance.report_problem(reason)
+            self._replica_set.notify_changed()
+
+        await wait_for_dependencies(self._list_dependencies, timeout, report=report)
+        instance.report_problem("")
+
     async def _start_with_timeout(self, instance: Instance) -> None:
         timeout = self._timing.start_timeout_for(instance.version)
+        await self._wait_for_dependencies(instance, timeout)
         try:
             async with asyncio.timeout(timeout):
                 if (origin := instance.origin) is None:

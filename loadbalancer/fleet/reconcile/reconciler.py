@@ -17,6 +17,7 @@ from loadbalancer.errors import (
 )
 from loadbalancer.fleet.health.monitor import HealthProbe
 from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.fleet.model.dependencies import ListDependencies
 from loadbalancer.fleet.model.instance import Instance, InstancePhase
 from loadbalancer.fleet.model.names import cli_hint
 from loadbalancer.fleet.model.replica import Replica
@@ -74,11 +75,12 @@ class Reconciler:
         replica_set: ReplicaSet,
         on_replacement_failed: Callable[[Replica, Instance], None],
         on_started: Callable[[Instance], None] = lambda _: None,
+        list_dependencies: ListDependencies = list,
     ) -> None:
         self._replica_set = replica_set
         self._on_replacement_failed = on_replacement_failed
         self._clock = asyncio.get_running_loop().time
-        self._runner = InstanceRunner(backend, probe, replica_set, on_started)
+        self._runner = InstanceRunner(backend, probe, replica_set, on_started, list_dependencies)
         self._task = SupervisedTask(self._run, "fleet")
         self._is_outage = False
         self._shared_volumes: list[str] = []
