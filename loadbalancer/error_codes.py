@@ -36,6 +36,7 @@ class ErrorCode(StrEnum):
     CONTAINER_NAME_IN_USE = "container_name_in_use"
     CRON_JOB_RUNNING = "cron_job_running"
     CROSS_SITE_REQUEST = "cross_site_request"
+    DEPENDENCY_UNAVAILABLE = "dependency_unavailable"
     DEPLOYMENT_FAILED = "deployment_failed"
     DEPLOYMENT_IN_PROGRESS = "deployment_in_progress"
     DISK_FULL = "disk_full"

@@ -59,6 +59,7 @@ class LogCode(StrEnum):
     CRON_FAILED = "cron_failed"
     CRON_SUCCEEDED = "cron_succeeded"
     DEPLOYED_FILES_RETAINED = "deployed_files_retained"
+    DEPENDENCY_AWAITED = "dependency_awaited"
     DEPLOYMENT_BAKING = "deployment_baking"
     DEPLOYMENT_DONE = "deployment_done"
     DEPLOYMENT_FAILED = "deployment_failed"

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from loadbalancer.config.dependencies import compute_stop_order
 from loadbalancer.config.services import Configuration
 from loadbalancer.config.settings import (
     ENV_PREFIX,
@@ -146,12 +147,20 @@ class SystemdUnit:
 
 def compute_stop_seconds(configuration: Configuration) -> float:
     """Return how long a graceful shutdown can take, which is the sum of its consecutive steps."""
-    services = [service.settings for service in configuration.services]
-    jobs = [service.stop_timeout for service in services]
-    workers = [process.stop_timeout or 0 for service in services for process in service.process.values()]
-    clients = configuration.settings.drain_timeout
-    web_replicas = max(service.drain_timeout + service.stop_timeout for service in services)
-    return max(jobs + workers) + clients + web_replicas
+    background = {}
+    web_replicas = {}
+    for service in configuration.services:
+        settings = service.settings
+        workers = [process.stop_timeout or 0 for process in settings.process.values()]
+        background[service.name] = max([settings.stop_timeout, *workers])
+        web_replicas[service.name] = settings.drain_timeout + settings.stop_timeout
+    first, *later = compute_stop_order({**dict.fromkeys(background, ()), **configuration.dependencies})
+    seconds = max(background[name] for name in first)
+    seconds += configuration.settings.drain_timeout
+    seconds += max(web_replicas[name] for name in first)
+    for group in later:  # A service that others depend on stops all its replicas in one step.
+        seconds += max(max(background[name], web_replicas[name]) for name in group)
+    return seconds
 
 
 def _is_secret(variable: str) -> bool:

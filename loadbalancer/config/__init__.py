@@ -11,6 +11,7 @@ The modules, in reading order:
 - `access_rules`: the traits of access controls, which say how two values combine.
 - `access_controls`: extracts, combines and compares the access controls of a service.
 - `services`: the complete configuration: global options, services and their routes.
+- `dependencies`: checks and orders the dependencies between services.
 - `admin_paths`: recognizes the paths of the admin API.
 - `service_spec`: `ServiceSpec` and `ServiceVersion`, which describe what a replica runs.
 - `replica_options`: the options from which a `ServiceSpec` is built.

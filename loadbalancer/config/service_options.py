@@ -2,7 +2,7 @@
 
 from typing import Annotated, Literal
 
-from pydantic import AfterValidator, ConfigDict, Field
+from pydantic import AfterValidator, BeforeValidator, ConfigDict, Field
 
 from loadbalancer.config.access_rules import (
     DenyList,
@@ -31,6 +31,7 @@ from loadbalancer.config.option_types import (
     StrictCommandLine,
     UrlPath,
     Weights,
+    split_lines,
 )
 from loadbalancer.config.process_options import ProcessOptions, build_process_specs
 from loadbalancer.config.procfile import check_procfile_path
@@ -151,6 +152,9 @@ class ServiceOptions(MiddlewareOptions, UpstreamOptions, StaticOptions, VersionO
     cron: Annotated[
         dict[str, CronOptions], Versioned(convert=build_cron_specs), NeedsReplicas(), FileOnly()
     ] = Field({}, description="the commands that run on a schedule, by name")
+    depends_on: Annotated[tuple[str, ...], BeforeValidator(split_lines), NeedsReplicas(), FileOnly()] = Field(
+        (), description="the services that must be healthy before this one starts, and that stop after it"
+    )
     keep_versions: int = Field(
         10, ge=1, le=100, description="number of versions to keep for rollbacks, including the current one"
     )

@@ -138,6 +138,13 @@ class Configuration:
     warnings: tuple[ConfigWarning, ...] = ()
 
     @property
+    def dependencies(self) -> dict[str, tuple[str, ...]]:
+        """The `depends-on` of each service that has replicas."""
+        return {
+            service.name: service.settings.depends_on for service in self.services if service.has_replicas
+        }
+
+    @property
     def hosts(self) -> list[str]:
         """The hosts that need certificates, without the wildcards unless a DNS hook can validate them."""
         hosts = list_certificate_hosts(self.settings, self.services)

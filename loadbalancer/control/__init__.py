@@ -9,6 +9,7 @@ The modules, in reading order:
 - `control_plane`: applies configurations and serves the admin API for one leadership term.
 - `service_manager`: the loop that runs a controller for each service and assigns the routes.
 - `service_controller`: manages one service's fleet, and applies option changes to it.
+- `dependencies`: what a service waits for, and which services it must outlive.
 - `service_settings`: turns a stored entry into the settings of the proxy and the fleet.
 - `process_context`: the state that a load balancer has both as leader and as standby.
 - `failure_causes`: codes for why a configuration was not applied.

@@ -19,6 +19,7 @@ from loadbalancer.admin.common.service_context import bind_service, current_serv
 from loadbalancer.admin.routes.apply import ApplyResult, ChangeState
 from loadbalancer.admin.routes.services import split_service_path
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings, list_restart_options
+from loadbalancer.control.dependencies import observe_dependencies
 from loadbalancer.control.desired_state import DesiredServices, LoadedConfig, ServiceEntry, index_by_name
 from loadbalancer.control.failure_causes import ConfigFailureCause, log_config_failure
 from loadbalancer.control.htpasswd_reload import reload_users
@@ -423,6 +424,7 @@ class ControlPlane:
             self._standby_demand,
             lambda: self._manager.list_neighbors(entry.name),
             lambda: self._manager.cut_over(force=True),
+            lambda: observe_dependencies(self._manager.controllers, entry.name),
         )
         if (webhook := self._webhook) is not None:
             service = {} if entry.name == DEFAULT_SERVICE else {"service": entry.name}

@@ -24,6 +24,7 @@ from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.health.probe_http2 import MultiProtocolProber
 from loadbalancer.fleet.member_list_announcer import MemberListAnnouncer, MemberListClient
 from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.fleet.model.dependencies import ListDependencies
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.replica_set import FleetPhase
 from loadbalancer.fleet.model.shared_secret import FleetToken
@@ -82,6 +83,7 @@ class ServiceController:
         standby_demand: Callable[[str], RequestDemand],
         list_neighbors: Callable[[], Mapping[str, ServiceSpec]],
         cut_over: Callable[[], Awaitable[None]],
+        list_dependencies: ListDependencies,
     ) -> None:
         self.active = entry
         """The entry whose routes and access controls the proxy enforces."""
@@ -128,6 +130,7 @@ class ServiceController:
             wait_for_pause_ack=node.registry.wait_for_pause_ack,
             static_cache=node.static_cache,
             list_neighbors=list_neighbors,
+            list_dependencies=list_dependencies,
             hold_controls=self._hold_controls,
         )
         metrics.attach_fleet(self.fleet)

@@ -8,7 +8,7 @@ completes it.
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Iterable, Sequence
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, AsyncExitStack, suppress
 from typing import Any
 
 import structlog
@@ -16,6 +16,7 @@ import structlog
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
 from loadbalancer.control.change_status import ServiceProgress, is_awaited
+from loadbalancer.control.dependencies import collect_needed, list_dependents, order_for_stop
 from loadbalancer.control.desired_state import DesiredServices, LoadedConfig, ServiceEntry, index_by_name
 from loadbalancer.control.process_context import BalancerProcessContext
 from loadbalancer.control.route_cutover import compute_cutover
@@ -172,8 +173,9 @@ class ServiceManager:
             ):
                 break
             await asyncio.sleep(FAST_POLL_SECONDS)
-        leaving = [name for name, controller in self.controllers.items() if controller.is_leaving]
-        await self._run_for_each(leaving, self._reconcile_service)
+        leaving = {name for name, controller in self.controllers.items() if controller.is_leaving}
+        for group in order_for_stop(self.controllers):
+            await self._run_for_each([name for name in group if name in leaving], self._reconcile_service)
         await self._log_errors()
 
     async def cut_over(self, *, force: bool = False) -> None:
@@ -198,25 +200,30 @@ class ServiceManager:
         log.info("service forgotten", code=LogCode.SERVICE_PURGED, service=name)
 
     async def stop_background(self) -> None:
-        """Stop the reconciliation loop, and the workers and jobs of all services."""
+        """Stop the reconciliation loop, and the workers and jobs of all services that none depends on."""
         await self._loop_task.stop()
         await self._jobs.join()
+        needed = collect_needed(self.controllers)
         await self._run_for_each(
-            [*self.controllers], lambda name: self.controllers[name].fleet.stop_background()
+            [name for name in self.controllers if name not in needed],
+            lambda name: self.controllers[name].fleet.stop_background(),
         )
 
     async def close(self, *, keep: bool, lost_leadership: bool) -> None:
-        """Stop the reconciliation loop and close all service controllers. See `Fleet.close` for the
-        arguments.
+        """Stop the reconciliation loop and close all service controllers, each after those that depend on it.
+        See `Fleet.close` for the arguments.
         """
         await self._loop_task.stop()
         should_wait = self._node.shutdown.requested.is_set() and not lost_leadership
         await (self._jobs.join() if should_wait else self._jobs.cancel())
         await self.store.close(lost_leadership=lost_leadership)
-        await self._run_for_each(
-            [*self.controllers],
-            lambda name: self.controllers[name].close(keep=keep, lost_leadership=lost_leadership),
-        )
+        async with AsyncExitStack() as stack:  # A failure in one group does not keep the next from closing.
+            for group in reversed(order_for_stop(self.controllers)):
+                stack.push_async_callback(
+                    self._run_for_each,
+                    group,
+                    lambda name: self.controllers[name].close(keep=keep, lost_leadership=lost_leadership),
+                )
 
     # Reconciliation
 
@@ -315,6 +322,8 @@ class ServiceManager:
                     await self.store.update(self._store_accepted)
                     controller.attach_publisher()
                 return
+            if list_dependents(self.controllers, name):
+                return  # The loop tries again, because the service is still due.
             error = None
             try:
                 keeps_versions = await controller.retire()

@@ -15,6 +15,7 @@ from typing import Any
 
 from pydantic import ValidationError
 
+from loadbalancer.config.dependencies import find_dependency_error
 from loadbalancer.config.loader import (
     cron_tables,
     middleware_checks,
@@ -219,8 +220,8 @@ def _load_in_steps(
 
 
 def _check_configuration(configuration: Configuration) -> Configuration:
-    """Check that `--acme-email` has a host to certify and that each `forward-auth` service is usable. Return
-    the configuration unchanged.
+    """Check that `--acme-email` has a host to certify, and that the services which `forward-auth` and
+    `depends-on` name are usable. Return the configuration unchanged.
     """
     if configuration.settings.acme_email and not configuration.hosts:
         raise SettingsError(
@@ -229,6 +230,8 @@ def _check_configuration(configuration: Configuration) -> Configuration:
         )
     middleware_checks.check_auth_services(configuration.services)
     process_tables.check_worker_hostnames(configuration.services)
+    if problem := find_dependency_error(configuration.dependencies):
+        raise SettingsError(f"depends-on of the service {problem[0]}: {problem[1]}")
     return configuration
 
 

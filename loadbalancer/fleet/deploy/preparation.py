@@ -20,8 +20,10 @@ from loadbalancer.errors import BackendError
 from loadbalancer.fleet.jobs import Job, JobKind, JobRequest, JobRunner, JobStatus
 from loadbalancer.fleet.model.api_views import PreDeployState
 from loadbalancer.fleet.model.backend import Backend, resolve_version
+from loadbalancer.fleet.model.dependencies import ListDependencies, wait_for_dependencies
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.procfile_reader import resolve_procfile
+from loadbalancer.fleet.model.timing import FleetTiming
 from loadbalancer.fleet.state import config_merge
 from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.fleet.state.shared_replicas import inherit_replicas
@@ -82,7 +84,9 @@ class VersionPreparation:
         job_runner: JobRunner,
         static_files: StaticFilePublisher,
         check_hostnames: Callable[[ServiceSpec], None],
+        list_dependencies: ListDependencies = list,
     ) -> None:
+        self._list_dependencies = list_dependencies
         self._backend = backend
         self._job_runner = job_runner
         self._static_files = static_files
@@ -149,7 +153,7 @@ class VersionPreparation:
         built = {version.spec.files for version in desired.versions if version.number in prepared}
         if requests := plan_commands(options, new, before, built, timeout):
             self.respond()  # The caller polls for the commands' output.
-            await self._run_commands(requests, new, options.timing.stop)
+            await self._run_commands(requests, new, options.timing)
         await self._store_static_files(new)
         return inherit_replicas(config_merge.inherit_commit(new, base), base)
 
@@ -170,14 +174,18 @@ class VersionPreparation:
             await wait_for_first(self.cancelled, work=self._static_files.prepare(version))
 
     async def _run_commands(
-        self, requests: Sequence[JobRequest], version: ServiceVersion, grace: float
+        self, requests: Sequence[JobRequest], version: ServiceVersion, timing: FleetTiming
     ) -> None:
-        """Run the commands one after the other. A stopped one has `grace` seconds before it gets SIGKILL."""
+        """Run the commands one after the other, once the service's dependencies are ready."""
         log.info("pre-deploy command started", code=LogCode.PRE_DEPLOY_STARTED, version=version.number)
         self._command_state, ending = "running", "failed"
         try:
+            if self._list_dependencies():
+                ready = wait_for_dependencies(self._list_dependencies, timing.start, is_command=True)
+                if not await wait_for_first(self.cancelled, work=ready):
+                    return
             for request in requests:
-                job = self._job_runner.start(request, version, grace)
+                job = self._job_runner.start(request, version, timing.stop)
                 self.jobs.append(job)
                 try:
                     await wait_for_first(job.finished, self.cancelled)

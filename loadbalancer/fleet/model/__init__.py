@@ -12,6 +12,7 @@ The modules, in reading order:
 - `replica`: a stable identity and its instances.
 - `replica_set`: the observed state of all replicas, and its observers.
 - `output_feed`: an instance's output, with the time of each line.
+- `dependencies`: waits for the services that a fleet depends on.
 - `update_order`: whether a replica's new instance may run next to its old one.
 - `process_plan`: which process types run, and which workers to add and remove.
 - `lock`: the FIFO read/write lock that guards the replica set.

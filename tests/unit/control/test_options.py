@@ -111,6 +111,7 @@ TESTED_SEPARATELY = {
     "basic_auth_file",
     "build_command",
 }
+TESTED_SEPARATELY |= {"depends_on"}  # See `test_dependencies`.
 TESTED_SEPARATELY |= {"static", "spa", "asset_path"}  # See `test_static_files`.
 TESTED_SEPARATELY |= {"process", "web", "update_order"}  # See `test_process_types`.
 """These exclude some of the others, and have tests of their own: `folder` in `test_shipping`."""
