@@ -19,6 +19,11 @@ from loadbalancer.config.service_options import ServiceOptions
 from loadbalancer.net.listeners import LISTEN_BACKLOG
 from loadbalancer.util.tasks import JobGroup, SupervisedTask
 
+IDLE_TIMEOUT_SECONDS = 60.0
+"""How long a connection may wait for a request. A burst of clients can delay the event loop beyond
+Hypercorn's default of 5 s, which would close a connection whose request has arrived but has not been read.
+"""
+
 
 def create_internal_server(
     settings: ServiceOptions,
@@ -43,6 +48,7 @@ def create_internal_server(
     # A bounded queue would block the connection forever if the application rejects the rest of a body. The
     # callers limit the body size instead.
     config.max_app_queue_size = 0
+    config.keep_alive_timeout = IDLE_TIMEOUT_SECONDS
     config.errorlog = logging.getLogger("hypercorn.error")
 
     async def serve_once() -> None:
