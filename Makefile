@@ -25,7 +25,7 @@ export UV_SYSTEM_CERTS := true
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help run load quick test test-extended test-all long test-long coverage fuzz fuzz-compiled fuzz-speedups fuzz-history
+.PHONY: help run load quick test test-extended test-all long test-long coverage fuzz fuzz-compiled fuzz-speedups fuzz-history fuzz-changes
 .PHONY: test-unlocked test-newest test-lowest
 .PHONY: chaos soak compiled compile test-compiled wheels bench analysis check hooks format lock clean
 
@@ -71,6 +71,9 @@ fuzz: $(VENV)/.installed-dev ## run the property-based tests with 25 times as ma
 
 fuzz-history: $(VENV)/.installed-dev ## compare the version history with its model in 20,000 sequences (for 1,000: SEEDS="1 10")
 	$(BIN)/python -m tests.unit.control.history_fuzz run $(or $(SEEDS),1 200) build/fuzz-history
+
+fuzz-changes: $(VENV)/.installed-dev ## compare configuration changes with their model in 10,000 sequences (for 1,000: SEEDS="1 10")
+	$(BIN)/python -m tests.unit.control.history_fuzz --machine changes run $(or $(SEEDS),1 100) build/fuzz-changes
 
 fuzz-speedups: $(VENV)/.installed-dev ## fuzz the C extension for 30 minutes (needs clang; for one minute: ARGS=-max_total_time=60)
 	$(BIN)/python -m tests.speedups.fuzz -max_total_time=1800 $(ARGS)

@@ -53,6 +53,8 @@ class ErrorCode(StrEnum):
     ENVIRONMENT_TOO_LARGE = "environment_too_large"
     FILE_NOT_FOUND = "file_not_found"
     FLEET_IN_USE = "fleet_in_use"
+    CODE_NOT_UPLOADED = "code_not_uploaded"
+    ROUTE_IN_USE = "route_in_use"
     FOLDER_NOT_FOUND = "folder_not_found"
     FORBIDDEN = "forbidden"
     FORWARD_AUTH_FAILED = "forward_auth_failed"

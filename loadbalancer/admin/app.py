@@ -48,6 +48,7 @@ from loadbalancer.admin.routes.jobs import add_job_routes
 from loadbalancer.admin.routes.logs import add_log_routes
 from loadbalancer.admin.routes.pause import add_pause_routes
 from loadbalancer.admin.routes.processes import add_process_routes
+from loadbalancer.admin.routes.projects import ProjectCommands, add_project_routes
 from loadbalancer.admin.routes.ring import add_ring_routes
 from loadbalancer.admin.routes.services import (
     SERVICE_PATH_PREFIX,
@@ -90,6 +91,7 @@ class AdminContext:
         retired: Returns the names of removed services whose versions are still saved.
         warnings: Returns the configuration warnings.
         describe_change: Returns the state of a configuration change of the addressed service.
+        projects: Carries out `up` and `down`.
     """
 
     auth: AdminAuth
@@ -103,6 +105,7 @@ class AdminContext:
     retired: Callable[[], Sequence[str]] = tuple
     warnings: Callable[[], Sequence[ConfigWarning]] = tuple
     describe_change: DescribeChange | None = None
+    projects: ProjectCommands | None = None
 
 
 def create_admin_app(context: AdminContext, role: str = "", *, needs_token: bool) -> Quart:
@@ -159,6 +162,8 @@ def create_admin_app(context: AdminContext, role: str = "", *, needs_token: bool
     add_apply_route(app, context.apply, context.forget)
     if context.describe_change is not None:
         add_change_route(app, context.describe_change)
+    if context.projects is not None:
+        add_project_routes(app, context.projects)
     add_certificate_routes(app, context.certificates)
     add_dashboard_routes(app)
     _add_alias_routes(app)

@@ -26,14 +26,12 @@ from loadbalancer.artifacts.manifest import (
     validate_manifest,
 )
 from loadbalancer.artifacts.uploads import Blob, UploadStore
+from loadbalancer.config.uploaded_options import FOLDER_NAME_PATTERN as FOLDER_NAME_PATTERN
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.log_codes import LogCode
 from loadbalancer.util.clock_and_random import new_token, to_datetime, wall_time
 from loadbalancer.util.tasks import JobGroup
-
-FOLDER_NAME_PATTERN = r"^[0-9]{8}-[0-9]{6}-[0-9a-f]{8}$"
-"""A folder name consists of the upload date and time in UTC and a random suffix."""
 
 MAX_PENDING_FOLDERS = 10
 """Number of recently uploaded folders that are kept although no version uses them yet, because a deployment

@@ -14,6 +14,11 @@ The modules, in reading order:
 - `replica_commands`: the commands `rep`, `add`, `rm`, `scale` and `restart`.
 - `deploy_commands`: the commands `deploy`, `rollback` and `versions`.
 - `config_commands`: the commands `apply` and `forget`.
+- `change_progress`: follows the changes that `apply` and `up` have started.
+- `project_commands`: the commands `up`, `down` and `env`.
+- `project_file`: reads a project's file, and resolves its paths on the client.
+- `project_code`: the folder or image of a project's service.
+- `project_deployment`: the steps of `up`.
 - `destroy_command`: the command `destroy`.
 - `inspect_commands`: the commands `status`, `services`, `certificates` and `logs`.
 - `traffic_commands`: the commands `get`, `client`, `pause` and `resume`.

@@ -24,8 +24,8 @@ COMMAND_ALIASES = {
 _BACKGROUND_HINT = "`loadbalancer unit` prints a systemd unit that runs the load balancer in the background"
 
 _COMMAND_HINTS = {
-    ("start", "up", "boot", "setup"): "`loadbalancer serve` runs the load balancer and its replicas",
-    ("stop", "down", "kill"): (
+    ("start", "boot", "setup"): "`loadbalancer serve` runs the load balancer and its replicas",
+    ("stop", "kill"): (
         "stop `loadbalancer serve` with Ctrl-C, SIGTERM, `systemctl stop` or `docker compose down`; "
         "`loadbalancer scale 0` stops only the replicas"
     ),

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 COMMAND_GROUPS = {
     "Run": ("serve", "unit"),
     "Inspect": ("status", "logs", "services", "versions"),
-    "Change": ("deploy", "rollback", "restart", "scale", "apply", "run"),
+    "Change": ("up", "deploy", "rollback", "restart", "scale", "apply", "run"),
 }
 """The most common commands, by their heading in `--help`. The other commands are listed without descriptions,
 so that the help fits on one screen.

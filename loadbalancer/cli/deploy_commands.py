@@ -39,6 +39,16 @@ FOLDER_TYPE = click.Path(exists=True, file_okay=False, resolve_path=True, path_t
     "--build", type=FOLDER_TYPE, metavar="FOLDER", help="Build an image from FOLDER and upload it first."
 )
 @click.option(
+    "--dockerfile",
+    type=click.Path(exists=True, dir_okay=False, resolve_path=True, path_type=Path),
+    metavar="FILE",
+    help="Dockerfile of --build; default: the one in FOLDER.",
+)
+@click.option("--target", metavar="STAGE", help="Stage of the Dockerfile to build.")
+@click.option(
+    "--build-arg", multiple=True, metavar="NAME=VALUE", help="Build argument of --build. Repeatable."
+)
+@click.option(
     "--folder",
     type=FOLDER_TYPE,
     metavar="FOLDER",
@@ -122,6 +132,9 @@ def deploy(
     named: str | None,
     push: bool,
     build: Path | None,
+    dockerfile: Path | None,
+    target: str | None,
+    build_arg: tuple[str, ...],
     folder: Path | None,
     include: tuple[str, ...],
     exclude: tuple[str, ...],
@@ -147,7 +160,9 @@ def deploy(
         raise click.UsageError(f"two images were specified: {image} and {named}; pass only one")
     changes = {"image": named or image, "env": _read_env_files(env_file) | _parse_env_options(env), **rest}
     provided = {name: value for name, value in changes.items() if value not in (None, {})}
-    source = ArtifactOptions(named or image, push, build, folder, include, exclude, dry_run)
+    source = ArtifactOptions(
+        named or image, push, build, folder, include, exclude, dry_run, dockerfile, target, build_arg
+    )
     if status:
         if provided or wait or commit or source != ArtifactOptions():
             raise click.UsageError("--status cannot be combined with deployment options")
@@ -198,18 +213,19 @@ def rollback(version: int | None, url: str, token: str | None) -> int:
     wait_for_deployment(initial, url, token, "rolled-back" if initial["state"].startswith("roll") else "done")
     with suppress(admin_client.CommandError):  # The rollback has succeeded regardless.
         history = admin_client.call(url, "GET", "/lb/versions", token)
-        print_drift({admin_client.parse_service_name(url): history.get("drift", ())})
+        drift = {admin_client.parse_service_name(url): history.get("drift", ())}
+        print_drift(drift, is_project=bool(history.get("project")))
         if held := history.get("held_controls"):
             print("; ".join(explain_held_controls(held)), file=sys.stderr)
     return 0
 
 
-def print_drift(drift: dict[str, list[str]]) -> None:
+def print_drift(drift: dict[str, list[str]], *, is_project: bool = False) -> None:
     """Report on standard error the fields in which each service differs from its configuration."""
     from loadbalancer.cli import deploy_progress
 
     for service, fields in drift.items():
-        for line in deploy_progress.describe_drift(service, fields):
+        for line in deploy_progress.describe_drift(service, fields, is_project=is_project):
             print(line, file=sys.stderr)
 
 

@@ -197,7 +197,7 @@ def describe_failure(state: DeploymentJson, *, is_rollback: bool) -> str:
     )
 
 
-def describe_drift(service: str, fields: Sequence[str]) -> list[str]:
+def describe_drift(service: str, fields: Sequence[str], *, is_project: bool = False) -> list[str]:
     """Return lines that tell the user how a service's running version differs from its configuration, and how
     to reconcile the two.
 
@@ -205,15 +205,18 @@ def describe_drift(service: str, fields: Sequence[str]) -> list[str]:
         service: The name of the service, or an empty string if there is only one.
         fields: The names of the fields that differ. `MOVED_TAG` means that the image tag now points to
             another build.
+        is_project: Whether `up` has configured the service.
     """
     prefix, lines = f"{service}: " if service else "", []
     if differing := [field for field in fields if field != MOVED_TAG]:
-        # Secrets often come from `deploy --env-file`, and the application does not start without them.
-        has_variables = any(field.startswith("env.") for field in differing)
-        warning = " (this removes the variables that only `deploy` has set)" if has_variables else ""
+        advice = "to match the configuration, run: loadbalancer apply --force FILE"
+        if is_project or "code" in differing:
+            advice = "to match the project's directory, run there: loadbalancer up"
+        elif any(field.startswith("env.") for field in differing):
+            # `apply --force` would delete the variables that only `deploy` has set, which are often secrets.
+            advice = f"to see where each variable came from, run: {cli_hint('env', service)}"
         lines.append(
-            f"{prefix}the running version differs from the configuration in {', '.join(differing)}; to "
-            f"match the configuration, run: loadbalancer apply --force FILE{warning}"
+            f"{prefix}the running version differs from the configuration in {', '.join(differing)}; {advice}"
         )
     if MOVED_TAG in fields:
         deploy = cli_hint("deploy", service)

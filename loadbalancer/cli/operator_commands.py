@@ -12,6 +12,7 @@ from loadbalancer.cli.deploy_commands import deploy, rollback, versions
 from loadbalancer.cli.destroy_command import destroy
 from loadbalancer.cli.inspect_commands import certificates, logs, services, status
 from loadbalancer.cli.job_commands import jobs, run_command
+from loadbalancer.cli.project_commands import down, env, up
 from loadbalancer.cli.replica_commands import add, rep, restart, rm, scale
 from loadbalancer.cli.ring_command import ring
 from loadbalancer.cli.traffic_commands import client, get, pause, resume
@@ -20,6 +21,7 @@ from loadbalancer.cli.traffic_commands import client, get, pause, resume
 @click.group(
     commands=[
         *(rep, add, rm, scale, restart),
+        *(up, down, env),
         *(deploy, rollback, versions),
         *(apply, forget, destroy),
         *(status, services, certificates, logs),

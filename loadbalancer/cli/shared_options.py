@@ -23,6 +23,16 @@ def env_option_kwargs(variable: str, help_text: str, **attributes: Any) -> dict[
 
 
 @dataclass(frozen=True)
+class ImageBuild:
+    """The arguments of a `docker build`. Each of `args` is `NAME=VALUE`, or `NAME` for this shell's value."""
+
+    context: Path
+    dockerfile: Path | None = None
+    target: str | None = None
+    args: Sequence[str] = ()
+
+
+@dataclass(frozen=True)
 class ArtifactOptions:
     """The options of `deploy` that select what to upload."""
 
@@ -33,6 +43,9 @@ class ArtifactOptions:
     include: Sequence[str] = ()
     exclude: Sequence[str] = ()
     dry_run: bool = False
+    dockerfile: Path | None = None
+    target: str | None = None
+    build_args: Sequence[str] = ()
 
     @property
     def has_upload(self) -> bool:
@@ -46,5 +59,7 @@ class ArtifactOptions:
             )
         if self.folder is None and (self.include or self.exclude or self.dry_run):
             raise click.UsageError("--include, --exclude and --dry-run apply only to --folder")
+        if self.build is None and (self.dockerfile or self.target or self.build_args):
+            raise click.UsageError("--dockerfile, --target and --build-arg apply only to --build")
         if self.push and not (self.image or self.build):
             raise click.UsageError("--push needs the name of an image, as in `deploy shop:2 --push`")

@@ -152,7 +152,9 @@ def list_drift(services: Sequence[Json]) -> list[str]:
         line
         for row in services
         for line in deploy_progress.describe_drift(
-            "" if row["service"] == "default" else row["service"], row.get("drift", ())
+            "" if row["service"] == "default" else row["service"],
+            row.get("drift", ()),
+            is_project=bool(row.get("project")),
         )
     ]
 

@@ -5,6 +5,7 @@ Images are read with the `docker` CLI, which knows the user's contexts, builders
 
 import asyncio
 import hashlib
+import json
 import os
 import shlex
 import subprocess
@@ -33,6 +34,7 @@ from loadbalancer.cli.resumable_transfer import (
     retry_if_corrupted,
 )
 from loadbalancer.cli.shared_options import ArtifactOptions as ArtifactOptions
+from loadbalancer.cli.shared_options import ImageBuild
 from loadbalancer.config.validators import check_image
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
@@ -91,7 +93,10 @@ def upload_artifact(url: str, token: str | None, options: ArtifactOptions) -> Ar
     """
     if options.folder is not None:
         return _upload_folder(url, token, options.folder, options)
-    return _upload_image(url, token, options.image, options.build) if options.push or options.build else None
+    if options.build is not None:
+        build = ImageBuild(options.build, options.dockerfile, options.target, options.build_args)
+        return _upload_image(url, token, options.image, build)
+    return _upload_image(url, token, options.image, None) if options.push else None
 
 
 def describe_commit(
@@ -131,7 +136,7 @@ def start_deployment(url: str, token: str | None, request: dict[str, Any]) -> De
     return asyncio.run(post_request())
 
 
-def _upload_image(url: str, token: str | None, name: str | None, build: Path | None) -> Artifact:
+def _upload_image(url: str, token: str | None, name: str | None, build: ImageBuild | None) -> Artifact:
     """Upload an image from the local Docker Engine, or raise `CommandError`.
 
     The image is built and uploaded without the tag `name`, which is applied only after the deployment
@@ -142,7 +147,7 @@ def _upload_image(url: str, token: str | None, name: str | None, build: Path | N
         url: The URL of the load balancer or of a service.
         token: The admin token, or None.
         name: The image's name or ID, or None to let the load balancer name the built image.
-        build: The folder to build the image from, or None to upload an existing image.
+        build: How to build the image, or None to upload an existing image.
     """
     platform = _check_upload_support(url, token, "/lb/images")["platform"]
     if name is not None:
@@ -150,19 +155,10 @@ def _upload_image(url: str, token: str | None, name: str | None, build: Path | N
             check_image(name)
         except ValueError as error:
             raise CommandError(f"image {error}", code=ErrorCode.INVALID_PARAMETER) from None
-    image_id = _build_image(url, build, platform) if build else _get_image_id(str(name))
+    image_id = build_image(url, build, platform) if build else _get_image_id(str(name))
     if name and ("@" in name or image_id.removeprefix("sha256:").startswith(name.removeprefix("sha256:"))):
         name = None  # An id or digest cannot be used as a tag.
-    print_progress(f"reading {name or 'the image'}")
-    archive = click.get_current_context().with_resource(_open_temp_file())
-    _save_image(image_id, platform, archive)
-    try:
-        image, files = read_saved_image(tarfile.TarFile(fileobj=archive), None)
-    except (LookupError, ValueError, tarfile.TarError) as error:
-        raise CommandError(
-            f"docker save produced an incomplete image ({error}); build it again",
-            code=ErrorCode.INVALID_IMAGE,
-        ) from None
+    image, files = _read_image(image_id, platform, name)
 
     def send() -> DeployFields:
         fields = _run_transfer(url, token, lambda transfer: _transfer_image(transfer, image, files))
@@ -183,12 +179,42 @@ def _upload_image(url: str, token: str | None, name: str | None, build: Path | N
     return Artifact(send, move_tag)
 
 
-def _build_image(url: str, folder: Path, platform: str) -> str:
-    """Build an image from `folder` with `docker build`, and return the image ID.
+def send_image(url: str, token: str | None, image_id: str, platform: str) -> DeployFields:
+    """Upload the layers of a local image that the server lacks. The server names the image."""
+    image, files = _read_image(image_id, platform, None)
+    return _run_transfer(url, token, lambda transfer: _transfer_image(transfer, image, files))
+
+
+def _read_image(image_id: str, platform: str, name: str | None) -> tuple[ImageUpload, dict[str, IO[bytes]]]:
+    print_progress(f"reading {name or 'the image'}")
+    archive = click.get_current_context().with_resource(_open_temp_file())
+    _save_image(image_id, platform, archive)
+    try:
+        return read_saved_image(tarfile.TarFile(fileobj=archive), None)
+    except (LookupError, ValueError, tarfile.TarError) as error:
+        raise CommandError(
+            f"docker save produced an incomplete image ({error}); build it again",
+            code=ErrorCode.INVALID_IMAGE,
+        ) from None
+
+
+def compute_image_digest(image_id: str) -> str:
+    """Return a hash of what a local image runs. Its ID will not do, because an attestation makes that differ
+    even between builds that come wholly from the cache.
+    """
+    (image,) = json.loads(_run_docker("image", "inspect", "--", image_id))
+    # The legacy builder records the ID of the parent image, which has no effect on a container.
+    config = {name: value for name, value in image["Config"].items() if value and name != "Image"}
+    return hashlib.sha256(json.dumps([image["RootFS"], config], sort_keys=True).encode()).hexdigest()
+
+
+def build_image(url: str, build: ImageBuild, platform: str) -> str:
+    """Build an image with `docker build`, and return the image ID.
 
     The ID is looked up through a temporary, unique tag, so it cannot belong to an earlier build. `--iidfile`
     is not used, because some builders write an ID there that the Docker Engine does not know.
     """
+    folder = build.context
     with suppress(BadRequestError):  # A build needs no Git, and `.dockerignore` may exclude the submodule.
         for submodule in file_selection.find_missing_submodules(folder):
             click.echo(f"warning: {file_selection.describe_missing_submodule(submodule)}", err=True)
@@ -197,6 +223,9 @@ def _build_image(url: str, folder: Path, platform: str) -> str:
     latest_name = f"{UNNAMED_IMAGE_REPOSITORY}:{project}"
     unique_name = f"{latest_name}.{new_token(8)}"
     options = ["--platform", platform, "--tag", unique_name]
+    options += ["--file", str(build.dockerfile)] if build.dockerfile else []
+    options += ["--target", build.target] if build.target else []
+    options += [f"--build-arg={argument}" for argument in build.args]
     if "--load" in _run_docker("build", "--help"):  # The legacy builder has no such option, and always loads.
         options.append("--load")
     _run_docker("build", *options, str(folder), stdout=STDERR_FD, stderr=None)
@@ -231,21 +260,37 @@ def _upload_folder(url: str, token: str | None, folder: Path, options: ArtifactO
     _check_upload_support(url, token, "/lb/folders")
     entries = _select_files(folder, options)  # Once, so that a later attempt never sends later edits.
 
-    def send() -> DeployFields:
-        with _translate_folder_errors():
-            return _run_transfer(url, token, lambda transfer: _transfer_folder(transfer, folder, entries))
+    return Artifact(lambda: send_folder(url, token, folder, entries))
 
-    return Artifact(send)
+
+def send_folder(url: str, token: str | None, folder: Path, entries: Sequence[ManifestEntry]) -> DeployFields:
+    """Upload those of a folder's `entries` that the server lacks, and have it create a version folder."""
+    with _translate_folder_errors():
+        return _run_transfer(url, token, lambda transfer: _transfer_folder(transfer, folder, entries))
 
 
 def _select_files(folder: Path, options: ArtifactOptions) -> list[ManifestEntry]:
     with _translate_folder_errors():
-        selection = file_selection.select_files(folder, options.include, options.exclude)
+        return select_files(folder, options.include, options.exclude, "--exclude {}")
+
+
+def select_files(
+    folder: Path, include: Sequence[str], exclude: Sequence[str], exclusion: str = "{} to folder.exclude"
+) -> list[ManifestEntry]:
+    """Return the files of a folder to upload, and print warnings about them.
+
+    Args:
+        exclusion: Says how the user excludes the path that takes the place of `{}`.
+
+    Raises:
+        BadRequestError: The folder cannot be uploaded completely.
+    """
+    selection = file_selection.select_files(folder, include, exclude)
     if selection.missing_submodules:
-        raise CommandError(
+        raise BadRequestError(
             "\n".join(
-                f"--folder: {file_selection.describe_missing_submodule(path)}; to deploy without it, add "
-                f"--exclude {shlex.quote(f'/{path}')}"
+                f"{file_selection.describe_missing_submodule(path)}; to deploy without it, add "
+                f"{exclusion.format(shlex.quote(f'/{path}'))}"
                 for path in selection.missing_submodules
             ),
             code=ErrorCode.SUBMODULE_MISSING,
@@ -370,7 +415,7 @@ def _run_docker(
         result = subprocess.run(argv, stdout=stdout, stderr=stderr, text=True, errors="replace")
     except OSError as error:
         raise CommandError(
-            f"cannot run docker, which --push and --build need: {error.strerror}",
+            f"cannot run docker, which is needed to build or upload an image: {error.strerror}",
             code=ErrorCode.COMMAND_NOT_FOUND,
         ) from None
     if result.returncode:

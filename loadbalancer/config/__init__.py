@@ -18,6 +18,7 @@ The modules, in reading order:
 - `version_options`: the options that a `ServiceSpec` stores as they were given.
 - `process_options`: the options of a process type.
 - `static_options`: the options for static files.
+- `uploaded_options`: what `up` sends in place of a project's paths.
 - `upstream_options`: the options of a service whose servers run elsewhere.
 - `command_line`: finds what a command line expects of a shell.
 - `procfile`: parses a Procfile, and merges it into a `ServiceSpec`.

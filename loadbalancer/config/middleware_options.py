@@ -27,6 +27,7 @@ from loadbalancer.config.option_traits import (
     HoldsPath,
     NeedsOption,
     SecretMarker,
+    SetByUp,
     Versioned,
     collect_traits,
     contains_secret,
@@ -230,6 +231,9 @@ class MiddlewareOptions(BaseModel):
     error_pages: Annotated[str, NotAccessControl(), HoldsPath("directory")] = Field(
         "", description="directory of custom error pages: 502.html, 5xx.html, maintenance.html …"
     )
+    error_page_contents: Annotated[dict[str, str], NotAccessControl(), SetByUp()] = Field(
+        {}, description="the uploaded error pages by file name, with one character for each byte"
+    )
 
     def dump_middleware_options(self) -> dict[str, Any]:
         """Return the middleware options that differ from their defaults."""
@@ -252,12 +256,18 @@ class MiddlewareOptions(BaseModel):
             "request_header": _join_header_names(self.request_header),
             "answer_header": _join_header_names(self.answer_header),
             "compress": "zstd, br, gzip",
+            "error_page_contents": ", ".join(self.error_page_contents),
         }
         for name, field in MiddlewareOptions.model_fields.items():
             value = getattr(self, name)
             # An option that needs another one only adjusts that one's middleware.
             if value and find_trait(field, NeedsOption) is None:
-                yield name.replace("_", "-"), summaries.get(name) or _summarize(value, field)
+                yield to_key(name), summaries.get(name) or _summarize(value, field)
+
+
+def to_key(field: str) -> str:
+    """Return the key by which a user knows a field. Uploaded pages are the contents of `error-pages`."""
+    return "error-pages" if field == "error_page_contents" else field.replace("_", "-")
 
 
 def _summarize(value: object, field: FieldInfo) -> str:

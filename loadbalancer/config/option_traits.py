@@ -121,6 +121,11 @@ class FileOnly:
     """Only the configuration file can set the option. It has no flag and no variable."""
 
 
+@dataclass(frozen=True)
+class SetByUp(FileOnly):
+    """`loadbalancer up` sets the option, in place of a path on the client. No file can set it."""
+
+
 def find_trait(field: FieldInfo, kind: type[Trait]) -> Trait | None:
     """Return an option's trait of the class `kind`, or None if it has none."""
     entries = (*field.metadata, *_walk_annotation(field.annotation))

@@ -38,13 +38,16 @@ from loadbalancer.config.procfile import check_procfile_path
 from loadbalancer.config.replica_options import ReplicaOptions
 from loadbalancer.config.service_spec import UpdateOrder
 from loadbalancer.config.static_options import StaticOptions
+from loadbalancer.config.uploaded_options import UploadedOptions
 from loadbalancer.config.upstream_options import UpstreamOptions
 from loadbalancer.config.validators import check_log_size
 from loadbalancer.config.version_options import VersionOptions
 from loadbalancer.routing.own_ring import OwnRing
 
 
-class ServiceOptions(MiddlewareOptions, UpstreamOptions, StaticOptions, VersionOptions, ReplicaOptions):
+class ServiceOptions(
+    MiddlewareOptions, UpstreamOptions, StaticOptions, VersionOptions, ReplicaOptions, UploadedOptions
+):
     """The options of one service, including those of its replicas and its middleware."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)

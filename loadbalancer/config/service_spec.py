@@ -101,6 +101,8 @@ class ServiceSpec(VersionOptions):
     """The stored copy of a folder in which process replicas run (see `artifacts.folder_manager`). If empty,
     they run in the load balancer's working directory.
     """
+    code: str = ""
+    """The digest of the folder or image that `up` has uploaded, or empty if the code came another way."""
     port: int = 5000
     """The port on which a container listens. Each process is assigned its own port instead."""
     env: NameValuePairs = Field(default=(), repr=False)
@@ -213,6 +215,11 @@ class ServiceSpec(VersionOptions):
         return self.upstream_protocol == "h2c"
 
     @property
+    def awaits_upload(self) -> bool:
+        """Whether `up` has named the code, and has yet to upload it."""
+        return bool(self.code) and not (self.files or self.image)
+
+    @property
     def needs_folder_copy(self) -> bool:
         """Whether `folder` is set but has not yet been copied to the stored folder that `files` names."""
         return bool(self.folder) and not self.files
@@ -256,6 +263,8 @@ class ServiceVersion(BaseModel):
     """The number of the version that this one was built on, if that is not the preceding number, as after a
     rollback.
     """
+    configured_env: tuple[str, ...] = ()
+    """The names of the variables whose values came from the configuration, and not from `deploy`."""
     replicas_of: int | None = None
     """The number of the earlier version whose replicas this one keeps, because only cron jobs differ."""
 

@@ -25,6 +25,7 @@ from loadbalancer.config.option_traits import (
     NeedsBackend,
     NeedsOption,
     NeedsReplicas,
+    SetByUp,
     Versioned,
     collect_traits,
     contains_secret,
@@ -56,6 +57,9 @@ class Settings(GlobalOptions, ServiceOptions):
                 fields[trait.field] = trait.convert(value) if trait.convert else value
         if self.static and not (fields.get("image") or self.command or self.procfile):
             fields["has_web"] = False
+        if self.code is not None:
+            fields["files"] = self.code.folder or ""
+            fields["image"] = self.code.image or ""
         return ServiceSpec(**fields)
 
     @property
@@ -129,6 +133,8 @@ TABLE_OPTIONS = frozenset(
 
 FILE_ONLY_OPTIONS = frozenset(collect_traits(Settings, FileOnly))
 """The options that only the configuration file can set. They have no flag and no variable."""
+
+UPLOADED_OPTIONS = frozenset(collect_traits(Settings, SetByUp))
 
 FLAG_OPTIONS = {name: field for name, field in Settings.model_fields.items() if name not in FILE_ONLY_OPTIONS}
 """The fields of the options that have a flag and a variable, by name."""

@@ -17,7 +17,7 @@ from loadbalancer.config.service_spec import NameValuePairs
 _PREFIX_PATTERN = re.compile(r"(/(?!\.\.?(/|$))[A-Za-z0-9._~!$&'()*+,:@-]+)*")
 
 
-def _split_mount(value: str) -> tuple[str, str]:
+def split_mount(value: str) -> tuple[str, str]:
     """Split `DIRECTORY` or `/PREFIX=DIRECTORY` into (prefix without a trailing slash, directory)."""
     prefix, equals, directory = value.partition("=")
     return (prefix.removesuffix("/"), directory) if equals else ("", value)
@@ -34,7 +34,7 @@ def _normalize_mounts(value: Any) -> Any:
 
 def _check_mounts(values: tuple[str, ...]) -> tuple[str, ...]:
     prefixes = set()
-    for prefix, directory in map(_split_mount, values):
+    for prefix, directory in map(split_mount, values):
         if not directory or not _PREFIX_PATTERN.fullmatch(prefix):
             raise ValueError("must be a directory, or a URL prefix and a directory as in /static=public")
         if prefix and is_admin_target(prefix.encode(), lb_prefix_only=True):
@@ -46,7 +46,7 @@ def _check_mounts(values: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def _sort_mounts(values: tuple[str, ...]) -> NameValuePairs:
-    return tuple(sorted(map(_split_mount, values)))
+    return tuple(sorted(map(split_mount, values)))
 
 
 def _sort_prefixes(paths: tuple[str, ...]) -> tuple[str, ...]:

@@ -80,9 +80,6 @@ class UpstreamOptions(BaseModel):
     )
 
 
-UPSTREAM_FIELDS = tuple(UpstreamOptions.model_fields)
-
-
 @lru_cache(maxsize=4096)
 def make_origin(text: str, host: str = "", ca: str = "") -> Origin:
     """Return the `Origin` for the validated values of `--upstream`, `--upstream-host` and `--upstream-ca`."""

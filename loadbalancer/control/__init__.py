@@ -6,7 +6,9 @@ The modules, in reading order:
 - `htpasswd_reload`: reloads the htpasswd files of applied services.
 - `change_status`: derives the status of a service's change from the stored state. No I/O.
 - `route_cutover`: decides which routes and access controls are active during a change. No I/O.
-- `control_plane`: applies configurations and serves the admin API for one leadership term.
+- `projects`: decides which services are wanted when a project changes its own. No I/O.
+- `config_commands`: carries out `apply`, `up` and `down`.
+- `control_plane`: reloads configurations and serves the admin API for one leadership term.
 - `service_manager`: the loop that runs a controller for each service and assigns the routes.
 - `service_controller`: manages one service's fleet, and applies option changes to it.
 - `dependencies`: what a service waits for, and which services it must outlive.

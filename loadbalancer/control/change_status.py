@@ -87,6 +87,8 @@ def _describe_error(active: ServiceEntry, error: str) -> ChangeStatus:
 def _describe_undeployed(
     active: ServiceEntry, wanted: ServiceEntry, change: ConfigChange, fields: tuple[str, ...]
 ) -> ChangeStatus:
+    if change.spec.awaits_upload:  # `up` is about to send the code, so there is nothing to log.
+        return ChangeStatus(change.stage, None, change.reason or "")
     if change.stage is ChangeStage.FAILED and change.deployment is None:
         return _describe_error(active, change.reason or "")
     subject = f"the change to {', '.join(fields)}" if fields else "the change"

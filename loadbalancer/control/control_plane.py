@@ -5,7 +5,7 @@ leadership.
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Collection, Coroutine, Mapping
 from contextlib import AsyncExitStack, ExitStack, suppress
 from dataclasses import asdict
 from typing import Any, TypeVar
@@ -16,35 +16,33 @@ from hypercorn.typing import ASGIReceiveCallable, ASGISendCallable, Scope
 from loadbalancer.admin.app import AdminContext, create_admin_app
 from loadbalancer.admin.auth.token_auth import AdminAuth
 from loadbalancer.admin.common.service_context import bind_service, current_service
-from loadbalancer.admin.routes.apply import ApplyResult, ChangeState
-from loadbalancer.admin.routes.services import split_service_path
-from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings, list_restart_options
+from loadbalancer.admin.routes.apply import ApplyResult
+from loadbalancer.admin.routes.projects import ProjectResult
+from loadbalancer.admin.routes.services import GLOBAL_PATH_PREFIXES, split_service_path
+from loadbalancer.config.loader.project_tables import ProjectRequest
+from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
+from loadbalancer.control.config_commands import ConfigCommands
 from loadbalancer.control.dependencies import observe_dependencies
 from loadbalancer.control.desired_state import DesiredServices, LoadedConfig, ServiceEntry, index_by_name
 from loadbalancer.control.failure_causes import ConfigFailureCause, log_config_failure
 from loadbalancer.control.htpasswd_reload import reload_users
 from loadbalancer.control.process_context import (
     BalancerProcessContext,
-    reload_configuration,
-    to_loaded_config,
 )
 from loadbalancer.control.service_controller import ServiceController, StartupContext
 from loadbalancer.control.service_manager import ServiceManager, bind_service_name
 from loadbalancer.error_codes import ErrorCode
-from loadbalancer.errors import BackendError, LoadBalancerError, ShuttingDownError
+from loadbalancer.errors import BackendError, ConflictError, LoadBalancerError, ShuttingDownError
 from loadbalancer.fleet.autoscaler import RequestDemand
 from loadbalancer.fleet.model.backend import Backend
-from loadbalancer.fleet.state.changes import ChangeStage
 from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.message.trusted_proxies import TrustedProxies
 from loadbalancer.snapshot_publisher import SnapshotPublisher
 from loadbalancer.status.traffic_sampler import run_samplers
 from loadbalancer.telemetry.webhook import WebhookSender
-from loadbalancer.tls import manual_certificates
 from loadbalancer.tls.status import CertificateState
 from loadbalancer.util.clock_and_random import new_token, wall_time
 from loadbalancer.util.tasks import JobGroup, get_task_result, run_supervised
-from loadbalancer.util.time_slicing import yield_if_needed
 
 log = structlog.get_logger("loadbalancer")
 
@@ -55,11 +53,6 @@ WEBHOOK_FLUSH_SECONDS = 2.0
 
 STATE_SERVICE_NAME = "_plan"
 """The desired state is stored under this pseudo-service name, which is not valid for a real service."""
-
-SHUTDOWN_MESSAGE = (
-    "the load balancer is shutting down before the change is complete; the next one will continue it"
-)
-REPLACED_MESSAGE = "a later configuration has replaced this change; to restore it, apply it again"
 
 
 class ControlPlane:
@@ -88,11 +81,7 @@ class ControlPlane:
         self._make_backend = make_backend
         self._standby_demand = standby_demand
         self._stack, self._reload_subscription = AsyncExitStack(), ExitStack()
-        self._apply_lock = asyncio.Lock()
-        """Serializes configuration changes in order of arrival."""
         self._commands = JobGroup(LoadBalancerError)
-        self._users_errors: list[str] = []
-        """The errors from the last reload of the htpasswd files."""
         self._webhook: WebhookSender | None = None
         if settings.webhook is not None:
             self._webhook = WebhookSender(settings.webhook.get_secret_value(), new_token(4), wall_time)
@@ -100,24 +89,26 @@ class ControlPlane:
             ServiceSettings(STATE_SERVICE_NAME, settings).with_global_settings(settings)
         )
         self._manager = ServiceManager(node, self._state_backend, self._create_controller)
+        self._config = ConfigCommands(node, self._manager, self._state_backend)
         identify = TrustedProxies(settings.trusted_proxies).identify_for_admin
         auth = AdminAuth(settings.admin_token, identify)
         context = AdminContext(
             auth,
             self._manager.controllers,
-            lambda table, check, force: self._run_to_completion(self._apply(table, check, force)),
+            lambda table, check, force: self._run_to_completion(self._config.apply(table, check, force)),
             lambda name: self._run_to_completion(self._manager.forget(name)),
             registry.collect_metrics,
             node.certificates,
             unmatched_requests=registry.metrics.counters.unmatched_requests,
             config_errors=lambda: [
                 *filter(None, [node.config_error]),
-                *self._users_errors,
+                *self._config.reload_errors,
                 *self._manager.errors,
             ],
             warnings=lambda: node.warnings,
             retired=lambda: self._desired.retired,
-            describe_change=self._describe_change,
+            describe_change=lambda id: self._config.describe_change(current_service().service.name, id),
+            projects=self,
         )
         self._admin = create_admin_app(context, role, needs_token=bool(settings.admin_token))
 
@@ -140,95 +131,11 @@ class ControlPlane:
             )
         return get_task_result(task)
 
-    async def _apply(self, table: Mapping[str, Any], check: bool, force: bool) -> ApplyResult:
-        """Apply the parsed configuration file in `table`, and return the changes and any failures.
+    async def up(self, project: str, request: ProjectRequest, *, check: bool) -> ProjectResult:
+        return await self._run_to_completion(self._config.up(project, request, check=check))
 
-        Args:
-            check: Only report what would change.
-            force: Also deploy the options that `deploy` or `rollback` have overridden.
-
-        Raises:
-            BadRequestError: The configuration is invalid. Nothing was changed.
-        """
-        node = self._node
-        async with self._apply_lock:
-            configuration = await reload_configuration(node.configuration, table)
-            configuration.reject_warnings()
-            loaded = await to_loaded_config(configuration)
-            specs = {service.name: service.settings.service_spec() for service in configuration.services}
-            fleets = {
-                name: running.fleet for name, running in self._manager.controllers.items() if name in specs
-            }
-            drift = {
-                name: fields
-                for name, fleet in fleets.items()
-                if (fields := await fleet.history.predict_drift(specs[name], force=force))
-            }
-            forced = {name: fleets[name].list_drifted_options(specs[name]) for name in fleets if force}
-            changes = self._describe_changes(loaded.services, forced)
-            restart_options = list_restart_options(node.configuration.settings, configuration.settings)
-            unusable = manual_certificates.find_certificate_errors(configuration.settings)
-            if check:
-                return ApplyResult(changes, restart_options, unusable, drift=drift)
-            await yield_if_needed()
-            log.info(
-                "configuration applied",
-                code=LogCode.CONFIG_APPLIED,
-                changes=changes,
-                after_restart=restart_options or None,
-            )
-            # If this is the --config file, record it as loaded, so that the next start compares against it.
-            startup_config = await node.read_config_file() if node.configuration.file else None
-            is_config_file = (
-                startup_config is not None
-                and (await to_loaded_config(startup_config)).services == loaded.services
-            )
-            await self._manager.update(loaded.services, loaded if is_config_file else self._desired.given)
-            self._users_errors = []
-        result = ApplyResult(changes, restart_options, drift=drift)
-        if await self._wait_until_applied(loaded.services, force=force):
-            self._report_progress(result, loaded.services)
-        else:
-            result.failures.append(SHUTDOWN_MESSAGE)
-        result.failures.extend(unusable)
-        return result
-
-    def _report_progress(self, result: ApplyResult, services: Sequence[ServiceEntry]) -> None:
-        """Add to `result` which of the changes to `services` have failed, and which are still running."""
-        controllers = self._manager.controllers
-        own = index_by_name(services)
-        for name in {**controllers, **own}:
-            controller = controllers.get(name)
-            if name in own and (
-                controller is None or controller.fingerprint != own[name].compute_fingerprint()
-            ):
-                result.failures.append(f"{name}: {REPLACED_MESSAGE}")
-            elif controller is None or (name not in own and controller.wanted):
-                continue  # Another command has added the service.
-            elif (status := controller.status).message:
-                result.failures.append(f"{name}: {status.message}")
-            elif status.stage is ChangeStage.RUNNING and (change := controller.change) is not None:
-                result.running[name] = change.id
-                deployment = controller.fleet.store.desired.follow("", change.deployment)
-                # Clients expect a listed deployment to end as done, which a rollback need not.
-                if change.deployment and deployment is not None and not deployment.is_manual_rollback:
-                    result.deploying.append(name)
-                    result.deployments[name] = deployment.id
-
-    async def _describe_change(self, id: int | None) -> ChangeState:
-        """Return the state of the addressed service's change `id`, or of its latest change."""
-        await self._manager.cut_over()
-        name = current_service().service.name
-        controller = self._manager.controllers.get(name)
-        if controller is None or controller.wanted is None:
-            return ChangeState(id or 0, ChangeStage.FAILED, REPLACED_MESSAGE)
-        change = controller.change
-        if id is not None and controller.is_open and (change is None or change.id != id):
-            return ChangeState(id, ChangeStage.FAILED, REPLACED_MESSAGE)
-        status = controller.status
-        if change is None:
-            return ChangeState(id or 0, status.stage, status.message or None)
-        return ChangeState(change.id, status.stage, status.message or None, change.deployment)
+    async def down(self, project: str, names: list[str]) -> ApplyResult:
+        return await self._run_to_completion(self._config.down(project, names))
 
     async def _reload(self, loaded: LoadedConfig | None) -> None:
         """Reload the htpasswd files, and merge the `loaded` configuration, if given, into the desired state.
@@ -236,26 +143,36 @@ class ControlPlane:
         A configuration that comes from a standby is ignored unless it was read later than the last merged
         one.
         """
-        async with self._apply_lock:
+        async with self._config.lock:
             desired, is_local = self._desired, loaded is self._node.loaded_config
             if loaded and not is_local and loaded.read_at <= desired.given.read_at:
                 return
             merged = await self._merge(desired, loaded)
             is_new_config = loaded is not None and (is_local or loaded.services != desired.given.services)
             if has_changes := is_new_config or merged.wanted != desired.wanted:
-                changes = self._describe_changes(merged.wanted, {})
+                changes = self._config.describe_changes(merged.wanted, {}, "")
                 log.info("configuration applied", code=LogCode.CONFIG_APPLIED, changes=changes)
             await self._manager.update(merged.wanted, merged.given)
         if has_changes:
-            await self._wait_until_applied(merged.wanted)
+            await self._config.wait_until_applied([entry for entry in merged.wanted if not entry.project], "")
 
     async def _merge(self, desired: DesiredServices, loaded: LoadedConfig | None) -> DesiredServices:
         """Return `desired` with the changes in the configuration and in the htpasswd files."""
-        merged = desired.merge_config(loaded) if loaded else desired
-        merged, self._users_errors = await reload_users(merged, loaded)
-        for error in self._users_errors:
+        self._config.reload_errors = []
+        merged = self._merge_config(desired, loaded) if loaded else desired
+        merged, errors = await reload_users(merged, loaded)
+        self._config.reload_errors += errors
+        for error in errors:
             log_config_failure(error, ConfigFailureCause.INVALID_USERS_FILE)
         return merged
+
+    def _merge_config(self, desired: DesiredServices, loaded: LoadedConfig) -> DesiredServices:
+        try:
+            return desired.merge_config(loaded)
+        except ConflictError as error:  # The project keeps its route, and the services stay as they are.
+            self._config.reload_errors.append(str(error))
+            log_config_failure(str(error), ConfigFailureCause.INVALID_CONFIG)
+            return desired
 
     def _start_reload(self, loaded: LoadedConfig | None) -> bool:
         """Run `_reload` in the background. Return False if there is nothing to reload."""
@@ -266,30 +183,6 @@ class ControlPlane:
                 self._reload(loaded), "configuration change" if loaded else "users file reload"
             )
         return has_work
-
-    def _describe_changes(
-        self, services: Sequence[ServiceEntry], forced: Mapping[str, list[str]]
-    ) -> list[str]:
-        unapplied = {}
-        settled = []
-        for name, controller in self._manager.controllers.items():
-            progress = controller.get_progress(controller.fingerprint)
-            stage = progress.change.stage if progress.change else None
-            retried = progress.missing_fields if stage is ChangeStage.FAILED else ()
-            # `comes` is how the admin API denotes an added service.
-            options = [field.partition(".")[0] for field in retried] if controller.has_version else ["comes"]
-            unapplied[name] = [*options, *forced.get(name, ())]
-            if stage in (ChangeStage.DONE, ChangeStage.ABORTED):
-                settled.append(name)
-        return self._desired.describe_changes(services, unapplied, settled)
-
-    async def _wait_until_applied(self, services: Sequence[ServiceEntry], *, force: bool = False) -> bool:
-        """Wait as `ServiceManager.wait_until_applied` does. Return False if a shutdown has ended the wait."""
-        shutdown = self._node.shutdown
-        await shutdown.run_with_grace(self._manager.wait_until_applied(services, force=force), 0)
-        if shutdown.requested.is_set():
-            log_config_failure(SHUTDOWN_MESSAGE, ConfigFailureCause.SHUTDOWN)
-        return not shutdown.requested.is_set()
 
     async def _resume(self, serving: Collection[str]) -> None:
         """Start the services from the saved desired state, merged with any configuration changes made since
@@ -313,9 +206,14 @@ class ControlPlane:
         if not node.has_started:
             desired = await self._merge(desired, loaded)
         elif loaded and node.config_json and loaded.read_at > desired.given.read_at:
-            desired = desired.merge_config(loaded)
-        if loaded and (
-            changes := DesiredServices(services=desired.wanted).describe_changes(loaded.services, {})
+            desired = self._merge_config(desired, loaded)
+        own = tuple(entry for entry in desired.wanted if not entry.project)
+        # Where projects have replaced the sample service, there is no configuration to differ from.
+        is_configured = loaded is not None and bool(own or node.config_json)
+        if (
+            loaded
+            and is_configured
+            and (changes := DesiredServices(services=own).describe_changes(loaded.services, {}))
         ):
             log.warning(
                 "resuming the applied configuration",
@@ -354,7 +252,11 @@ class ControlPlane:
         """
         name, scope = split_service_path(scope, self._manager.controllers)
         controller = self._manager.controllers[name or self._manager.implicit_service]
-        with bind_service_name(controller.service.name), bind_service(controller):
+        is_global = scope["type"] == "http" and scope["path"].startswith(GLOBAL_PATH_PREFIXES)
+        with (
+            bind_service_name(DEFAULT_SERVICE if is_global else controller.service.name),
+            bind_service(controller),
+        ):
             await self._admin(scope, receive, send)
 
     async def start(self, serving: Collection[str] = ()) -> None:

@@ -13,6 +13,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from loadbalancer.config.access_controls import replace_access, select_access
 from loadbalancer.config.global_options import GlobalOptions
+from loadbalancer.config.middleware_options import to_key
 from loadbalancer.config.service_options import ServiceOptions
 from loadbalancer.config.services import (
     FileSource,
@@ -54,6 +55,10 @@ class ServiceEntry(BaseModel):
     """For each option whose value was read from a file, where it was read from. State saved by earlier
     releases lacks this field.
     """
+    project: str = ""
+    """The project whose `up` has set this entry, or empty for the load balancer's own configuration."""
+    env_sources: dict[str, str] = {}
+    """For a project, the env file on the client of each variable that came from one."""
     is_new: bool = False
     """Whether a configuration change has added this active service, and it has not served yet."""
 
@@ -128,7 +133,7 @@ class ServiceEntry(BaseModel):
         moved = [key for name, key in _ROUTE_FIELDS.items() if getattr(self, name) != getattr(other, name)]
         if not moved and self.without != other.without:
             moved = ["host" if self.hosts else "path"]
-        return [*moved, *(name.replace("_", "-") for name in _diff_options(self, other))]
+        return [*moved, *dict.fromkeys(map(to_key, _diff_options(self, other)))]
 
     def with_changes(self, before: "ServiceEntry", after: "ServiceEntry") -> Self:
         """Three-way merge: return this entry with the changes from `before` to `after` applied."""
@@ -217,24 +222,30 @@ class DesiredServices(StoredState):
         configuration and `loaded`.
 
         Changes made with `apply` are kept. If they conflict with `loaded`, then `loaded` takes precedence.
+        The services of projects stay, unless `loaded` adds one of the same name.
+
+        Raises:
+            ConflictError: `loaded` needs a route of a project.
         """
-        before, after, desired = (
-            index_by_name(self.given.services),
-            index_by_name(loaded.services),
-            index_by_name(self.wanted),
-        )
-        services = loaded.services
-        if desired != before:
-            for name in before.keys() - after.keys():
-                desired.pop(name, None)
-            for name, entry in after.items():
-                if name in before and name in desired:
-                    desired[name] = desired[name].with_changes(before[name], entry)
-                elif name not in before or before[name].diff(entry):
-                    desired[name] = entry
-            if desired and not find_route_conflict(desired.values()):
-                services = tuple(desired.values())
-        return self.with_services(services, loaded)
+        before = index_by_name(self.given.services)
+        after = index_by_name(loaded.services)
+        desired = index_by_name(self.wanted)
+        if desired == before:
+            return self.with_services(loaded.services, loaded)
+        for name in before.keys() - after.keys():
+            if name in desired and not desired[name].project:
+                del desired[name]
+        for name, entry in after.items():
+            if name in before and name in desired:
+                desired[name] = desired[name].with_changes(before[name], entry)
+            elif name not in before or before[name].diff(entry):
+                desired[name] = entry
+        # `down` may have removed the last service, which an unchanged configuration does not undo.
+        if (desired or before == after) and not find_route_conflict(desired.values()):
+            return self.with_services([*desired.values()], loaded)
+        others = [entry for entry in self.wanted if entry.project and entry.name not in after]
+        check_routes(loaded.services, others)
+        return self.with_services([*loaded.services, *others], loaded)
 
     def without_services(self, keep_versions: Mapping[str, bool]) -> Self:
         """Return a copy of this state without the services whose replicas have just been removed. A service
@@ -299,6 +310,20 @@ class DesiredServices(StoredState):
             if options := dict.fromkeys((*before[name].diff(after[name]), *retried)):
                 lines.append(f"{name}: {', '.join(options)}")
         return lines
+
+
+def check_routes(services: Iterable[ServiceEntry], others: Iterable[ServiceEntry]) -> None:
+    """Raise `ConflictError` if one of `services` has a route of one of the `others`, and name its owner."""
+    owners = {route: other for other in others for route in other.routes}
+    for entry in services:
+        for host, path in entry.routes:
+            if (other := owners.get((host, path))) is not None:
+                owner = f"the project {other.project}" if other.project else "the server's own configuration"
+                raise ConflictError(
+                    f"host of the service {entry.name}: {host or 'every host'}, path {path or '/'}, belongs "
+                    f"to the service {other.name} of {owner}; choose another, or remove it there first",
+                    code=ErrorCode.ROUTE_IN_USE,
+                )
 
 
 def index_by_name(services: Iterable[ServiceEntry]) -> dict[str, ServiceEntry]:

@@ -121,7 +121,9 @@ class ServiceController:
             backend,
             self._prober,
             EventRecorder(self.events, metrics),
-            replace(build_fleet_options(service.settings, node.rng), controls=entry.access),
+            replace(
+                build_fleet_options(service.settings, node.rng), controls=entry.access, project=entry.project
+            ),
             rng=node.rng,
             demand=lambda: _add_demands(
                 standby_demand(entry.name), RequestDemand(metrics.in_flight, metrics.response_count)
@@ -148,6 +150,25 @@ class ServiceController:
     def service(self) -> ServiceSettings:
         """The options and routes with which the proxy serves the service."""
         return self._registered.service
+
+    @property
+    def project(self) -> str:
+        """The project that the service belongs to, or "" if it belongs to none."""
+        return (self.wanted or self.active).project
+
+    @property
+    def env_sources(self) -> Mapping[str, str]:
+        """The env file of each configured variable that comes from one."""
+        entry = self.wanted or self.active
+        if (source := entry.files.get("env")) is None:
+            return entry.env_sources
+        inline = {variable.partition("=")[0] for variable in source.inline}
+        names = {name for name, _ in self.fleet.configured_spec.env} - inline
+        return dict.fromkeys(names, " or ".join(source.paths))
+
+    def is_removed_by(self, project: str) -> bool:
+        """Return whether a command of `project` has dropped the service. `up` drops the sample service."""
+        return self.wanted is None and (self.project == project or self.active.name == DEFAULT_SERVICE)
 
     @property
     def is_leaving(self) -> bool:
@@ -258,6 +279,7 @@ class ServiceController:
             controls=select_access(entry.options),
             fingerprint=entry.compute_fingerprint(),
             is_leaving=self.wanted is None,
+            project=entry.project,
         )
         await self._configure_components(settings)
         try:

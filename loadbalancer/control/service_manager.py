@@ -154,9 +154,11 @@ class ServiceManager:
         """
         await self.store.update(lambda state: self._compute_cutover(state.with_services(services, given)))
 
-    async def wait_until_applied(self, services: Sequence[ServiceEntry], *, force: bool = False) -> None:
-        """Reconcile `services` and the removed ones. Return when each has its routes, has failed, or has been
-        given another entry. A deployment that moves no route may still be running.
+    async def wait_until_applied(
+        self, services: Sequence[ServiceEntry], project: str, *, force: bool = False
+    ) -> None:
+        """Reconcile `services`, and those that `project` has removed. Return when each has its routes, has
+        failed, or has been given another entry. A deployment that moves no route may still be running.
         """
         changing = {
             entry.name: entry.compute_fingerprint()
@@ -173,7 +175,9 @@ class ServiceManager:
             ):
                 break
             await asyncio.sleep(FAST_POLL_SECONDS)
-        leaving = {name for name, controller in self.controllers.items() if controller.is_leaving}
+        leaving = {
+            name for name, one in self.controllers.items() if one.is_leaving and one.is_removed_by(project)
+        }
         for group in order_for_stop(self.controllers):
             await self._run_for_each([name for name in group if name in leaving], self._reconcile_service)
         await self._log_errors()

@@ -17,13 +17,15 @@ from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.replica_count import check_capacity, compute_replica_count
 from loadbalancer.fleet.state import adoption, reconfiguration
 from loadbalancer.fleet.state.changes import ChangeStage
-from loadbalancer.fleet.state.desired import DesiredFleet
+from loadbalancer.fleet.state.desired import NO_VERSION, DesiredFleet
 from loadbalancer.fleet.state.request_headers import complete_request_headers
 from loadbalancer.fleet.state.shared_replicas import restore_inherited_version
 from loadbalancer.fleet.static_files import MISSING_STATIC_FILES_ERRORS
 from loadbalancer.util.clock_and_random import WallClock, to_datetime
 
 _FIXABLE_BY_DEPLOY_CODES = (
+    ErrorCode.CODE_NOT_UPLOADED,
+    ErrorCode.FOLDER_NOT_FOUND,
     ErrorCode.PROCFILE_NOT_FOUND,
     ErrorCode.IMAGE_NOT_FOUND,
     ErrorCode.IMAGE_PULL_FAILED,
@@ -91,6 +93,7 @@ class FleetStartup:
         check_capacity(options.size, options)
         desired, failure, now = DesiredFleet(members=()), None, to_datetime(self._wall_clock())
         version = ServiceVersion(spec=options.service, cause="config", created_at=now)
+        version = reconfiguration.record_sources(version, NO_VERSION, options)
         try:
             version = await self._make_preparation().run(version, desired, options)
             desired = desired.copy_with([version], current=version.number, applied=options.service)
@@ -144,8 +147,9 @@ def explain_missing_version(error: LoadBalancerError, spec: ServiceSpec, service
     if error.code not in _FIXABLE_BY_DEPLOY_CODES:
         return None
     deploy = cli_hint(f"deploy {'--build' if spec.image else '--folder'} FOLDER", service)
+    command = "loadbalancer up" if spec.code else deploy
     reason = Reason.from_source(error).wrap(
-        "waiting for its first version (", f"); to upload one, run: {deploy}"
+        "waiting for its first version (", f"); to upload one, run: {command}"
     )
     return BackendError(reason, code=error.code)
 

@@ -99,6 +99,8 @@ class ServiceSummary:
     cron: tuple[CronJobView, ...] = ()
     commit: str | None = None
     """The Git commit of `version`, if it is known."""
+    project: str | None = None
+    """The project whose `up` has configured the service."""
 
 
 def summarize_middleware(

@@ -20,6 +20,7 @@ REMOVED = {
     "loadbalancer.fleet.beforehand.run_once",
     "loadbalancer.fleet.deployment.Rollout",
     "loadbalancer.fleet.health.log_filter.filter_heartbeats",
+    "loadbalancer.net.upstream_tls.connecting_to",
     "loadbalancer.publication.at_once",
     "server.ratings.table.number",
 }

@@ -25,7 +25,7 @@ LOCKED_METHODS = {
 }
 LIST_MUTATORS = {"append", "extend", "insert", "remove", "pop", "clear", "sort", "reverse"}
 
-OTHER_OBJECTS = {"self", "self._backend", "replica_set", "problem", "preparation"}
+OTHER_OBJECTS = {"self", "self._backend", "self.upstream", "replica_set", "problem", "preparation"}
 """Variables that never hold a replica or an instance outside the owning modules."""
 
 

@@ -31,7 +31,8 @@ def get_body_limit(method: str, path: str) -> int:
         return MAX_CHUNK_BODY_BYTES
     if method == "POST" and _INPUT_PATH.fullmatch(path):
         return MAX_CHUNK_BODY_BYTES
-    return MAX_CONFIG_BYTES if (method, path) == ("PUT", "/lb/services") else MAX_BODY_BYTES
+    is_config = method == "PUT" and (path == "/lb/services" or path.startswith("/lb/projects/"))
+    return MAX_CONFIG_BYTES if is_config else MAX_BODY_BYTES
 
 
 class SizeLimitedBody(Body):

@@ -81,6 +81,7 @@ class ServiceState:
     version: int
     image: str | None
     trouble: str | None
+    project: str | None
     waiting: bool
 
 
@@ -130,6 +131,7 @@ class VersionList:
     current: int | None
     rollback_target: int | None
     drift: list[str]
+    project: str | None
     held_controls: list[str]
 
 

@@ -3,7 +3,7 @@
 All services share one Quart application, because creating an application takes 20 ms.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Protocol
@@ -26,6 +26,14 @@ class ManagedService(Protocol):
     @property
     def service(self) -> ServiceSettings:
         """The active options and routes."""
+
+    @property
+    def project(self) -> str:
+        """The project that the service belongs to, or "" if it belongs to none."""
+
+    @property
+    def env_sources(self) -> Mapping[str, str]:
+        """The env file of each configured variable that comes from one."""
 
 
 _current_service: ContextVar[ManagedService] = ContextVar("service")

@@ -9,6 +9,7 @@ The modules, in reading order:
 - `jobs`: `/lb/run` and `/lb/jobs`.
 - `pause`: `/lb/pause` and `/lb/resume`.
 - `cron`: `/lb/cron`.
+- `projects`: `up`, `down` and `env`.
 - `uploads`: receives images and folders.
 - `health`: `/lb/health`.
 - `logs`: `/lb/logs`.

@@ -22,11 +22,11 @@ from loadbalancer.admin.common.response_schemas import DeploymentResponse, Failu
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.service_context import current_service
 from loadbalancer.admin.idempotency import KEY_HEADER, fingerprint_request
-from loadbalancer.artifacts.folder_manager import FOLDER_NAME_PATTERN
 from loadbalancer.artifacts.uploads import Digest
 from loadbalancer.config.command_line import describe_shell_operator, find_shell_operator
 from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS, DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
 from loadbalancer.config.option_types import Seconds
+from loadbalancer.config.uploaded_options import COMMIT_PATTERN, FOLDER_NAME_PATTERN
 from loadbalancer.config.validators import RESERVED_VARIABLES, check_image, is_valid_text, is_variable_name
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError, UnknownDeploymentError
@@ -161,7 +161,7 @@ class DeployRequest(BaseModel):
         None, strict=True, pattern=FOLDER_NAME_PATTERN, description="name of an uploaded folder"
     )
     commit: str | None = Field(
-        None, strict=True, pattern=r"^[0-9a-f]{7,64}(-dirty)?$", description="Git commit of the new version"
+        None, strict=True, pattern=COMMIT_PATTERN, description="Git commit of the new version"
     )
 
 
@@ -324,6 +324,7 @@ def add_deployment_routes(app: Quart) -> None:
                 "current": fleet.store.desired.current or None,
                 "rollback_target": fleet.store.desired.rollback_target,
                 "drift": drift,
+                "project": current_service().project or None,
                 "held_controls": fleet.store.desired.list_held_controls(),
             }
         )

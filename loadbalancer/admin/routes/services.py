@@ -16,7 +16,7 @@ from loadbalancer.errors import BadRequestError, LoadBalancerError, UnknownRepli
 
 SERVICE_PATH_PREFIX = "/lb/services/"
 
-_GLOBAL_PATH_PREFIXES = ("/lb/services", "/lb/retired/", "/lb/certificates", "/lb/session")
+GLOBAL_PATH_PREFIXES = ("/lb/services", "/lb/retired/", "/lb/projects/", "/lb/certificates", "/lb/session")
 """Prefixes of the admin paths that affect the whole load balancer rather than one service."""
 
 _SERVICE_EXTENSION = "loadbalancer.service"
@@ -91,7 +91,7 @@ def add_service_routes(
         name = current_service().service.name
         is_implicit = len(services) > 1 and name != DEFAULT_SERVICE and not has_service_prefix()
         is_mutation = response.status_code < 300 and is_mutating(request.method, request.path)
-        if is_implicit and is_mutation and not request.path.startswith(_GLOBAL_PATH_PREFIXES):
+        if is_implicit and is_mutation and not request.path.startswith(GLOBAL_PATH_PREFIXES):
             response.headers["X-Service"] = name
         return response
 
@@ -123,5 +123,6 @@ async def _describe_service(managed: ManagedService) -> dict[str, object]:
         "version": version.number,
         "image": version.image,
         "trouble": fleet.problem or None,
+        "project": managed.project or None,
         "waiting": not service.routes and service.settings.web,
     }

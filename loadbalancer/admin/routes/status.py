@@ -208,6 +208,7 @@ def _summarize_service(
         served_by=served_by,
         cron=tuple(fleet.cron.describe()),
         commit=fleet.deployer.version.commit,
+        project=fleet.replica_set.options.project or None,
         workers=tuple(process for process in fleet.describe_processes() if process.name != WEB)
         if fleet.replica_set.workers or fleet.deployer.version.spec.processes
         else (),

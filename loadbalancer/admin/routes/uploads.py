@@ -89,7 +89,7 @@ def add_upload_routes(app: Quart) -> None:
     @document_response(PlatformResponse)
     async def platform() -> Response:
         """Get the platform for which images must be built."""
-        return success_response({"platform": await _get_open_fleet().image_loader().platform()})
+        return success_response({"platform": await _get_deployable_fleet().image_loader().platform()})
 
     @app.post("/lb/images")
     @document_request(ImageUpload)
@@ -112,7 +112,7 @@ def add_upload_routes(app: Quart) -> None:
     @document_response(FolderRootResponse)
     async def root() -> Response:
         """Get the directory that contains the uploaded folders."""
-        return success_response({"root": str(_get_open_fleet().folders().root)})
+        return success_response({"root": str(_get_deployable_fleet().folders().root)})
 
     @app.post("/lb/folders")
     @document_request(FolderUpload)
@@ -139,5 +139,11 @@ def _get_upload_store() -> UploadStore:
 def _get_open_fleet() -> Fleet:
     fleet = current_service().fleet
     fleet.replica_set.check_open()
+    return fleet
+
+
+def _get_deployable_fleet() -> Fleet:
+    """Like `_get_open_fleet`, but spare `deploy` an upload that it could not use. `up` can use any."""
+    fleet = _get_open_fleet()
     check_own_replicas(fleet.deployer.version, "uploading")
     return fleet

@@ -11,6 +11,7 @@ The modules, in reading order:
 - `middleware_checks`: validates middleware options, and reads the files that they name.
 - `upstream_checks`: validates the options of a service whose servers run elsewhere.
 - `service_tables`: parses `[service.NAME]` tables and `LB_SERVICE_*` variables.
+- `project_tables`: loads the services that `loadbalancer up` sends.
 - `option_origins`: tracks where each value was set, for error messages.
 - `custom_ring`: loads custom hash rings, and simulates their request distribution.
 """

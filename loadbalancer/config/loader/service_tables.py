@@ -24,6 +24,7 @@ from loadbalancer.config.settings import (
     GLOBAL_OPTIONS,
     RENAMED_OPTIONS,
     SERVICE_ENV_PREFIX,
+    UPLOADED_OPTIONS,
     Settings,
     resolve_field,
 )
@@ -40,7 +41,7 @@ PATH_PATTERN = re.compile(r"/|(/[A-Za-z0-9._~!$&'()*+,=:@-]+)+/?")
 ROUTE_FIELDS = ("host", "path", "strip_path")
 """The keys of a service table that define its routes. They are not fields of `Settings`."""
 
-SERVICE_FIELDS = {*ServiceOptions.model_fields}
+SERVICE_FIELDS = ServiceOptions.model_fields.keys() - UPLOADED_OPTIONS
 """The field names of the per-service options."""
 
 _AMBIGUOUS_OPTIONS = ("build_command", "release_command", "upstream_host", "asset_path")
@@ -170,6 +171,11 @@ def _check_names(values: Mapping[str, Any], location: str) -> None:
             raise SettingsError(
                 f"{option} in {location}: is a global option; move it to the top level",
                 code=ErrorCode.MISPLACED_OPTION,
+            )
+        if name == "build":
+            raise SettingsError(
+                f"build in {location}: only `loadbalancer up` can build an image; use that command",
+                code=ErrorCode.UNKNOWN_OPTION,
             )
         if name not in SERVICE_FIELDS and name not in ROUTE_FIELDS:
             suggestion = suggest_name(name, [*SERVICE_FIELDS, *ROUTE_FIELDS])

@@ -16,6 +16,7 @@ from typing import Any
 from pydantic import ValidationError
 
 from loadbalancer.config.dependencies import find_dependency_error
+from loadbalancer.config.global_options import GlobalOptions
 from loadbalancer.config.loader import (
     cron_tables,
     middleware_checks,
@@ -50,6 +51,7 @@ from loadbalancer.config.settings import (
     PATH_OPTIONS,
     TABLE_OPTIONS,
     UNQUOTED_OPTIONS,
+    UPLOADED_OPTIONS,
     Settings,
     list_env_names,
     to_option_name,
@@ -199,16 +201,11 @@ def _load_in_steps(
             describe(name) for describe, values in sources for name in values if name not in GLOBAL_OPTIONS
         )
         notices.append(f"{option}: creates a service 'default' for all requests that match no other service")
-    shared = {name: getattr(settings, name) for name in GLOBAL_OPTIONS}
-    for name, service_sources in tables.items():
-        own_warnings: list[ConfigWarning] = []
-        service_settings, files = _build_settings(service_sources, environ, notices, own_warnings, shared)
-        service = replace(service_tables.build_service(name, service_settings, service_sources), files=files)
-        service = process_tables.drop_unused_route(service)
-        is_alone = len(tables) == 1 and not has_default_service
-        own_warnings += tolerated_errors.check_service(service, service_sources, is_alone=is_alone)
-        warnings += [replace(warning, service=name) for warning in own_warnings]
-        services.append(middleware_checks.add_redirect_hosts(service.with_global_settings(settings)))
+    is_alone = len(tables) == 1 and not has_default_service
+    for name, own_sources in tables.items():
+        services.append(
+            load_named_service(name, own_sources, settings, environ, notices, warnings, is_alone=is_alone)
+        )
         yield
     if reason := find_route_conflict(services):
         raise SettingsError(reason)
@@ -217,6 +214,36 @@ def _load_in_steps(
     return _check_configuration(
         Configuration(settings, tuple(services), reload, config, has_services, warnings=tuple(warnings))
     )
+
+
+def load_named_service(
+    name: str,
+    sources: list[OptionSource],
+    global_settings: GlobalOptions,
+    environ: Mapping[str, str],
+    notices: list[str],
+    warnings: list[ConfigWarning],
+    *,
+    is_alone: bool,
+) -> ServiceSettings:
+    """Validate the options of one `[service.NAME]` table, and add its warnings to `warnings`."""
+    shared = {option: getattr(global_settings, option) for option in GLOBAL_OPTIONS}
+    own_warnings: list[ConfigWarning] = []
+    settings, files = _build_settings(sources, environ, notices, own_warnings, shared)
+    service = replace(service_tables.build_service(name, settings, sources), files=files)
+    service = process_tables.drop_unused_route(service)
+    own_warnings += tolerated_errors.check_service(service, sources, is_alone=is_alone)
+    warnings += [replace(warning, service=name) for warning in own_warnings]
+    return middleware_checks.add_redirect_hosts(service.with_global_settings(global_settings))
+
+
+def check_services(services: Sequence[ServiceSettings]) -> None:
+    """Raise `SettingsError` unless the services can run together."""
+    middleware_checks.check_auth_services(services)
+    process_tables.check_worker_hostnames(services)
+    dependencies = {one.name: one.settings.depends_on for one in services if one.has_replicas}
+    if problem := find_dependency_error(dependencies):
+        raise SettingsError(f"depends-on of the service {problem[0]}: {problem[1]}")
 
 
 def _check_configuration(configuration: Configuration) -> Configuration:
@@ -228,10 +255,7 @@ def _check_configuration(configuration: Configuration) -> Configuration:
             "--acme-email: requires --acme-host, the host to obtain a certificate for",
             code=ErrorCode.MISSING_OPTION,
         )
-    middleware_checks.check_auth_services(configuration.services)
-    process_tables.check_worker_hostnames(configuration.services)
-    if problem := find_dependency_error(configuration.dependencies):
-        raise SettingsError(f"depends-on of the service {problem[0]}: {problem[1]}")
+    check_services(configuration.services)
     return configuration
 
 
@@ -257,6 +281,8 @@ def _build_settings(
 
     provided = dict(ChainMap(*(values for _, values in sources)))
     for name, value in provided.items():
+        if name in UPLOADED_OPTIONS:
+            raise SettingsError(f"{origin(name)}: unknown option", code=ErrorCode.UNKNOWN_OPTION)
         if not _is_valid_text(value):
             raise SettingsError(f"{origin(name)}: the given value {INVALID_TEXT_MESSAGE}")
     names = {*provided}
@@ -515,7 +541,8 @@ def _format_first_error(error: ValidationError, origin: DescribeOrigin) -> str:
     detail = error.errors()[0]
     name = str(detail["loc"][0])
     if detail["type"] == "extra_forbidden":
-        return f"{origin(name)}: unknown option{suggest_name(name, [*Settings.model_fields, 'service'])}"
+        known = [*Settings.model_fields.keys() - UPLOADED_OPTIONS, "service"]
+        return f"{origin(name)}: unknown option{suggest_name(name, known)}"
     reason = _TYPE_ERROR_MESSAGES.get(detail["type"]) or re.sub(
         "^(Value error,|Input|String) ", "", detail["msg"]
     )

@@ -45,22 +45,30 @@ def resolve_upstream_options(settings: Settings, origin: DescribeOrigin) -> Sett
             )
     if not settings.upstream_ca:
         return settings
-    if not any(server.tls_name for server in servers):
-        raise SettingsError(
-            f"{origin('upstream_ca')}: has no effect without an https:// upstream",
-            code=ErrorCode.MISSING_OPTION,
-        )
+    check_https_upstream(settings, origin("upstream_ca"))
     try:
         return settings.model_copy(update={"upstream_ca": _read_certificates(settings.upstream_ca)})
     except ValueError as error:
         raise SettingsError(f"{origin('upstream_ca')}: {error}") from None
 
 
+def check_https_upstream(settings: Settings, origin: str) -> None:
+    """Raise `SettingsError` unless `upstream-ca`, which was set at `origin`, has a server to verify."""
+    if not any(make_origin(url).tls_name for url in settings.upstream):
+        raise SettingsError(
+            f"{origin}: has no effect without an https:// upstream", code=ErrorCode.MISSING_OPTION
+        )
+
+
 def _read_certificates(path: str) -> str:
-    """Return the certificates in a PEM file, without anything else that it holds, such as a private key."""
     if "-----BEGIN" in path:
         raise ValueError("must be the name of a file, not its content")
-    certificates = "".join(f"{block}\n" for block in _CERTIFICATE.findall(read_text(path)))
+    return extract_certificates(read_text(path), path)
+
+
+def extract_certificates(text: str, path: str) -> str:
+    """Return the certificates in the PEM file `path`, without anything else in it, such as a private key."""
+    certificates = "".join(f"{block}\n" for block in _CERTIFICATE.findall(text))
     if len(certificates) > MAX_CA_BYTES:
         raise ValueError(f"{path} has more than {MAX_CA_BYTES >> 10} KiB of certificates; keep only your CA")
     try:

@@ -167,7 +167,7 @@ class Deployer:
         id = await self._start(begin, request)
         return self.describe(self._store.desired.follow(key, id))
 
-    async def deploy_changed_options(self, *, force: bool = False) -> None:
+    async def deploy_changed_options(self, *, force: bool = False, has_moved_tag: bool = False) -> None:
         """Record the change to the fleet's options, and start a deployment if it needs one.
 
         If a deployment is in progress, the new one builds on its version and supersedes it. Errors are raised
@@ -176,6 +176,7 @@ class Deployer:
         Args:
             force: Deploy every option in which the current version differs from the configuration, even if
                 the option has not changed there.
+            has_moved_tag: Deploy the build to which the image's tag now points.
         """
         options = self._replica_set.options
 
@@ -184,7 +185,7 @@ class Deployer:
                 return None
             if desired.preparing is not None:
                 raise ConflictError("a deployment is being prepared", code=ErrorCode.DEPLOYMENT_IN_PROGRESS)
-            return config_merge.plan_version(*desired.baseline, options.service, force=force)
+            return reconfiguration.plan_version(desired, options, force=force, has_moved_tag=has_moved_tag)
 
         def is_due(desired: DesiredFleet) -> bool:
             return force or reconfiguration.needs_attempt(desired, options)

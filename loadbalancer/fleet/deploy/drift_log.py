@@ -16,6 +16,8 @@ def _list_drifted_options(replica_set: ReplicaSet, version: ServiceVersion) -> l
     `deploy` or `add`.
     """
     options = replica_set.options
+    if options.project:  # The configuration is elsewhere, and `status` reports the difference.
+        return []
     is_fixed = options.scaling is None and version.spec.has_web
     size = ["--replicas"] if is_fixed and replica_set.size != options.size else []
     return [*config_merge.diff_options(version.spec, options.service), *size]
@@ -38,7 +40,7 @@ def log_restored_state(replica_set: ReplicaSet, version: ServiceVersion, *, has_
             differs_from=", ".join(changed),
             remedy=f"{deploy_hint}to discard the saved state, run: serve --fresh",
         )
-    if version.spec.files:
+    if version.spec.files and not options.project:
         log.info(
             "replicas keep their deployed files",
             code=LogCode.DEPLOYED_FILES_RETAINED,

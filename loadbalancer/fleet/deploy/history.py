@@ -69,7 +69,12 @@ class VersionHistory:
         return await self.find_drift(planned or base, options)
 
     async def find_drift(
-        self, version: ServiceVersion, options: ServiceSpec, max_age: float = 0.0
+        self,
+        version: ServiceVersion,
+        options: ServiceSpec,
+        max_age: float = 0.0,
+        *,
+        keeps_variables: bool = False,
     ) -> list[str]:
         """Return the names of the spec fields in which `version` differs from `options`.
 
@@ -77,7 +82,10 @@ class VersionHistory:
 
         Args:
             max_age: The seconds for which an earlier lookup of the image tag may be reused.
+            keeps_variables: Whether the variables that only `deploy` has set are no difference.
         """
+        if keeps_variables:
+            options = config_merge.add_deployed_variables(options, version, self._store.desired.applied)
         fields = config_merge.diff_fields(version.spec, options) if version.number else []
         (looked_up, at, has_moved), now = self._last_lookup, asyncio.get_running_loop().time()
         if looked_up != version or now - at >= max_age:

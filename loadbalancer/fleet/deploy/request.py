@@ -65,9 +65,15 @@ class DeploymentRequest:
         changes: dict[str, Any] = {name: value for name, value in overrides.items() if value is not None}
         if self.command and spec.static:  # A service that only had static files now gets replicas.
             changes["has_web"] = True
+        if self.image is not None or self.folder is not None:
+            changes["code"] = ""
         changes["env"] = tuple((name, value) for name, value in env.items() if value is not None)
         changes["start_timeout"] = self.start_timeout or spec.start_timeout
         image_id = base.image_id if self.image is None and (self.command or self.env) else self.image_id
         return ServiceVersion(
-            spec=spec.model_copy(update=changes), image_id=image_id, cause="deploy", commit=self.commit
+            spec=spec.model_copy(update=changes),
+            image_id=image_id,
+            cause="deploy",
+            commit=self.commit,
+            configured_env=tuple(name for name in base.configured_env if name not in self.env),
         )

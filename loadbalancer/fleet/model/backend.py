@@ -10,7 +10,7 @@ from loadbalancer.artifacts.image import ImageImporter
 from loadbalancer.config.procfile import strip_procfile
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
-from loadbalancer.errors import BadRequestError
+from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.fleet.model.external import drop_own_replicas
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.procfile_reader import resolve_procfile
@@ -230,10 +230,16 @@ class Backend(Protocol):
         return ""
 
 
+def check_uploaded(spec: ServiceSpec) -> None:
+    if spec.awaits_upload:
+        raise BackendError("its code has not been uploaded", code=ErrorCode.CODE_NOT_UPLOADED)
+
+
 async def resolve_version(backend: Backend, version: ServiceVersion) -> ServiceVersion:
     """Return a copy of `version` whose code can no longer change: the image tag is resolved to an image ID,
     a `--folder` is copied, and the Procfile is read. Errors are raised as in `Backend.resolve`.
     """
+    check_uploaded(version.spec)
     if version.spec.upstream:
         return drop_own_replicas(version)
     spec = strip_procfile(version.spec)

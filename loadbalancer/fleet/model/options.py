@@ -37,6 +37,8 @@ class FleetOptions:
         controls: The configured access controls, which the versions remember.
         fingerprint: Identifies the configuration from which these options come (see `ConfigChange`).
         is_leaving: Whether the configuration has dropped the service, so that it begins no change.
+        project: The project whose `up` has set the options, or empty.
+        commit: The Git commit of the code that `up` has uploaded.
     """
 
     make_snapshot: Callable[[Sequence[Upstream]], Snapshot]
@@ -57,6 +59,8 @@ class FleetOptions:
     controls: Controls = field(default_factory=dict, repr=False)
     fingerprint: str = field(default="", repr=False)
     is_leaving: bool = False
+    project: str = ""
+    commit: str | None = None
 
     @property
     def size(self) -> int:

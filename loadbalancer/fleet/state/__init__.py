@@ -6,6 +6,7 @@ The modules, in reading order:
 - `changes`: the record of the latest configuration change. No I/O.
 - `version_controls`: the access controls under which each version last served. No I/O.
 - `reconfiguration`: records a configuration change in the desired state. No I/O.
+- `variables`: says where each variable of a version came from. No I/O.
 - `migration`: converts the saved state from and to the format of earlier releases. No I/O.
 - `request_headers`: gives the versions of earlier releases their request headers. No I/O.
 - `cron`: the state of cron jobs, and the decisions about which times fire. No I/O.

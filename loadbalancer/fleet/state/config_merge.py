@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from loadbalancer.config.procfile import strip_procfile
-from loadbalancer.config.service_spec import ProcessSpec, ServiceSpec, ServiceVersion
+from loadbalancer.config.service_spec import NameValuePairs, ProcessSpec, ServiceSpec, ServiceVersion
 from loadbalancer.config.settings import FILE_ONLY_OPTIONS, VERSION_OPTIONS, to_option_name
 
 OPTION_BY_FIELD = {
@@ -109,7 +109,8 @@ def describe_version_changes(older: ServiceVersion, newer: ServiceVersion) -> li
     of environment variables are left out.
     """
     options = diff_options(older.spec, newer.spec)
-    changes = [f"another {option}" for option in options if option not in ("--env", "web", "process", "cron")]
+    described = ("--env", "web", "process", "cron", "code")
+    changes = [f"another {option}" for option in options if option not in described]
     old_types, new_types = older.spec.process_types, newer.spec.process_types
     for name in dict.fromkeys((*old_types, *new_types)):
         if name not in old_types or name not in new_types:
@@ -148,6 +149,24 @@ def plan_version(
     return ServiceVersion(spec=spec, cause="config", image_id=base.image_id if is_same_code else None)
 
 
+def select_deployed_variables(version: ServiceVersion, applied: ServiceSpec | None) -> NameValuePairs:
+    """Return the variables of `version` that only `deploy` has set."""
+    configured = {*version.configured_env, *dict(applied.env if applied else ())}
+    return tuple((name, value) for name, value in version.spec.env if name not in configured)
+
+
+def add_deployed_variables(
+    options: ServiceSpec, version: ServiceVersion, applied: ServiceSpec | None
+) -> ServiceSpec:
+    """Return `options` with the variables of `version` that only `deploy` has set. They may be secrets that
+    exist nowhere else.
+    """
+    if options.upstream:
+        return options
+    env = dict(select_deployed_variables(version, applied)) | dict(options.env)
+    return options.model_copy(update={"env": tuple(env.items())}) if len(env) > len(options.env) else options
+
+
 def infer_legacy_options(running: ServiceSpec, configured: ServiceSpec) -> ServiceSpec:
     """Return a best guess of the service spec that was last applied from the configuration. This is needed if
     an older release saved neither that spec nor the service's first version.
@@ -168,7 +187,8 @@ def format_deploy_command(running: ServiceSpec, configured: ServiceSpec) -> str:
     if configured.command and configured.command != running.command:
         args += ["--command", "COMMAND"]  # Like variable values, the command may contain a password.
     for name, change in _diff_entries(running, configured, "env").items():
-        args += ["--env", name if change == "removed" else f"{name}=VALUE"]
+        if change != "removed":  # A variable that only `deploy` has set may be a secret's only copy.
+            args += ["--env", f"{name}=VALUE"]
     return shlex.join(args)
 
 
@@ -182,6 +202,8 @@ def merge_spec(previous: ServiceSpec, current: ServiceSpec, running: ServiceSpec
     }
     if "folder" in changes:
         changes["files"] = ""
+    if "code" in changes:
+        changes["files"] = current.files
     for trait in VERSION_OPTIONS.values():
         if not trait.needs_deployment:
             changes[trait.field] = getattr(current, trait.field)

@@ -4,6 +4,7 @@ These transitions start a change. `DesiredFleet.record` ends it together with it
 """
 
 from loadbalancer.config.access_controls import Controls
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.state import config_merge
 from loadbalancer.fleet.state.changes import ChangeStage, ConfigChange
@@ -39,6 +40,42 @@ def has_undeployed_options(desired: DesiredFleet, options: FleetOptions) -> bool
     return expected is None or bool(config_merge.diff_options(expected, options.service))
 
 
+def plan_version(
+    desired: DesiredFleet, options: FleetOptions, *, force: bool, has_moved_tag: bool = False
+) -> ServiceVersion | None:
+    """Return the version that `options` need, or None if the one that will serve already fits them.
+
+    Args:
+        force: See `begin_change`.
+        has_moved_tag: Whether to deploy the build to which the image's tag now points.
+    """
+    applied, base = desired.baseline
+    spec = _get_forced_spec(desired, options) if force else options.service
+    new = config_merge.plan_version(applied, base, spec, force=force)
+    if has_moved_tag:
+        new = ServiceVersion(spec=(new or base).spec, cause="config")
+    return new and record_sources(new, base, options)
+
+
+def record_sources(new: ServiceVersion, base: ServiceVersion, options: FleetOptions) -> ServiceVersion:
+    """Return a version that `options` have made from `base`, with its commit and its configured variables."""
+    configured = tuple(
+        name
+        for name, value in new.spec.env
+        if (name, value) in options.service.env or name in base.configured_env
+    )
+    commit = options.commit if new.spec.code == options.service.code else None
+    return new.model_copy(update={"configured_env": configured, "commit": commit})
+
+
+def _get_forced_spec(desired: DesiredFleet, options: FleetOptions) -> ServiceSpec:
+    """Return the spec that a forced change brings about. Unlike `apply --force`, `up` deletes no variable."""
+    applied, base = desired.baseline
+    if not options.project:
+        return options.service
+    return config_merge.add_deployed_variables(options.service, base, applied)
+
+
 def begin_change(desired: DesiredFleet, options: FleetOptions, *, force: bool = False) -> DesiredFleet:
     """Return a copy of `desired` with a running change to `options`.
 
@@ -50,7 +87,7 @@ def begin_change(desired: DesiredFleet, options: FleetOptions, *, force: bool = 
     if desired.current:
         fields = config_merge.diff_fields(desired.applied or options.service, options.service)
         if force:
-            fields += config_merge.diff_fields(desired.baseline[1].spec, options.service)
+            fields += config_merge.diff_fields(desired.baseline[1].spec, _get_forced_spec(desired, options))
     number = previous.id if previous else 0
     change = ConfigChange(
         id=number if find_change(desired, options) else number + 1,

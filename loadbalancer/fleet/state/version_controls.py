@@ -79,7 +79,8 @@ def get_code_field(version: ServiceVersion) -> str:
     """Return the spec field that says which code a version runs. A command does so only if the version has no
     code of its own.
     """
-    return next((name for name in ("upstream", "image", "files") if getattr(version.spec, name)), "command")
+    names = ("upstream", "code", "image", "files")
+    return next((name for name in names if getattr(version.spec, name)), "command")
 
 
 def _identify_code(version: ServiceVersion) -> object:

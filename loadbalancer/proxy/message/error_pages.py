@@ -5,7 +5,7 @@ The built-in page is self-contained, because the service that could serve its as
 
 import os
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from html import escape
 from http import HTTPStatus
 from pathlib import Path
@@ -26,8 +26,8 @@ MAX_PAGE_BYTES = 256 * 1024
 the file blocks the event loop.
 """
 
-_PAGE_NAME = re.compile(r"(?:maintenance|[45](?:[0-9]{2}|xx))\.html")
-_PAGE_LIKE_NAME = re.compile(r"[^.].*\.[sx]?html?(?:\.txt)?|[45][0-9x]{2}", re.IGNORECASE)
+PAGE_NAME = re.compile(r"(?:maintenance|[45](?:[0-9]{2}|xx))\.html")
+PAGE_LIKE_NAME = re.compile(r"[^.].*\.[sx]?html?(?:\.txt)?|[45][0-9x]{2}", re.IGNORECASE)
 
 _PAGE_TEMPLATE = """<!DOCTYPE html>
 <html lang="en">
@@ -77,10 +77,17 @@ log = structlog.get_logger("loadbalancer.proxy")
 
 
 class ErrorPages:
-    """Custom error pages from a directory (`--error-pages`). Edits take effect after `CACHE_SECONDS`."""
+    """Custom error pages from a directory (`--error-pages`). Edits take effect after `CACHE_SECONDS`.
 
-    def __init__(self, folder: str, clock: Callable[[], float]) -> None:
+    Args:
+        uploaded: The pages that `up` has sent in place of a directory, with one character for each byte.
+    """
+
+    def __init__(
+        self, folder: str, clock: Callable[[], float], uploaded: Mapping[str, str] | None = None
+    ) -> None:
         self._folder = Path(folder)
+        self._uploaded = {name: page.encode("latin-1", "replace") for name, page in (uploaded or {}).items()}
         self._clock = clock
         self._cache: dict[str, tuple[float, bytes | None]] = {}
         """Maps a file name to (time of the last read, content). The content is None if the file is missing,
@@ -108,12 +115,14 @@ class ErrorPages:
         as `503.htm`.
         """
         self._listed_at = self._clock()
+        if self._uploaded:
+            return
         try:
             names = os.listdir(self._folder)
         except OSError:
             return  # The page lookup reports an unreadable directory.
         misnamed = {
-            name for name in names if _PAGE_LIKE_NAME.fullmatch(name) and not _PAGE_NAME.fullmatch(name)
+            name for name in names if PAGE_LIKE_NAME.fullmatch(name) and not PAGE_NAME.fullmatch(name)
         }
         for name in sorted(misnamed - self._misnamed):
             log.warning(
@@ -125,6 +134,8 @@ class ErrorPages:
         self._misnamed = misnamed
 
     def _get_page(self, name: str) -> bytes | None:
+        if self._uploaded:
+            return self._uploaded.get(name)
         now = self._clock()
         if name not in self._cache or now - self._cache[name][0] >= CACHE_SECONDS:
             self._cache[name] = now, self._load(self._folder / name)

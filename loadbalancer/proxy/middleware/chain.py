@@ -35,8 +35,8 @@ class MiddlewareChain:
         self.request_middleware = tuple(_build_request_middleware(service))
         self._response_middleware = tuple(_build_response_middleware(service))
         self._pages = (
-            ErrorPages(settings.error_pages, asyncio.get_running_loop().time)
-            if settings.error_pages
+            ErrorPages(settings.error_pages, asyncio.get_running_loop().time, settings.error_page_contents)
+            if settings.error_pages or settings.error_page_contents
             else None
         )
 

@@ -14,7 +14,7 @@ from tests.unit.assertions import assert_mentions
 @pytest.mark.parametrize(
     ("line", "advice"),
     [
-        ("up -d", "`loadbalancer serve`"),
+        ("start -d", "`loadbalancer serve`"),
         ("start", "`loadbalancer serve`"),
         ("--service docs stop", "SIGTERM"),
         ("reload", "`loadbalancer apply FILE`"),

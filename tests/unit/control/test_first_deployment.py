@@ -96,6 +96,7 @@ async def test_first_image_without_its_static_files_runs_no_command(world: Contr
     assert (failure and failure.code, len(world.migrations)) == (ErrorCode.STATIC_DIRECTORY_NOT_FOUND, 0)
 
 
-def test_drift_warns_that_forcing_removes_variables() -> None:
-    assert "variables" in describe_drift("shop", ["env.SECRET_KEY"])[0]
-    assert "variables" not in describe_drift("shop", ["image"])[0]
+def test_no_advice_about_drift_deletes_a_variable() -> None:
+    assert "--force" not in describe_drift("shop", ["image", "env.SECRET_KEY"])[0]
+    assert "--force" not in describe_drift("shop", ["image"], is_project=True)[0]
+    assert "--force" in describe_drift("shop", ["image"])[0]

@@ -13,7 +13,7 @@ from unittest import mock
 import pytest
 
 from loadbalancer.config.access_controls import replace_access
-from loadbalancer.config.upstream_options import UPSTREAM_FIELDS
+from loadbalancer.config.upstream_options import UpstreamOptions
 from loadbalancer.control.desired_state import SERVICE_FIELDS
 from loadbalancer.fleet.member_list_announcer import MemberListClient
 from loadbalancer.routing.keys import KeyRule
@@ -101,7 +101,7 @@ OPTIONS: dict[str, tuple[Any, dict[str, Any]]] = {
 """For each option: its value, and what then holds in the parts that `parts` names."""
 
 TESTED_SEPARATELY = {
-    *UPSTREAM_FIELDS,
+    *UpstreamOptions.model_fields,
     "cron",
     "procfile",
     "policy",
@@ -111,6 +111,7 @@ TESTED_SEPARATELY = {
     "basic_auth_file",
     "build_command",
 }
+TESTED_SEPARATELY |= {"code", "error_page_contents"}  # See `test_up`.
 TESTED_SEPARATELY |= {"depends_on"}  # See `test_dependencies`.
 TESTED_SEPARATELY |= {"static", "spa", "asset_path"}  # See `test_static_files`.
 TESTED_SEPARATELY |= {"process", "web", "update_order"}  # See `test_process_types`.

@@ -1,0 +1,127 @@
+"""The endpoints of `loadbalancer up`, `down` and `env`."""
+
+import re
+from dataclasses import asdict, dataclass, field
+from typing import Literal, Protocol
+
+from pydantic import BaseModel, ConfigDict, Field
+from quart import Quart, Response, request
+from quart_schema import document_querystring, document_request, document_response
+
+from loadbalancer.admin.common.add_remove_requests import parse_json_object, validate_fields
+from loadbalancer.admin.common.query_parsing import parse_query
+from loadbalancer.admin.common.response_schemas import ApplyResponse, FailureResponse
+from loadbalancer.admin.common.responses import success_response
+from loadbalancer.admin.common.service_context import current_service
+from loadbalancer.admin.routes.apply import ApplyResult
+from loadbalancer.config.loader.project_tables import ProjectRequest
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import BadRequestError
+from loadbalancer.fleet.state.variables import Variable, list_variables
+
+_PROJECT_NAME = re.compile(r"[a-z0-9][a-z0-9_.-]{0,62}")
+
+
+@dataclass(frozen=True, slots=True)
+class ProjectResult(ApplyResult):
+    """The result of `up`. While `uploads` lists services whose code is missing, nothing has been deployed."""
+
+    uploads: list[str] = field(default_factory=list)
+    dropped: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+    platform: str | None = None
+
+
+@dataclass
+class ProjectResponse:
+    """What changes, the services whose code must be uploaded first, and those that the file has dropped."""
+
+    message: ProjectResult
+    status: Literal["successful"]
+
+
+@dataclass
+class VariablesResponse:
+    """The names of the current version's variables, and where each came from."""
+
+    message: dict[Literal["variables"], list[Variable]]
+    status: Literal["successful"]
+
+
+class ProjectCommands(Protocol):
+    """The commands of a project, which the control plane implements."""
+
+    async def up(self, project: str, request: ProjectRequest, *, check: bool) -> ProjectResult:
+        """Make a project's services match `request`. With `check`, only report what would change."""
+
+    async def down(self, project: str, names: list[str]) -> ApplyResult:
+        """Remove the named services of a project."""
+
+
+class UpQuery(BaseModel):
+    """Query parameters of `PUT /lb/projects/NAME`."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    check: bool = Field(False, description="dry run: only report what would change")
+
+
+class DownQuery(BaseModel):
+    """Query parameters of `DELETE /lb/projects/NAME`."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    services: str = Field(min_length=1, description="the names of the services, separated by commas")
+
+
+def add_project_routes(app: Quart, commands: ProjectCommands) -> None:
+
+    @app.put("/lb/projects/<name>")
+    @document_querystring(UpQuery)
+    @document_request(ProjectRequest)
+    @document_response(ProjectResponse)
+    @document_response(FailureResponse, 400)
+    @document_response(FailureResponse, 403)
+    @document_response(FailureResponse, 409)
+    async def up(name: str) -> Response:
+        """Make the given services of a project match their tables and code, and leave all others alone."""
+        messages = {
+            "extra_forbidden": "unknown parameter '{field}'; expected check",
+            "bool_parsing": "{field} must be true or false, not {value}",
+        }
+        query = parse_query(UpQuery, messages)
+        body = parse_json_object(await request.body, example='{"services": {"api": {"options": {…}}}}')
+        result = await commands.up(
+            _check_name(name), validate_fields(ProjectRequest, body), check=query.check
+        )
+        return success_response(asdict(result))
+
+    @app.delete("/lb/projects/<name>")
+    @document_querystring(DownQuery)
+    @document_response(ApplyResponse)
+    @document_response(FailureResponse, 400)
+    @document_response(FailureResponse, 403)
+    async def down(name: str) -> Response:
+        """Remove the given services of a project. Their versions and volumes stay."""
+        query = validate_fields(DownQuery, request.args.to_dict())
+        return success_response(asdict(await commands.down(_check_name(name), query.services.split(","))))
+
+    @app.get("/lb/env")
+    @document_response(VariablesResponse)
+    async def variables() -> Response:
+        """List the names of the current version's variables, and where each came from."""
+        service = current_service()
+        fleet = service.fleet
+        listed = list_variables(
+            fleet.store.desired.current_version, fleet.configured_spec, service.env_sources
+        )
+        return success_response({"variables": [asdict(variable) for variable in listed]})
+
+
+def _check_name(name: str) -> str:
+    if not _PROJECT_NAME.fullmatch(name):
+        raise BadRequestError(
+            "a project name must be at most 63 lowercase letters, digits, hyphens, underscores and dots",
+            code=ErrorCode.INVALID_PARAMETER,
+        )
+    return name

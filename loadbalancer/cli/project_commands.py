@@ -1,0 +1,108 @@
+"""The commands that work on a project's directory: `up` and `down`, and `env`."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote, urlencode
+
+import click
+
+from loadbalancer.cli import admin_client
+from loadbalancer.cli.change_progress import format_change
+from loadbalancer.cli.connection_options import add_connection_options, add_service_options
+from loadbalancer.util.printable import make_printable
+
+
+def _add_project_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    config = click.option(
+        "--config",
+        "file",
+        type=click.Path(dir_okay=False, path_type=Path),
+        default="lb.toml",
+        show_default=True,
+        help="The project's file.",
+    )
+    name = click.option(
+        "--project-name", metavar="NAME", help="Name of the project; default: that of the file's directory."
+    )
+    services = click.argument("names", nargs=-1, metavar="[SERVICE]...")
+    return services(config(name(add_connection_options(command))))
+
+
+@click.command(short_help="Make the server match a project's directory.")
+@click.option("--dry-run", is_flag=True, help="Only print the plan. Nothing is built or uploaded.")
+@_add_project_options
+def up(
+    names: tuple[str, ...], file: Path, project_name: str | None, dry_run: bool, url: str, token: str | None
+) -> None:
+    """Deploy the services in lb.toml, or the named ones, with their code and their variables.
+
+    Paths are relative to the file, on this machine. Only changed content is uploaded, and other services of
+    the server are left alone. The exit status is 0 if everything serves as the directory describes it.
+    """
+    from loadbalancer.cli.project_deployment import ProjectDeployment
+    from loadbalancer.cli.project_file import choose_project_name, read_services
+
+    services, all_names = read_services(file, names)
+    for warning in (warning for service in services for warning in service.warnings):
+        print(f"warning: {warning}", file=sys.stderr)
+    deployment = ProjectDeployment(choose_project_name(file, project_name), services, all_names, url, token)
+    deployment.print_plan(builds=not dry_run)
+    if not dry_run:
+        deployment.run()
+
+
+@click.command(short_help="Remove a project's services.")
+@_add_project_options
+def down(names: tuple[str, ...], file: Path, project_name: str | None, url: str, token: str | None) -> None:
+    """Remove the services in lb.toml, or the named services of the project, from the server.
+
+    Their versions and volumes stay, so `up` brings them back. `forget` deletes the versions.
+    """
+    from loadbalancer.cli.project_deployment import call_project, print_dropped
+    from loadbalancer.cli.project_file import choose_project_name, read_tables
+
+    project = choose_project_name(file, project_name)
+    names = names or tuple(read_tables(file))
+    query = urlencode({"services": ",".join(names)})
+    removed = call_project(url, "DELETE", f"/lb/projects/{quote(project, safe='')}?{query}", token)
+    listed = admin_client.call(url, "GET", "/lb/services", token)
+    changed = {change.partition(":")[0] for change in removed["changes"]}
+    for change in removed["changes"]:
+        print(format_change(change))
+    failures = removed["failures"]
+    for name in (name for name in names if name not in changed):
+        if name in listed["retired"]:
+            print(f"{name}: already removed")
+        else:
+            failures.append(f"{name}: the server has no such service")
+    if not click.get_current_context().params["names"]:
+        print_dropped(row["service"] for row in listed["services"] if row["project"] == project)
+    if failures:
+        raise admin_client.CommandError("\n".join(failures))
+
+
+@click.command(short_help="List the variables and where each came from.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+@add_service_options
+def env(as_json: bool, url: str, token: str | None) -> None:
+    """List the names of the running version's environment variables, and their sources. No value is shown."""
+    from loadbalancer.cli import terminal
+
+    message = admin_client.call(url, "GET", "/lb/env", token)
+    if as_json:
+        print(json.dumps(message))
+        return
+    rows = [(one["name"], one["source"], one["process"] or "") for one in message["variables"]]
+    if not sys.stdout.isatty():
+        terminal.print_tsv(rows)
+        return
+    width = max((len(name) for name, _, _ in rows), default=0)
+    for name, source, process in rows:
+        print(make_printable(f"{name:{width}}  from {source}{process and f', only for {process}'}"))
+    if not rows:
+        print("the running version has no variables of its own")

@@ -1,0 +1,115 @@
+"""Loads the services that `loadbalancer up` sends. Their tables name no file of this machine."""
+
+from collections.abc import Generator, Mapping
+from dataclasses import dataclass, replace
+from typing import Any, Literal
+
+from pydantic import BaseModel, ConfigDict, Field
+
+from loadbalancer.config.global_options import GlobalOptions
+from loadbalancer.config.loader import service_tables, tolerated_errors
+from loadbalancer.config.loader.option_origins import SettingsError
+from loadbalancer.config.loader.sources import load_named_service
+from loadbalancer.config.loader.upstream_checks import check_https_upstream, extract_certificates
+from loadbalancer.config.services import ConfigWarning, ServiceSettings, find_route_conflict
+from loadbalancer.config.uploaded_options import UploadedCode
+from loadbalancer.error_codes import ErrorCode
+
+
+class ProjectService(BaseModel):
+    """One service of a project, with the contents of the files that its table names."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    options: dict[str, Any] = Field(repr=False, description="the table, without the keys that name a path")
+    source: Literal["build", "folder", "static"] | None = Field(
+        None, description="the key from which the code comes"
+    )
+    code: UploadedCode | None = None
+    upstream_ca: str = Field("", description="the certificates of upstream-ca, in PEM format")
+    error_pages: dict[str, str] = Field(
+        {}, description="the files of error-pages, with one character per byte"
+    )
+    env_sources: dict[str, str] = Field({}, description="the env file of each variable that comes from one")
+
+
+class ProjectRequest(BaseModel):
+    """The services that a project's file describes."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    file: str = Field("lb.toml", max_length=255, description="the name of the file, for messages")
+    services: dict[str, ProjectService] = Field(description="the services to change")
+    names: tuple[str, ...] = Field((), description="all services in the file, including unchanged ones")
+
+
+@dataclass(frozen=True, slots=True)
+class LoadedProject:
+    """A project's services, and warnings about options that have no effect."""
+
+    services: tuple[ServiceSettings, ...]
+    notices: list[str]
+
+
+def load_project(request: ProjectRequest, settings: GlobalOptions) -> Generator[None, None, LoadedProject]:
+    """Validate a project's services as `apply` would, yielding after each. The load balancer's own variables
+    have no influence on them.
+
+    Raises:
+        SettingsError: An option is invalid, or does not work on this load balancer.
+    """
+    options = {name: service.options for name, service in request.services.items()}
+    tables = service_tables.collect_service_sources(options, request.file, {})
+    notices: list[str] = []
+    warnings: list[ConfigWarning] = [*tolerated_errors.check_mistyped_services(tables)]
+    services = []
+    for (name, sources), sent in zip(tables.items(), request.services.values(), strict=True):
+        location = f"[service.{name}] of {request.file}"
+        provided = sources[-1][1]
+        _check_code(sent, provided, settings.effective_backend() == "process", location)
+        service = load_named_service(name, sources, settings, {}, notices, warnings, is_alone=True)
+        services.append(_add_uploads(service, sent, location))
+        yield
+    warnings += tolerated_errors.check_job_names(services)
+    if warnings:
+        raise SettingsError("\n".join(warning.message for warning in warnings), code=warnings[0].code)
+    if reason := find_route_conflict(services):
+        raise SettingsError(reason)
+    return LoadedProject(tuple(services), notices)
+
+
+def _check_code(
+    sent: ProjectService, provided: Mapping[str, Any], runs_processes: bool, location: str
+) -> None:
+    """Reject code that the backend cannot run, and a table that would start the sample service."""
+    key = sent.source or ("image" if "image" in provided else "")
+    if key and runs_processes != (key in ("folder", "static")):
+        problem = (
+            "the server runs processes; use folder"
+            if runs_processes
+            else "the server runs containers; use build"
+        )
+        raise SettingsError(f"{key} in {location}: {problem}", code=ErrorCode.UNSUPPORTED_BY_BACKEND)
+    runs_installed_program = runs_processes and not provided.keys().isdisjoint(("command", "process", "cron"))
+    if not (key or "upstream" in provided or runs_installed_program):
+        raise SettingsError(
+            f"{location}: has no code; add {'folder' if runs_processes else 'build or image'}, or upstream",
+            code=ErrorCode.MISSING_OPTION,
+        )
+    if key and "upstream" in provided:
+        raise SettingsError(
+            f"{key} in {location}: does not apply to a service with upstream; remove one of the two",
+            code=ErrorCode.CONFLICTING_OPTIONS,
+        )
+
+
+def _add_uploads(service: ServiceSettings, sent: ProjectService, location: str) -> ServiceSettings:
+    update: dict[str, Any] = {"code": sent.code, "error_page_contents": sent.error_pages}
+    if sent.upstream_ca:
+        key = f"upstream-ca in {location}"
+        check_https_upstream(service.settings, key)
+        try:
+            update["upstream_ca"] = extract_certificates(sent.upstream_ca, "the file")
+        except ValueError as error:
+            raise SettingsError(f"{key}: {error}") from None
+    return replace(service, settings=service.settings.model_copy(update=update))

@@ -1,0 +1,39 @@
+"""What `loadbalancer up` sends in place of the paths in a project's file. `ServiceOptions` inherits it."""
+
+from typing import Annotated
+
+from pydantic import AfterValidator, BaseModel, ConfigDict, Field
+
+from loadbalancer.config import validators
+from loadbalancer.config.option_traits import SetByUp, Versioned
+
+FOLDER_NAME_PATTERN = r"^[0-9]{8}-[0-9]{6}-[0-9a-f]{8}$"
+"""The name of a version folder consists of the upload date and time in UTC and a random suffix."""
+
+COMMIT_PATTERN = r"^[0-9a-f]{7,64}(-dirty)?$"
+
+
+class UploadedCode(BaseModel):
+    """A service's code. It has neither `folder` nor `image` until it has been uploaded.
+
+    Args:
+        digest: A hash of the code. Code with the same digest is never uploaded or deployed again.
+        folder: The name of the version folder.
+        image: The name of the image.
+        commit: The Git commit of the code.
+    """
+
+    model_config = ConfigDict(frozen=True)
+
+    digest: str = Field(pattern=r"^[0-9a-f]{1,64}$")
+    folder: str | None = Field(default=None, pattern=FOLDER_NAME_PATTERN)
+    image: Annotated[str, AfterValidator(validators.check_image)] | None = None
+    commit: str | None = Field(default=None, pattern=COMMIT_PATTERN)
+
+
+class UploadedOptions(BaseModel):
+    """The option that takes the place of `build` and `folder`."""
+
+    code: Annotated[UploadedCode | None, SetByUp(), Versioned(convert=lambda code: code.digest)] = Field(
+        None, description="the uploaded folder or image"
+    )

@@ -1,0 +1,316 @@
+"""The commands that change which services are wanted: `apply`, `up` and `down`.
+
+Each computes a new list of wanted services, stores it, and reports on the changes to its own services.
+"""
+
+import asyncio
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+import structlog
+
+from loadbalancer.admin.routes.apply import ApplyResult, ChangeState
+from loadbalancer.admin.routes.projects import ProjectResult
+from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
+from loadbalancer.config.loader.sources import check_services
+from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings, list_restart_options
+from loadbalancer.control import projects
+from loadbalancer.control.desired_state import DesiredServices, LoadedConfig, ServiceEntry, index_by_name
+from loadbalancer.control.failure_causes import ConfigFailureCause, log_config_failure
+from loadbalancer.control.process_context import (
+    BalancerProcessContext,
+    reload_configuration,
+    to_loaded_config,
+)
+from loadbalancer.control.service_manager import ServiceManager
+from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.fleet.model.names import MOVED_TAG
+from loadbalancer.fleet.state.changes import ChangeStage
+from loadbalancer.log_codes import LogCode
+from loadbalancer.tls import manual_certificates
+from loadbalancer.util.time_slicing import run_in_steps, yield_if_needed
+
+SHUTDOWN_MESSAGE = (
+    "the load balancer is shutting down before the change is complete; the next one will continue it"
+)
+REPLACED_MESSAGE = "a later configuration has replaced this change; to restore it, apply it again"
+
+log = structlog.get_logger("loadbalancer")
+
+
+class ConfigCommands:
+    """Carries out configuration commands for one leadership term.
+
+    Args:
+        backend: Tells for which platform images must be built.
+    """
+
+    def __init__(self, node: BalancerProcessContext, manager: ServiceManager, backend: Backend) -> None:
+        self._node = node
+        self._manager = manager
+        self._backend = backend
+        self.lock = asyncio.Lock()
+        """Serializes changes to the wanted services. It is not held while they are deployed."""
+        self.reload_errors: list[str] = []
+        """The errors from the last reload of the configuration and of the htpasswd files."""
+
+    @property
+    def _desired(self) -> DesiredServices:
+        return self._manager.store.desired
+
+    async def apply(self, table: Mapping[str, Any], check: bool, force: bool) -> ApplyResult:
+        """Apply the parsed configuration file in `table`, and return the changes and any failures.
+
+        Args:
+            check: Only report what would change.
+            force: Also deploy the options that `deploy` or `rollback` have overridden.
+
+        Raises:
+            LoadBalancerError: The configuration is invalid, or conflicts with a project. Nothing was changed.
+        """
+        node = self._node
+        async with self.lock:
+            configuration = await reload_configuration(node.configuration, table)
+            configuration.reject_warnings()
+            loaded = await to_loaded_config(configuration)
+            wanted = projects.replace_own_services(self._desired, loaded.services)
+            if len(wanted) > len(loaded.services):
+                await self._check_together(wanted)
+            specs = {service.name: service.settings.service_spec() for service in configuration.services}
+            fleets = {name: one.fleet for name, one in self._manager.controllers.items() if name in specs}
+            drift = {
+                name: fields
+                for name, fleet in fleets.items()
+                if (fields := await fleet.history.predict_drift(specs[name], force=force))
+            }
+            forced = {name: fleets[name].list_drifted_options(specs[name]) for name in fleets if force}
+            changes = self.describe_changes(wanted, forced, "", index_by_name(loaded.services))
+            restart_options = list_restart_options(node.configuration.settings, configuration.settings)
+            unusable = manual_certificates.find_certificate_errors(configuration.settings)
+            result = ApplyResult(changes, restart_options, unusable, drift=drift)
+            if check:
+                return result
+            await yield_if_needed()
+            log.info(
+                "configuration applied",
+                code=LogCode.CONFIG_APPLIED,
+                changes=changes,
+                after_restart=restart_options or None,
+            )
+            # If this is the --config file, record it as loaded, so that the next start compares against it.
+            is_config_file = await self._is_config_file(loaded)
+            await self._manager.update(wanted, loaded if is_config_file else self._desired.given)
+            self.reload_errors = []
+        await self._follow(result, loaded.services, "", force=force)
+        return result
+
+    async def up(self, project: str, request: ProjectRequest, *, check: bool) -> ProjectResult:
+        """Make the services in `request` match it, also where `deploy` or `rollback` have changed them.
+
+        While code is missing, nothing is deployed. A new service is then added without its routes, so that it
+        can receive the upload.
+
+        Raises:
+            LoadBalancerError: A table is invalid, or conflicts with another service. Nothing was changed.
+        """
+        async with self.lock:
+            loaded = await run_in_steps(load_project(request, self._node.settings))
+            services = [self._reuse_code(service) for service in loaded.services]
+            entries = [
+                ServiceEntry.from_service(service).model_copy(
+                    update={"project": project, "env_sources": sent.env_sources}
+                )
+                for service, sent in zip(services, request.services.values(), strict=True)
+            ]
+            sample = self._manager.controllers.get(DEFAULT_SERVICE)
+            runs_sample = sample is not None and sample.runs_sample
+            wanted = projects.update_project(self._desired, entries, runs_sample=runs_sample)
+            await self._check_together(wanted)
+            result = await self._plan(project, request, services, wanted)
+            result.notes.extend(loaded.notices)
+            if check:
+                return result
+            if result.uploads:
+                known = index_by_name(self._desired.wanted)
+                new = [entry for entry in entries if entry.name not in known]
+                entries = [projects.reserve(entry) for entry in new if entry.name in result.uploads]
+                wanted = [*self._desired.wanted, *entries]
+            else:
+                log.info(
+                    "configuration applied",
+                    code=LogCode.CONFIG_APPLIED,
+                    project=project,
+                    changes=result.changes,
+                )
+            await self._manager.update(wanted, self._desired.given)
+        if result.uploads:
+            await self.wait_until_applied(entries, project)
+        else:
+            await self._follow(result, entries, project, force=True)
+        return result
+
+    async def down(self, project: str, names: list[str]) -> ApplyResult:
+        """Remove the named services of a project, and wait until their replicas have stopped.
+
+        Raises:
+            BadRequestError: A service belongs to somebody else, or another one needs it. Nothing was changed.
+        """
+        async with self.lock:
+            wanted = projects.remove_from_project(self._desired, project, names)
+            await self._check_together(wanted)
+            result = ApplyResult(self.describe_changes(wanted, {}, None, names), [])
+            log.info(
+                "configuration applied", code=LogCode.CONFIG_APPLIED, project=project, changes=result.changes
+            )
+            await self._manager.update(wanted, self._desired.given)
+        await self._follow(result, (), project)
+        for name in names:
+            controller = self._manager.controllers.get(name)
+            if controller is not None and controller.wanted is None and controller.active.routes:
+                result.failures.append(f"{name}: keeps running until another service can take over its route")
+        return result
+
+    async def describe_change(self, name: str, id: int | None) -> ChangeState:
+        """Return the state of the named service's change `id`, or of its latest change."""
+        await self._manager.cut_over()
+        controller = self._manager.controllers.get(name)
+        if controller is None or controller.wanted is None:
+            return ChangeState(id or 0, ChangeStage.FAILED, REPLACED_MESSAGE)
+        change = controller.change
+        if id is not None and controller.is_open and (change is None or change.id != id):
+            return ChangeState(id, ChangeStage.FAILED, REPLACED_MESSAGE)
+        status = controller.status
+        if change is None:
+            return ChangeState(id or 0, status.stage, status.message or None)
+        return ChangeState(change.id, status.stage, status.message or None, change.deployment)
+
+    def describe_changes(
+        self,
+        wanted: Sequence[ServiceEntry],
+        forced: Mapping[str, list[str]],
+        project: str | None,
+        names: Collection[str] = (),
+    ) -> list[str]:
+        """Return a line for each service that `wanted` would change, if it belongs to `project` or is one of
+        `names`.
+        """
+        unapplied = {}
+        settled = []
+        own = {*names, *(entry.name for entry in wanted if entry.project == project)}
+        for name, controller in self._manager.controllers.items():
+            if (controller.wanted or controller.active).project == project:
+                own.add(name)
+            progress = controller.get_progress(controller.fingerprint)
+            stage = progress.change.stage if progress.change else None
+            retried = progress.missing_fields if stage is ChangeStage.FAILED else ()
+            # `comes` is how the admin API denotes an added service.
+            options = [field.partition(".")[0] for field in retried] if controller.has_version else ["comes"]
+            unapplied[name] = [*options, *forced.get(name, ())]
+            if stage in (ChangeStage.DONE, ChangeStage.ABORTED):
+                settled.append(name)
+        lines = self._desired.describe_changes(wanted, unapplied, settled)
+        return [line for line in lines if line.partition(":")[0] in own]
+
+    async def wait_until_applied(
+        self, services: Sequence[ServiceEntry], project: str, *, force: bool = False
+    ) -> bool:
+        """Wait as `ServiceManager.wait_until_applied` does. Return False if a shutdown has ended the wait."""
+        shutdown = self._node.shutdown
+        await shutdown.run_with_grace(self._manager.wait_until_applied(services, project, force=force), 0)
+        if shutdown.requested.is_set():
+            log_config_failure(SHUTDOWN_MESSAGE, ConfigFailureCause.SHUTDOWN)
+        return not shutdown.requested.is_set()
+
+    async def _follow(
+        self, result: ApplyResult, services: Sequence[ServiceEntry], project: str, *, force: bool = False
+    ) -> None:
+        """Wait for the changes to `services`. Add those that have failed or are still running to `result`."""
+        if not await self.wait_until_applied(services, project, force=force):
+            result.failures.append(SHUTDOWN_MESSAGE)
+            return
+        controllers = self._manager.controllers
+        for name, controller in controllers.items():
+            if controller.is_removed_by(project) and (message := controller.status.message):
+                result.failures.append(f"{name}: {message}")
+        for entry in services:
+            name = entry.name
+            if name not in controllers or controllers[name].fingerprint != entry.compute_fingerprint():
+                result.failures.append(f"{name}: {REPLACED_MESSAGE}")
+                continue
+            status = controllers[name].status
+            change = controllers[name].change
+            if status.message:
+                result.failures.append(f"{name}: {status.message}")
+            elif status.stage is ChangeStage.RUNNING and change is not None:
+                result.running[name] = change.id
+                deployment = controllers[name].fleet.store.desired.follow("", change.deployment)
+                # Clients expect a listed deployment to end as done, which a rollback need not.
+                if deployment is not None and not deployment.is_manual_rollback:
+                    result.deploying.append(name)
+                    result.deployments[name] = deployment.id
+
+    async def _is_config_file(self, loaded: LoadedConfig) -> bool:
+        node = self._node
+        configuration = await node.read_config_file() if node.configuration.file else None
+        return (
+            configuration is not None and (await to_loaded_config(configuration)).services == loaded.services
+        )
+
+    async def _check_together(self, wanted: Sequence[ServiceEntry]) -> None:
+        """Check the references between services, which may have different owners."""
+        services = []
+        for entry in wanted:
+            services.append(entry.build_service(self._node.settings))
+            await yield_if_needed()
+        check_services(services)
+
+    def _reuse_code(self, service: ServiceSettings) -> ServiceSettings:
+        """Return the service with the running folder or image, if that has the same digest as its code."""
+        code = service.settings.code
+        controller = self._manager.controllers.get(service.name)
+        if code is None or controller is None:
+            return service
+        code = projects.find_deployed_code(controller.fleet.store.desired, code.digest) or code
+        return replace(service, settings=service.settings.model_copy(update={"code": code}))
+
+    async def _plan(
+        self,
+        project: str,
+        request: ProjectRequest,
+        services: Sequence[ServiceSettings],
+        wanted: Sequence[ServiceEntry],
+    ) -> ProjectResult:
+        named = {service.name for service in services}
+        replaced = index_by_name(self._desired.wanted).keys() - index_by_name(wanted)
+        lines = dict(line.split(": ") for line in self.describe_changes(wanted, {}, None, named | replaced))
+        builds = any(sent.source == "build" for sent in request.services.values())
+        result = ProjectResult(
+            [f"{name}: {lines[name]}" for name in replaced],
+            [],
+            dropped=projects.list_dropped(self._desired, project, {*named, *request.names}),
+            platform=await self._backend.image_loader().platform() if builds else None,
+        )
+        for service in services:
+            name = service.name
+            spec = service.settings.service_spec()
+            if spec.awaits_upload:
+                result.uploads.append(name)
+            controller = self._manager.controllers.get(name)
+            if controller is None or not controller.has_version:
+                result.changes.append(f"{name}: comes")
+                continue
+            desired = controller.fleet.store.desired
+            drift = await controller.fleet.history.find_drift(desired.baseline[1], spec, keeps_variables=True)
+            # An uploaded image is named after its contents, so it changes together with the code.
+            fields = [field for field in drift if not (spec.code and field in ("image", MOVED_TAG))]
+            keys = projects.describe_plan(
+                lines.get(name, ""), ["image" if one == MOVED_TAG else one for one in fields]
+            )
+            if keys:
+                result.changes.append(f"{name}: {', '.join(dict.fromkeys(keys))}")
+            if controller.wanted is not None and not controller.wanted.project:
+                result.notes.append(f"{name}: moves from the server's own configuration to this project")
+            if kept := projects.list_kept_variables(desired, dict(spec.env)):
+                result.notes.append(f"{name}: keeps the variables that deploy has set: {', '.join(kept)}")
+        return result

@@ -1,0 +1,117 @@
+"""Decides which services are wanted when one of several owners changes its own. No I/O.
+
+A service belongs either to a project, which `up` and `down` change, or to the load balancer's own
+configuration, which `apply`, SIGHUP and a start change. Its project is then the empty string.
+"""
+
+from collections.abc import Collection, Sequence
+
+from loadbalancer.config.services import DEFAULT_SERVICE
+from loadbalancer.config.uploaded_options import UploadedCode
+from loadbalancer.control.desired_state import DesiredServices, ServiceEntry, check_routes, index_by_name
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import BadRequestError, ConflictError
+from loadbalancer.fleet.state import config_merge
+from loadbalancer.fleet.state.desired import DesiredFleet
+
+
+def replace_own_services(state: DesiredServices, services: Sequence[ServiceEntry]) -> list[ServiceEntry]:
+    """Return the wanted services after an `apply` of `services`. It takes over any that it names.
+
+    Raises:
+        ConflictError: A route belongs to a project.
+    """
+    named = index_by_name(services)
+    others = [entry for entry in state.wanted if entry.project and entry.name not in named]
+    check_routes(services, others)
+    return [*services, *others]
+
+
+def update_project(
+    state: DesiredServices, services: Sequence[ServiceEntry], *, runs_sample: bool
+) -> list[ServiceEntry]:
+    """Return the wanted services after an `up` of `services`.
+
+    Args:
+        runs_sample: Whether the `default` service runs the sample program. It then makes way, unless somebody
+            has given it options and it is in nobody's way.
+
+    Raises:
+        ConflictError: A name belongs to another project, or a route to another service.
+    """
+    wanted = index_by_name(state.wanted)
+    for entry in services:
+        if (owner := wanted.get(entry.name, entry).project) not in ("", entry.project):
+            raise ConflictError(
+                f"the service {entry.name} belongs to the project {owner}; rename the service, or if this is "
+                f"that project, pass --project-name {owner}",
+                code=ErrorCode.SERVICE_IN_USE,
+            )
+    routes = {route for entry in services for route in entry.routes}
+    sample = wanted.get(DEFAULT_SERVICE) if runs_sample else None
+    if sample is not None and not (sample.options and routes.isdisjoint(sample.routes)):
+        del wanted[DEFAULT_SERVICE]
+    named = index_by_name(services)
+    check_routes(services, [entry for entry in wanted.values() if entry.name not in named])
+    return [*(wanted | named).values()]
+
+
+def reserve(entry: ServiceEntry) -> ServiceEntry:
+    """Return the entry with which a new service waits for its code. It has no route and starts nothing."""
+    options = {"code": entry.options["code"], "replicas": 0}
+    return entry.model_copy(update={"options": options, "without": (*entry.without, *entry.routes)})
+
+
+def remove_from_project(state: DesiredServices, project: str, names: Collection[str]) -> list[ServiceEntry]:
+    """Return the wanted services after a `down` of `names`. A service that is already gone is no error.
+
+    Raises:
+        BadRequestError: A service belongs to somebody else.
+    """
+    for entry in state.wanted:
+        if entry.name in names and entry.project != project:
+            owner = f"the project {entry.project}" if entry.project else "the server's own configuration"
+            raise BadRequestError(
+                f"the service {entry.name} belongs to {owner}, not to the project {project}",
+                code=ErrorCode.SERVICE_IN_USE,
+            )
+    return [entry for entry in state.wanted if entry.name not in names]
+
+
+def list_dropped(state: DesiredServices, project: str, names: Collection[str]) -> list[str]:
+    """Return the project's services that are not among the `names` in its file."""
+    return [entry.name for entry in state.wanted if entry.project == project and entry.name not in names]
+
+
+def find_deployed_code(desired: DesiredFleet, digest: str) -> UploadedCode | None:
+    """Return the code with this digest if the next version would build on it, or else None."""
+    versions = [desired.baseline[1]]
+    if desired.preparing is not None:
+        versions.append(desired.get_version(desired.preparing.new))
+    for version in versions:
+        spec = version.spec
+        if spec.code == digest and not spec.awaits_upload:
+            return UploadedCode(
+                digest=digest, folder=spec.files or None, image=spec.image or None, commit=version.commit
+            )
+    return None
+
+
+def describe_plan(line: str, fields: Sequence[str]) -> list[str]:
+    """Return what `up` changes in one service, by the names of its keys.
+
+    Args:
+        line: The changed keys as `DesiredServices.describe_changes` lists them, without the service's name.
+        fields: The fields in which the running version differs from the file, such as `env.NAME`.
+    """
+    # The same code can be uploaded twice, so only the version says whether it changes.
+    covered = {"code", *(field.partition(".")[0] for field in fields)}
+    return [*fields, *(key for key in line.split(", ") if key and key not in covered)]
+
+
+def list_kept_variables(desired: DesiredFleet, configured: Collection[str]) -> list[str]:
+    """Return the variables that only `deploy` has set, which `up` leaves alone."""
+    applied, version = desired.baseline
+    return [
+        name for name, _ in config_merge.select_deployed_variables(version, applied) if name not in configured
+    ]

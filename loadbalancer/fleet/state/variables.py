@@ -1,0 +1,40 @@
+"""Says where each environment variable of a version came from. No I/O, and no values in any result."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+
+
+@dataclass(frozen=True, slots=True)
+class Variable:
+    """A variable's name and source. `process` is the only process type that has it, or null for all."""
+
+    name: str
+    source: str
+    process: str | None = None
+
+
+def list_variables(
+    version: ServiceVersion, configured: ServiceSpec, files: Mapping[str, str]
+) -> list[Variable]:
+    """Return the variables of `version`, sorted by process type and name.
+
+    Args:
+        files: The env file of each configured variable that comes from one, by `NAME` or `TYPE.NAME`.
+    """
+    variables = []
+    for name, value in sorted(version.spec.env):
+        if (name, value) in configured.env:
+            source = files.get(name, "the configuration")
+        else:
+            source = "an earlier configuration" if name in version.configured_env else "deploy"
+        variables.append(Variable(name, source))
+    for process in version.spec.processes:
+        table = configured.get_process(process.name)
+        for name, value in sorted(process.env):
+            source = "an earlier configuration"
+            if table is not None and (name, value) in table.env:
+                source = files.get(f"{process.name}.{name}", "the configuration")
+            variables.append(Variable(name, source, process.name))
+    return variables
