@@ -4,6 +4,7 @@ from pathlib import Path
 
 from loadbalancer.log_codes import LogCode
 from tests.harness import LoadBalancer, eventually
+from tests.integration.messages import find_numbers
 from tests.log_scenario import CONFIG, FLOOD, check_flood, check_history, run, write_config
 
 
@@ -15,6 +16,15 @@ def test_output_and_jobs_outlive_deployments_and_restarts(tmp_path: Path) -> Non
 def test_flood_leaves_a_marked_gap_and_the_last_line(tmp_path: Path) -> None:
     with LoadBalancer("--config", write_config(tmp_path, FLOOD), replicas=None) as lb:
         check_flood(lb)
+
+
+def test_burst_of_a_job_is_stored_or_counted(tmp_path: Path) -> None:
+    config = write_config(tmp_path, CONFIG.replace("sh -c 'echo report; exit 3'", "seq 3000"))
+    with LoadBalancer("--config", config, replicas=None) as lb:
+        run(lb, "cron", "run", "report")
+        lines = [line.partition(" | ")[2] for line in run(lb, "logs", "default.cron", "--since", "1h")]
+    assert lines[-1] == "3000"
+    assert sum(1 if line.isdigit() else find_numbers(line)[0] for line in lines) == 3000
 
 
 def test_job_whose_end_nobody_saw_is_not_listed_as_running(tmp_path: Path) -> None:

@@ -5,7 +5,6 @@ output stays in memory, where readers still find it.
 """
 
 import asyncio
-import sqlite3
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
@@ -225,10 +224,9 @@ class LogArchive:
             return default
         try:
             return await asyncio.to_thread(function, self._database)
-        except (OSError, sqlite3.Error) as error:
-            reason = error.strerror if isinstance(error, OSError) else error
+        except OSError as error:
             raise BackendError(
-                f"cannot use {self._database.file}: {reason}", code=ErrorCode.STORAGE_ERROR
+                f"cannot use {self._database.file}: {error.strerror or error}", code=ErrorCode.STORAGE_ERROR
             ) from None
 
     # Writing
@@ -271,7 +269,7 @@ class LogArchive:
                     "cannot store the output of replicas",
                     code=LogCode.LOG_STORE_FAILED,
                     reason=str(error),
-                    remedy="free some disk space or fix the permissions; the newest output is kept in memory",
+                    remedy="fix the cause or set log-size to 0; the newest output is kept in memory",
                 )
             self._is_failing = True
             self._has_work.set()

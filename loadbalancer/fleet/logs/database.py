@@ -2,25 +2,29 @@
 
 SQLite finds the last lines of a quiet replica without holding the GIL, survives a crash in the middle of a
 write, and lets two load balancer processes use the file at once. All methods block, so `archive` calls them
-in a thread. They raise `OSError` or `sqlite3.Error`.
+in a thread. They raise `OSError`.
 """
 
 # Statements are composed of constants only. All values are parameters.
 # ruff: noqa: S608
 
+from __future__ import annotations
+
 import os
 import shutil
-import sqlite3
 import struct
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from loadbalancer.fleet.logs.chunks import Chunk, OutputFilter, OutputKind, OutputOrigin
 from loadbalancer.fleet.model.output_feed import TimedLine
 from loadbalancer.util import private_files
+
+if TYPE_CHECKING:
+    import sqlite3
 
 FILE_NAME = "output.sqlite3"
 
@@ -151,6 +155,10 @@ class LogDatabase:
 
     @contextmanager
     def _connect(self) -> Iterator[sqlite3.Connection]:
+        try:
+            import sqlite3  # A Python that was built without it must still serve.
+        except ImportError:
+            raise OSError("this Python was built without the module sqlite3") from None
         with self._lock:
             try:
                 if self._connection is None or not self.file.exists():
@@ -167,7 +175,7 @@ class LogDatabase:
                 self._disconnect()
                 if getattr(error, "sqlite_errorcode", 0) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
                     self.file.replace(self.file.with_suffix(".damaged"))  # The next write starts afresh.
-                raise
+                raise OSError(str(error)) from error
 
     def _disconnect(self) -> None:
         connection, self._connection = self._connection, None

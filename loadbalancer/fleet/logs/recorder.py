@@ -30,7 +30,7 @@ MIN_PAUSE_SECONDS = 1.0
 MAX_CHUNK_BYTES = 32 * 1024
 """A chunk ends with the line that reaches this size."""
 
-BACKLOG_LINES = 1000
+BACKLOG_LINES = 10_000
 """How many lines are requested that a process wrote before the recorder started."""
 
 CLOSE_TIMEOUT_SECONDS = 0.2

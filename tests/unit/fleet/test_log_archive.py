@@ -1,7 +1,7 @@
 """The stored output of a service, on a real file."""
 
 import asyncio
-import sqlite3
+import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -126,7 +126,7 @@ async def test_full_disk_keeps_the_newest_output_and_marks_the_gap(
 
     def fail(*_: object) -> None:
         loop.call_soon_threadsafe(failed.set)
-        raise sqlite3.OperationalError("database or disk is full")
+        raise OSError("database or disk is full")
 
     monkeypatch.setattr(archive_module, "MAX_UNWRITTEN_BYTES", 2 * make_chunk("0").size)
     with capture_logs() as records:
@@ -142,6 +142,17 @@ async def test_full_disk_keeps_the_newest_output_and_marks_the_gap(
     assert [record["code"] for record in records] == [LogCode.LOG_STORE_FAILED]
     async with open_archive(tmp_path) as archive:
         assert await read(archive) == shown
+
+
+async def test_python_without_sqlite_keeps_the_output_in_memory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(sys.modules, "sqlite3", None)
+    with capture_logs() as records:
+        async with open_archive(tmp_path) as archive:
+            archive.append(make_chunk("a"))
+            assert await read(archive) == ["a"]
+    assert [record["code"] for record in records] == [LogCode.LOG_STORE_FAILED]
 
 
 async def test_damaged_file_is_reported_and_set_aside(tmp_path: Path) -> None:
