@@ -122,7 +122,20 @@ def test_option_files_keep_their_meaning(
         assert [entry.name for entry in services] == list(old_services), file
         for service in services:
             old, new = old_services[service.name], service.settings.model_dump(mode="json")
-            assert {name: new[name] for name in old} == old, file
+            assert select_known(new, old) == old, file
+
+
+def select_known(new: dict[str, Any], old: dict[str, Any]) -> dict[str, Any]:
+    """Return the options of `new` that `old` has, also within tables. An unset `update-order` used to be
+    shown as `start-first`.
+    """
+    known = {
+        name: select_known(new[name], value) if value and isinstance(value, dict) else new[name]
+        for name, value in old.items()
+    }
+    if "update_order" in known:
+        known["update_order"] = known["update_order"] or "start-first"
+    return known
 
 
 def get_message(lb: LoadBalancer, path: str) -> Any:

@@ -12,8 +12,10 @@ from itertools import islice
 
 from loadbalancer.fleet.model.instance import Lines, OutputSource
 
-MAX_LINES, MAX_BYTES = 1000, 2**20
-"""The buffer's capacity, in lines and in characters."""
+MAX_LINES, MAX_BYTES = 1024, 2**20
+"""The buffer's capacity, in lines and in characters. The largest batch must fit, with the line that marks the
+gap before it.
+"""
 
 
 class OutputBuffer:
@@ -68,7 +70,7 @@ class OutputBuffer:
             lines = list(islice(self._lines, max(-dropped, 0), None))
             position = self._next_index
             if dropped > 0:
-                lines.insert(0, f"({dropped} lines dropped: they were not read in time)")
+                lines.insert(0, f"(at least {dropped} lines dropped: they were not read in time)")
             if lines:
                 yield lines
             elif not follow or self._is_closed:

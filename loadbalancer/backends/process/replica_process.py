@@ -9,7 +9,7 @@ import structlog
 
 from loadbalancer.backends import procfs
 from loadbalancer.backends.process import output_reader
-from loadbalancer.backends.process.output_buffer import MAX_LINES, OutputBuffer
+from loadbalancer.backends.process.output_buffer import OutputBuffer
 from loadbalancer.backends.process.shim import GroupTerminator
 from loadbalancer.backends.process.supervisor import ProcessGroup
 from loadbalancer.fleet.health.log_filter import HeartbeatLogFilter
@@ -35,7 +35,7 @@ CHILDREN_POLL_SECONDS = 0.05
 exited.
 """
 
-MAX_BACKLOG_LINES = MAX_LINES * 9 // 10
+MAX_BACKLOG_LINES = 900
 """How many of the lines that the shim has collected are used. They must stay in the buffer, together with the
 line that marks a gap and with new output, until its first reader arrives.
 """
