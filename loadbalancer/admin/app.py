@@ -34,7 +34,12 @@ from loadbalancer.admin.common.response_schemas import (
     ScalingResponse,
 )
 from loadbalancer.admin.common.responses import success_response, to_quart_response
-from loadbalancer.admin.common.service_context import ManagedService, current_service
+from loadbalancer.admin.common.service_context import (
+    NO_SERVICE_MESSAGE,
+    ManagedService,
+    current_service,
+    find_current_service,
+)
 from loadbalancer.admin.idempotency import add_idempotency
 from loadbalancer.admin.openapi import AdminOpenApiProvider
 from loadbalancer.admin.routes.apply import ApplyFunction, DescribeChange, add_apply_route, add_change_route
@@ -63,6 +68,7 @@ from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import LoadBalancerError, UnknownReplicaError
 from loadbalancer.local_response import failure_response, response_for_error
 from loadbalancer.log_codes import LogCode
+from loadbalancer.status.diagnosis import Diagnosis
 from loadbalancer.telemetry.counters import UnmatchedRequest
 from loadbalancer.telemetry.metrics import METRICS_CONTENT_TYPE, MetricFamilies, render_metrics
 from loadbalancer.tls.manager import CertificateManager
@@ -144,7 +150,7 @@ def create_admin_app(context: AdminContext, role: str = "", *, needs_token: bool
         app,
         lambda: _collect_readiness(context),
         role,
-        lambda: current_service().sampler.monitor.get_diagnosis(),
+        _find_diagnosis,
     )
     add_status_route(app, lambda: _collect_status_inputs(context))
     add_metrics_route(app, context.collect_metrics)
@@ -360,7 +366,8 @@ def _add_dashboard_action_routes(app: Quart) -> None:
 
 def _collect_readiness(context: AdminContext) -> list[Readiness]:
     """Return the readiness of the service that the request names, or of all services if it names none."""
-    current = current_service()
+    if (current := find_current_service()) is None:
+        return [Readiness(True, NO_SERVICE_MESSAGE)]
     others = () if has_service_prefix() else context.services.values()
     services = [current, *(managed for managed in others if managed.fleet is not current.fleet)]
     # Healthy workers must not hide that no request can be served.
@@ -368,6 +375,11 @@ def _collect_readiness(context: AdminContext) -> list[Readiness]:
         return [get_readiness(fleet.publisher, fleet.problem) for fleet in routed]
     fleets = (managed.fleet for managed in services)
     return [get_worker_readiness(fleet.describe_processes(), fleet.problem) for fleet in fleets]
+
+
+def _find_diagnosis() -> Diagnosis | None:
+    current = find_current_service()
+    return None if current is None else current.sampler.monitor.get_diagnosis()
 
 
 def _takes_requests(managed: ManagedService) -> bool:

@@ -251,10 +251,12 @@ class ControlPlane:
         service NAME.
         """
         name, scope = split_service_path(scope, self._manager.controllers)
-        controller = self._manager.controllers[name or self._manager.implicit_service]
+        controller = self._manager.controllers.get(name or self._manager.implicit_service)
         is_global = scope["type"] == "http" and scope["path"].startswith(GLOBAL_PATH_PREFIXES)
         with (
-            bind_service_name(DEFAULT_SERVICE if is_global else controller.service.name),
+            bind_service_name(
+                DEFAULT_SERVICE if is_global or controller is None else controller.service.name
+            ),
             bind_service(controller),
         ):
             await self._admin(scope, receive, send)
@@ -335,7 +337,8 @@ class ControlPlane:
 
     def _publish_certificate_event(self, certificate: CertificateState) -> None:
         """Publish a certificate event to `/lb/events` and the webhook."""
-        if controller := self._manager.controllers.get(self._node.registry.primary.service.name):
+        primary = self._node.registry.primary
+        if primary and (controller := self._manager.controllers.get(primary.service.name)):
             controller.events.publish({"event": "certificate", **asdict(certificate)})
 
     def _force_shutdown(self) -> None:

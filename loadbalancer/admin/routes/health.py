@@ -1,7 +1,7 @@
 """The endpoint `/lb/health`, with which Docker, Swarm or a front proxy checks the load balancer itself.
 
 A failed check takes the entire load balancer out of service. The check therefore passes as long as at least
-one service is ready.
+one service is ready, and also while there is no service.
 """
 
 import asyncio
@@ -84,7 +84,7 @@ def add_health_route(
     app: Quart,
     services: Callable[[], Sequence[Readiness]],
     role: str,
-    get_diagnosis: Callable[[], Diagnosis] | None = None,
+    get_diagnosis: Callable[[], Diagnosis | None] | None = None,
 ) -> None:
     """Register `/lb/health`.
 
@@ -112,7 +112,8 @@ def add_health_route(
                     503, overall.message + suffix, (("Retry-After", "1"),), code=ErrorCode.SERVICE_UNAVAILABLE
                 )
             )
-        if len(results) == 1 and get_diagnosis is not None and (diagnosis := get_diagnosis()).problem:
+        diagnosis = get_diagnosis() if len(results) == 1 and get_diagnosis is not None else None
+        if diagnosis is not None and diagnosis.problem:
             # Programs compare the message, so the diagnosis goes into separate fields.
             details = {"state": diagnosis.state, "trouble": diagnosis.problem, "remedy": diagnosis.hint}
             response.set_data(json.dumps({**await response.get_json(), **details}))

@@ -136,16 +136,15 @@ class ServiceRegistry:
         self.set_services(services)
 
     @property
-    def primary(self) -> RegisteredService:
+    def primary(self) -> RegisteredService | None:
         """The service that an admin request applies to if its path names no service. It is the first service
-        that is configured with replicas, preferring those that have a route.
+        that is configured with replicas, preferring those that have a route. It is None if there is none.
         """
         with_replicas = [
             registered for registered in self.services.values() if registered.service.has_replicas
         ]
-        return next(
-            (registered for registered in with_replicas if registered.service.routes), with_replicas[0]
-        )
+        with_routes = [registered for registered in with_replicas if registered.service.routes]
+        return next(iter(with_routes or with_replicas), None)
 
     def get_or_create(self, service: ServiceSettings) -> RegisteredService:
         """Return the entry for the service with this name, even if the service was removed. If there is no
