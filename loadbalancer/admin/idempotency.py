@@ -15,7 +15,7 @@ from quart import Quart, request
 from quart.typing import ResponseReturnValue
 
 from loadbalancer.admin.auth.csrf import is_mutating
-from loadbalancer.admin.common.service_context import current_service
+from loadbalancer.admin.common.service_context import get_current_service_name
 from loadbalancer.errors import IdempotencyKeyReusedError
 
 KEY_HEADER = "Idempotency-Key"
@@ -108,7 +108,7 @@ def add_idempotency(app: Quart) -> None:
         view: Callable[..., Awaitable[Any]] = app.ensure_async(app.view_functions[request.endpoint])
         # Hashing bounds the memory that a key uses. Keys are scoped to the service.
         return await cache.run_once(
-            sha256(f"{current_service().service.name} {key}".encode()).hexdigest(),
+            sha256(f"{get_current_service_name()} {key}".encode()).hexdigest(),
             await fingerprint_request(),
             partial(view, **request.view_args or {}),
         )

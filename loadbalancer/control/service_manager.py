@@ -92,12 +92,14 @@ class ServiceManager:
 
     @property
     def implicit_service(self) -> str:
-        """The name of the service to which an admin request applies if it names none.
+        """The name of the service to which an admin request applies if it names none, or "" if there is none.
 
         The sample service of a new installation keeps its route until the first applied service serves. A
         `deploy` in the meantime is meant for that service, which may be waiting for exactly that.
         """
-        name = self._node.registry.primary.service.name
+        if (primary := self._node.registry.primary) is None:
+            return ""
+        name = primary.service.name
         if (
             name == DEFAULT_SERVICE
             and not self.controllers[name].wanted

@@ -9,9 +9,20 @@ from contextvars import ContextVar
 from typing import Protocol
 
 from loadbalancer.config.services import ServiceSettings
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import LoadBalancerError
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.status.traffic_sampler import TrafficSampler
 from loadbalancer.telemetry.event_stream import EventStream
+
+NO_SERVICE_MESSAGE = "there is no service yet; `loadbalancer up` adds one"
+
+
+class UnknownServiceError(LoadBalancerError):
+    """No service has the requested name, or there is no service at all."""
+
+    code = ErrorCode.UNKNOWN_SERVICE
+    status = 404
 
 
 class ManagedService(Protocol):
@@ -36,11 +47,11 @@ class ManagedService(Protocol):
         """The env file of each configured variable that comes from one."""
 
 
-_current_service: ContextVar[ManagedService] = ContextVar("service")
+_current_service: ContextVar[ManagedService | None] = ContextVar("service")
 
 
 @contextmanager
-def bind_service(service: ManagedService) -> Iterator[None]:
+def bind_service(service: ManagedService | None) -> Iterator[None]:
     """Make `current_service` return `service` for the duration of a `with` block."""
     token = _current_service.set(service)
     try:
@@ -49,6 +60,23 @@ def bind_service(service: ManagedService) -> Iterator[None]:
         _current_service.reset(token)
 
 
-def current_service() -> ManagedService:
-    """Return the service that the current admin request addresses."""
+def find_current_service() -> ManagedService | None:
+    """Return the service that the current admin request addresses, or None if there is no service."""
     return _current_service.get()
+
+
+def current_service() -> ManagedService:
+    """Return the service that the current admin request addresses.
+
+    Raises:
+        UnknownServiceError: The load balancer has no service.
+    """
+    if (service := find_current_service()) is None:
+        raise UnknownServiceError(NO_SERVICE_MESSAGE)
+    return service
+
+
+def get_current_service_name() -> str:
+    """Return the name of the service that the current admin request addresses, or "" if there is none."""
+    service = find_current_service()
+    return "" if service is None else service.service.name

@@ -9,10 +9,16 @@ from quart_schema import document_response, hide
 from loadbalancer.admin.auth.csrf import is_mutating
 from loadbalancer.admin.common.response_schemas import ServicesResponse
 from loadbalancer.admin.common.responses import success_response
-from loadbalancer.admin.common.service_context import ManagedService, current_service
+from loadbalancer.admin.common.service_context import (
+    NO_SERVICE_MESSAGE,
+    ManagedService,
+    UnknownServiceError,
+    current_service,
+    get_current_service_name,
+)
 from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.error_codes import ErrorCode
-from loadbalancer.errors import BadRequestError, LoadBalancerError, UnknownReplicaError
+from loadbalancer.errors import BadRequestError, UnknownReplicaError
 
 SERVICE_PATH_PREFIX = "/lb/services/"
 
@@ -21,13 +27,6 @@ GLOBAL_PATH_PREFIXES = ("/lb/services", "/lb/retired/", "/lb/projects/", "/lb/ce
 
 _SERVICE_EXTENSION = "loadbalancer.service"
 """The ASGI scope extension that marks a request whose path originally included a service name."""
-
-
-class UnknownServiceError(LoadBalancerError):
-    """No service has the requested name."""
-
-    code = ErrorCode.UNKNOWN_SERVICE
-    status = 404
 
 
 def split_service_path(scope: Scope, names: Collection[str]) -> tuple[str, Scope]:
@@ -88,7 +87,7 @@ def add_service_routes(
         """Name the changed service in an `X-Service` response header, if there are several services and the
         request selected none.
         """
-        name = current_service().service.name
+        name = get_current_service_name()
         is_implicit = len(services) > 1 and name != DEFAULT_SERVICE and not has_service_prefix()
         is_mutation = response.status_code < 300 and is_mutating(request.method, request.path)
         if is_implicit and is_mutation and not request.path.startswith(GLOBAL_PATH_PREFIXES):
@@ -108,7 +107,8 @@ def add_service_routes(
     @app.route("/lb/services/<name>/<path:rest>", methods=["GET", "POST", "PUT", "DELETE"])
     @hide
     async def unknown(name: str, rest: str) -> Response:
-        raise UnknownServiceError(f"unknown service '{name}'; available services: {', '.join(services)}")
+        hint = f"available services: {', '.join(services)}" if services else NO_SERVICE_MESSAGE
+        raise UnknownServiceError(f"unknown service '{name}'; {hint}")
 
 
 async def _describe_service(managed: ManagedService) -> dict[str, object]:
