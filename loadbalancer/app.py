@@ -1,6 +1,6 @@
 """Composition root: builds the load balancer from its configuration, runs it, and shuts it down.
 
-This is the only module that knows every component. Reading order: `run`, `_serve`, `_run`, `_build_frontend`.
+This is the only module that knows every component. Reading order: `run`, `_serve`, `_run`, `_open_session`.
 
 Importing this module takes most of the startup time, so the caller opens the listening port first.
 """
@@ -8,19 +8,22 @@ Importing this module takes most of the startup time, so the caller opens the li
 import asyncio
 import math
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager
+import socket
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 
 import structlog
 import uvloop
-from hypercorn.typing import ASGIFramework
 
 from loadbalancer.admin.auth.exposure_warning import ADMIN_TOKEN_HINT, describe_admin_exposure
 from loadbalancer.artifacts.static_manager import StaticCache
 from loadbalancer.backends.docker.backend import DockerBackend
 from loadbalancer.backends.docker.client import Fence
+from loadbalancer.backends.docker.leader_lock import LockHolder
 from loadbalancer.backends.docker.volume_leader_lock import open_volume_lock, resolve_fleet_name
 from loadbalancer.backends.process.backend import ProcessBackend
 from loadbalancer.backends.process.state_location import claim_state
@@ -35,10 +38,17 @@ from loadbalancer.config.settings import IN_IMAGE_VARIABLE, Settings, get_state_
 from loadbalancer.control.control_plane import ControlPlane
 from loadbalancer.control.desired_state import LoadedConfig
 from loadbalancer.control.process_context import BalancerProcessContext
+from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.autoscaler import RequestDemand
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.frontend import Frontend
+from loadbalancer.hot_restart.control_switch import ControlSession
+from loadbalancer.hot_restart.inheritance import get_inheritance, get_inherited_sockets
+from loadbalancer.hot_restart.lifecycle import ProcessLifecycle
+from loadbalancer.hot_restart.messages import Released
+from loadbalancer.hot_restart.relay import become_relay
+from loadbalancer.hot_restart.restarter import MAX_HANDOVER_SECONDS
 from loadbalancer.internal_server import create_internal_server
 from loadbalancer.log_codes import LogCode
 from loadbalancer.net import fd_limit
@@ -53,6 +63,7 @@ from loadbalancer.net.udp import UdpPort
 from loadbalancer.proxy.message.trusted_proxies import TrustedProxies
 from loadbalancer.proxy.services.registry import ServiceRegistry
 from loadbalancer.proxy.services.telemetry_setup import LogFileError, open_request_recorder
+from loadbalancer.proxy.transport.lingering_close import LINGER_SECONDS
 from loadbalancer.routing.upstream import authority
 from loadbalancer.standby.election import ElectionRole, LeaderElection
 from loadbalancer.standby.failover import FailoverManager
@@ -61,7 +72,7 @@ from loadbalancer.standby.leader_server import LeaderServer
 from loadbalancer.standby.local_admin import create_local_admin
 from loadbalancer.telemetry.log_stream import get_stderr_stream
 from loadbalancer.telemetry.logs import configure as configure_logs
-from loadbalancer.tls.context import CertificateError, CertificateSelector
+from loadbalancer.tls.context import CertificateError
 from loadbalancer.tls.setup import create_challenge_reader, open_certificate_manager, run_renewal
 from loadbalancer.util.clock_and_random import new_rng, new_token
 from loadbalancer.util.gc_tuning import schedule_gc
@@ -82,6 +93,11 @@ STARTUP_QUEUE_SECONDS = 5.0
 them.
 """
 
+_SHARED_BACKENDS = ("docker", "swarm")
+"""Backends whose replicas can be shared by several load balancers, one of which is the leader."""
+
+_GetDemand = Callable[[str], RequestDemand]
+
 
 def run(configuration: Configuration, port: ListeningPort, warnings: Sequence[str] = ()) -> int:
     """Serve until SIGTERM or SIGINT, and return the exit status.
@@ -96,19 +112,45 @@ def run(configuration: Configuration, port: ListeningPort, warnings: Sequence[st
         error occurred; the reason is written to standard error.
     """
     settings = configuration.settings
+    if (inheritance := get_inheritance()) is not None:
+        inheritance.restore_stderr()
     configure_logs(settings.log_format, settings.log_level)
     for warning in warnings:
         log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=warning)
     fd_limit.raise_fd_limit()
     tune_malloc()
+    role = _ProcessRole(is_current=inheritance is None)
     with closing(get_stderr_stream()), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(_serve(configuration, port))
+        status = runner.run(_serve(configuration, port, role))
+    if role.relay is not None:
+        return become_relay(role.relay)
+    if inheritance is not None and role.is_current:
+        with suppress(OSError):
+            inheritance.relay.send(bytes([status]))
+    return status
 
 
-async def _serve(configuration: Configuration, port: ListeningPort) -> int:
+@dataclass(slots=True)
+class _ProcessRole:
+    """What hot restarts have made of this process.
+
+    Args:
+        is_current: Whether it is the one whose exit status counts.
+        relay: See `HotRestarter.relay`.
+    """
+
+    is_current: bool
+    relay: socket.socket | None = None
+
+    def hand_over(self, relay: socket.socket | None) -> None:
+        self.is_current = False
+        self.relay = relay
+
+
+async def _serve(configuration: Configuration, port: ListeningPort, role: _ProcessRole) -> int:
     with closing(ShutdownController()) as shutdown, enable_time_slicing(), schedule_gc():
         try:
-            await _run(configuration, port, shutdown)
+            await _run(configuration, port, shutdown, role)
         except (BackendError, ListenError, CertificateError, LogFileError) as error:
             if error.__context__ is not None and not error.__suppress_context__:
                 _log_failure(error.__context__)  # This earlier error caused the failed shutdown.
@@ -116,11 +158,14 @@ async def _serve(configuration: Configuration, port: ListeningPort) -> int:
         except (Exception, asyncio.CancelledError) as error:
             _log_failure(error)
             return _fail("the load balancer failed unexpectedly; see its log for details")
-    log.info("stopped", code=LogCode.STOPPED)
+    if role.is_current:
+        log.info("stopped", code=LogCode.STOPPED)
     return 0
 
 
-async def _run(configuration: Configuration, port: ListeningPort, shutdown: ShutdownController) -> None:
+async def _run(
+    configuration: Configuration, port: ListeningPort, shutdown: ShutdownController, role: _ProcessRole
+) -> None:
     """Start all components, serve requests until shutdown is requested, and then close the components.
 
     Raises:
@@ -131,14 +176,16 @@ async def _run(configuration: Configuration, port: ListeningPort, shutdown: Shut
         BackendError: No replica can be started, or some replicas could not be stopped.
     """
     settings, rng = configuration.settings, new_rng()
+    if is_hot_restart := get_inheritance() is not None:
+        if configuration.load_error:  # The old process is a better fallback than the last good options.
+            raise BackendError(configuration.load_error, code=ErrorCode.INVALID_OPTION)
+        settings = settings.model_copy(update={"fresh": False})
     registry = ServiceRegistry((), rng)
     # Signals that arrived during startup are handled at the first await.
     async with AsyncExitStack() as stack:
-        udp = stack.enter_context(_open_udp_port(settings, port))
-        static_directory = get_state_folder() / "static" / f"{settings.fleet}-{settings.port}"
-        lb_prefix_only = settings.admin_paths == "lb"
-        cache = stack.enter_context(closing(StaticCache(static_directory, lb_prefix_only=lb_prefix_only)))
-        node = BalancerProcessContext(configuration, settings, registry, shutdown, rng, static_cache=cache)
+        # In a hot restart, an unattended socket would take datagrams from the old process, so it opens last.
+        udp = None if is_hot_restart else stack.enter_context(_open_udp_port(settings, port))
+        node = BalancerProcessContext(configuration, settings, registry, shutdown, rng)
         await node.open()
         stack.push_async_callback(node.close)
         certificates = node.certificates = await stack.enter_async_context(
@@ -147,17 +194,47 @@ async def _run(configuration: Configuration, port: ListeningPort, shutdown: Shut
         registry.metrics.registry.register(certificates)
         if settings.uses_https:
             stack.enter_context(shutdown.on_reload.subscribe(certificates.retry))
-        await stack.enter_async_context(_serve_plain_port(settings))
+        sockets = [*port.listeners, *filter(None, [port.lock])]
+        sockets += await stack.enter_async_context(_serve_plain_port(settings, shutdown))
         admin_listener = None
         if settings.admin_listen:
-            admin_listener = stack.enter_context(open_admin_listener(*parse_listen(settings.admin_listen)))
+            admin_address = parse_listen(settings.admin_listen)
+            admin_listener = stack.enter_context(open_admin_listener(*admin_address, get_inherited_sockets()))
+            sockets.append(admin_listener)
+        for unused in {*get_inherited_sockets()} - {*sockets}:
+            unused.close()
+        recorder = registry.recorder = await stack.enter_async_context(open_request_recorder(settings))
+        if recorder is not None:  # Even if only workers write, this handle would pin the rotated file.
+            stack.enter_context(shutdown.on_reopen.subscribe(recorder.reopen))
+        lifecycle = ProcessLifecycle(node, sockets, partial(_open_session, node))
+        stack.push_async_callback(lifecycle.close)
+        stack.enter_context(shutdown.on_replaced.subscribe(lambda: role.hand_over(lifecycle.relay)))
         with _queue_connections(port):
-            frontend = await stack.enter_async_context(_build_frontend(node, certificates.selector))
+            await lifecycle.open()
+        if is_hot_restart:
+            udp = stack.enter_context(_open_udp_port(settings, port))
+        if udp is not None:
+            stack.enter_context(lifecycle.on_hot_restart.subscribe(udp.share))
+
+        async def on_serving() -> None:
+            await lifecycle.mark_serving()
+            role.is_current = not shutdown.is_replaced
+
+        frontend = Frontend(
+            node.settings,
+            registry,
+            recorder,
+            lifecycle.admin,
+            lifecycle.begin_shutdown,
+            on_serving,
+            certificates.selector,
+        )
         if not shutdown.requested.is_set():
             _save_last_good_config(configuration)
             _log_serving(settings)
             async with run_renewal(settings, certificates):
                 await frontend.serve(port.listeners, port.lock, shutdown, admin_listener, udp)
+            await lifecycle.wait_for_predecessor()
     if shutdown.reason:
         raise BackendError(shutdown.reason)
 
@@ -180,31 +257,36 @@ def _open_udp_port(settings: GlobalOptions, port: ListeningPort) -> Iterator[Udp
         UdpPort(port.listeners[0], shared=True).close()
         yield None
     else:
-        with closing(UdpPort(port.listeners[0], shared=False)) as udp:
+        with closing(UdpPort(port.listeners[0], shared=port.is_served)) as udp:
             yield udp
 
 
 @asynccontextmanager
-async def _serve_plain_port(settings: GlobalOptions) -> AsyncIterator[None]:
+async def _serve_plain_port(
+    settings: GlobalOptions, shutdown: ShutdownController
+) -> AsyncIterator[list[socket.socket]]:
     """Serve `--http-port`, which redirects requests to HTTPS and answers ACME HTTP-01 challenges. The port
-    works while the other components are still starting.
+    works while the other components are still starting. Yield its listening sockets.
     """
     if not settings.http_port:
-        yield
+        yield []
         return
     from loadbalancer.proxy.transport.https_redirect import build_redirect_response, serve_https_redirects
 
     ports = settings.http_port, settings.port
     read_challenge = create_challenge_reader(settings)
     proxies = TrustedProxies(settings.trusted_proxies) if settings.proxy_protocol else None
-    with open_port(settings.host, settings.http_port, 1, "--http-port") as port:
+    with open_port(settings.host, settings.http_port, 1, "--http-port", get_inherited_sockets()) as port:
         async with serve_https_redirects(
             port.listeners[0],
             lambda host, target: build_redirect_response(host, target, ports, read_challenge),
             settings.head_timeout,
             proxies,
-        ):
-            yield
+        ) as stop_accepting:
+            with shutdown.on_replaced.subscribe(stop_accepting):
+                yield port.listeners
+            if shutdown.is_replaced:  # The last requests may still be on their way.
+                await shutdown.run_unless_forced(asyncio.sleep(LINGER_SECONDS))
 
 
 @contextmanager
@@ -287,37 +369,36 @@ def _log_failure(error: BaseException) -> None:
 
 
 def _fail(reason: str) -> int:
+    if (inheritance := get_inheritance()) is not None:
+        inheritance.report_failure(reason)
     get_stderr_stream().write(f"loadbalancer serve: {reason}\n")
     return 1
 
 
 @asynccontextmanager
-async def _build_frontend(
-    node: BalancerProcessContext, certificate: CertificateSelector | None
-) -> AsyncIterator[Frontend]:
-    """Start the request recorder and the control plane (or standby), and yield a `Frontend` that uses them.
-    On exit, stop the replicas and close these components.
+async def _open_session(
+    node: BalancerProcessContext, released: Released, predecessor_demand: _GetDemand
+) -> AsyncIterator[ControlSession]:
+    """Start the control plane or the standby. On exit, close it, and stop the replicas unless they are kept.
+
+    Args:
+        released: What the previous control plane of a hot restart has left behind.
+        predecessor_demand: Returns the load that the previous process still sends to a service.
     """
-    settings = node.settings
-    async with open_request_recorder(settings) as recorder, AsyncExitStack() as stack:
-        node.registry.recorder = recorder
-        if recorder is not None:  # Even if only workers write, this handle would pin the rotated file.
-            stack.enter_context(node.shutdown.on_reopen.subscribe(recorder.reopen))
-        run = _run_with_failover if settings.effective_backend() in _SHARED_BACKENDS else _run_standalone
-        async with run(node) as (admin, on_stopping):
-            yield Frontend(settings, node.registry, recorder, admin, on_stopping, certificate)
-
-
-_SHARED_BACKENDS = ("docker", "swarm")
-"""Backends whose replicas can be shared by several load balancers, one of which is the leader."""
-
-_AdminHooks = tuple[ASGIFramework, Callable[[], Awaitable[None]]]
-"""The admin API's ASGI application, and the first step of a shutdown (`Frontend.on_stopping`)."""
+    settings = node.configuration.settings
+    run = _run_with_failover if settings.effective_backend() in _SHARED_BACKENDS else _run_standalone
+    # The cache is locked, and the next process of a hot restart needs it.
+    with closing(StaticCache(get_state_folder() / "static" / f"{settings.fleet}-{settings.port}")) as cache:
+        node.static_cache = cache
+        async with run(node, released, predecessor_demand) as session:
+            yield session
 
 
 @asynccontextmanager
-async def _run_standalone(node: BalancerProcessContext) -> AsyncIterator[_AdminHooks]:
-    """Run the control plane of the process backend, and yield the admin application and the stop callback.
+async def _run_standalone(
+    node: BalancerProcessContext, released: Released, predecessor_demand: _GetDemand
+) -> AsyncIterator[ControlSession]:
+    """Run the control plane of the process backend.
 
     There is no leader election, because replicas that are child processes cannot be shared with another load
     balancer.
@@ -340,21 +421,27 @@ async def _run_standalone(node: BalancerProcessContext) -> AsyncIterator[_AdminH
             file=location.get_file(settings.fleet),
         )
 
-    own = node.settings
-    with claim_state(get_state_folder(), own.fleet, own.host, own.port, node.configuration.file) as location:
-        keep_seconds = math.inf if own.on_exit == "keep" else 0.0
-        host = ProcessSupervisor(node.rng, location.get_shim_address(own.fleet), keep_seconds)
+    async def update_keep_time() -> None:
+        await host.keep_for(_get_keep_seconds(node))
+
+    async def begin_shutdown() -> None:
+        control_plane.prepare_stop()
+        await control_plane.stop_background()
+
+    own, file = node.settings, node.configuration.file
+    with claim_state(
+        get_state_folder(), own.fleet, own.host, own.port, file, released.state_slot
+    ) as location:
+        host = ProcessSupervisor(node.rng, location.get_shim_address(own.fleet), _get_keep_seconds(node))
         await host.open()
-        control_plane = ControlPlane(node, make_backend, standby_demand=lambda _: RequestDemand())
-
-        async def begin_shutdown() -> None:
-            control_plane.prepare_stop()
-            await control_plane.stop_background()
-
+        control_plane = ControlPlane(node, make_backend, standby_demand=predecessor_demand)
         try:
-            await control_plane.start()
-            await host.keep_for(keep_seconds)
-            yield control_plane.admin, begin_shutdown
+            await control_plane.start(released.serving)
+            await update_keep_time()
+            yield ControlSession(
+                control_plane.admin, begin_shutdown, lambda: control_plane, update_keep_time, location.slot
+            )
+            await update_keep_time()
         finally:
             try:
                 await control_plane.close()
@@ -362,11 +449,18 @@ async def _run_standalone(node: BalancerProcessContext) -> AsyncIterator[_AdminH
                 await host.close()
 
 
+def _get_keep_seconds(node: BalancerProcessContext) -> float:
+    """Return for how long replica processes must outlive the control plane."""
+    if node.settings.on_exit == "keep":
+        return math.inf
+    return MAX_HANDOVER_SECONDS if node.is_handing_over else 0.0
+
+
 @asynccontextmanager
-async def _run_with_failover(node: BalancerProcessContext) -> AsyncIterator[_AdminHooks]:
-    """Join the fleet's leader election, and run as the leader or as a standby. Yield the admin application
-    and the stop callback.
-    """
+async def _run_with_failover(
+    node: BalancerProcessContext, released: Released, predecessor_demand: _GetDemand
+) -> AsyncIterator[ControlSession]:
+    """Join the fleet's leader election, and run as the leader or as a standby."""
     registry, settings = node.registry, node.settings
     in_container = os.environ.get(IN_IMAGE_VARIABLE) == "1"
     is_swarm = settings.effective_backend() == "swarm"
@@ -387,8 +481,22 @@ async def _run_with_failover(node: BalancerProcessContext) -> AsyncIterator[_Adm
         proxies = TrustedProxies(settings.trusted_proxies)
         local_admin = create_local_admin(registry, settings.admin_token, proxies.identify_for_admin)
 
+        control_plane: ControlPlane | None = None
+
+        def get_demand(service: str) -> RequestDemand:
+            standbys, predecessor = leader_server.get_demand(service), predecessor_demand(service)
+            return RequestDemand(
+                standbys.in_flight + predecessor.in_flight, standbys.completed + predecessor.completed
+            )
+
         def new_term(fence: Fence) -> ControlPlane:
-            return _create_control_plane(node, fence, leader_server.get_demand, in_container=in_container)
+            nonlocal control_plane
+            control_plane = _create_control_plane(node, fence, get_demand, in_container=in_container)
+            return control_plane
+
+        def is_gone(holder: LockHolder) -> bool:
+            # In a container, the other process of a hot restart has had the same identity.
+            return node.is_handing_over and (holder.kind, holder.who) == (identity.kind, identity.who)
 
         def offer_config(config_json: str) -> None:
             node.on_reload.notify(LoadedConfig.model_validate_json(config_json))
@@ -401,9 +509,15 @@ async def _run_with_failover(node: BalancerProcessContext) -> AsyncIterator[_Adm
         server = create_internal_server(settings, leader_server, listener, closed.wait, "server for standbys")
         server.start()
         try:
-            await failover.open(allow_standby=settings.standby)
+            # A standby may have taken over during a hot restart.
+            allow_standby = settings.standby or node.is_handing_over
+            await failover.open(allow_standby=allow_standby, serving=released.serving, is_gone=is_gone)
             node.has_started = True
-            yield failover, lambda: failover.begin_shutdown(leader_server)
+            yield ControlSession(
+                failover,
+                lambda: failover.begin_shutdown(leader_server),
+                lambda: control_plane if failover.admin else None,
+            )
         finally:
             try:
                 await failover.close(leader_server)

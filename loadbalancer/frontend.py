@@ -8,8 +8,8 @@ client port does not forward admin requests; a separate proxy server in this pro
 import asyncio
 import socket
 import tempfile
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -34,6 +34,7 @@ from loadbalancer.util.shutdown import ShutdownController
 from loadbalancer.util.tasks import SupervisedTask
 from loadbalancer.workers.handle import WorkerContext
 from loadbalancer.workers.handoff import get_socket_name, start_handoff_server
+from loadbalancer.workers.http3_listener import serve_http3
 from loadbalancer.workers.supervisor import WorkerSupervisor, supervise_workers
 
 FORCE_CLOSE_SECONDS = 1.0
@@ -52,6 +53,7 @@ class Frontend:
         recorder: Writes the access log and traces, or None if both are disabled.
         admin: The admin API's ASGI application.
         on_stopping: Stops the workers and jobs at shutdown. The ports serve until it returns.
+        on_serving: Called once the client port accepts connections.
         certificate: Selects the TLS certificate, or None for plain HTTP.
     """
 
@@ -60,6 +62,7 @@ class Frontend:
     recorder: RequestRecorder | None
     admin: ASGIFramework
     on_stopping: Callable[[], Awaitable[None]]
+    on_serving: Callable[[], Awaitable[None]]
     certificate: CertificateSelector | None = None
     _closing: asyncio.Event = field(default_factory=asyncio.Event, init=False)
     """Set when the ports stop accepting connections."""
@@ -75,7 +78,7 @@ class Frontend:
         """Serve until shutdown is requested, then drain in-flight requests within the drain timeout.
 
         Args:
-            listeners: A single listening socket, or one per worker.
+            listeners: The listening sockets. See `ListeningPort`.
             port_lock: The lock on the port in worker mode, or None without workers.
             shutdown: Signals graceful and forced shutdown.
             admin_listener: The `--admin-listen` socket, or None to serve the admin API on the client port.
@@ -86,7 +89,7 @@ class Frontend:
             self._serve_admin_listener(admin_listener, admin, shutdown),
         ):
             if port_lock is None:
-                await self._serve_in_process(listeners[0], udp, admin, shutdown)
+                await self._serve_in_process(listeners, udp, admin, shutdown)
             else:
                 await self._serve_with_workers(listeners, port_lock, admin, shutdown)
 
@@ -106,7 +109,7 @@ class Frontend:
             async def drain() -> None:
                 # Close together with the client port, so that health checks stop reporting success.
                 await self._closing.wait()
-                await shutdown.run_unless_forced(server.drain(self.settings.drain_timeout))
+                await self._drain(server, shutdown)
 
             await server.listen(listener)
             draining = server.spawn(drain(), "admin listener drain", server.log_internal_error)
@@ -114,34 +117,28 @@ class Frontend:
             await asyncio.wait({draining})
 
     async def _serve_in_process(
-        self, listener: socket.socket, udp: UdpPort | None, admin: str, shutdown: ShutdownController
+        self,
+        listeners: Sequence[socket.socket],
+        udp: UdpPort | None,
+        admin: str,
+        shutdown: ShutdownController,
     ) -> None:
         async with ProxyServer(
             self._build_route_table(), self.settings, self._create_accounting(), admin
         ) as server:
             self.registry.on_change.append(lambda: server.set_route_table(self._build_route_table()))
             connection = HypercornConnection if self.settings.lane == "asgi" else Http1DownstreamConnection
-            await server.listen(listener, self.certificate.context if self.certificate else None, connection)
+            tls = self.certificate.context if self.certificate else None
+            for listener in listeners:
+                await server.listen(listener, tls, connection)
             with self._serve_http3(server, udp):
                 await self._wait_until_closing(shutdown)
-                await shutdown.run_unless_forced(server.drain(self.settings.drain_timeout))
+                await self._drain(server, shutdown)
 
-    @contextmanager
-    def _serve_http3(self, server: ProxyServer, udp: UdpPort | None) -> Iterator[None]:
-        """Serve HTTP/3 for the duration of a `with` block. Do nothing without a UDP port or a TLS
-        certificate.
-        """
+    def _serve_http3(self, server: ProxyServer, udp: UdpPort | None) -> AbstractContextManager[None]:
         if udp is None or self.certificate is None:
-            yield
-            return
-        from loadbalancer.proxy.downstream.http3_endpoint import Http3Endpoint  # aioquic is optional.
-
-        early_data = not self.settings.http3_no_early_data
-        endpoint = Http3Endpoint(
-            server, udp, self.certificate, new_token(), id_prefix=b"", allows_early_data=early_data
-        )
-        with closing(endpoint), udp.deliver_to(endpoint.receive):
-            yield
+            return nullcontext()
+        return serve_http3(server, udp, self.certificate, new_token(), self.settings)
 
     async def _serve_with_workers(
         self,
@@ -158,16 +155,17 @@ class Frontend:
             if self.recorder is not None:
                 stack.enter_context(shutdown.on_reopen.subscribe(supervisor.reopen))
             announcing = SupervisedTask(
-                lambda: _announce_ready(supervisor, port_lock, len(listeners)), "announcement"
+                lambda: _announce_ready(supervisor, port_lock, self.settings.workers), "announcement"
             )
             announcing.start()
             try:
+                await shutdown.run_with_grace(supervisor.wait_until_ready(), 0)
                 await self._wait_until_closing(shutdown)
             finally:
                 await announcing.stop()
             for listener in listeners:
                 listener.close()  # The workers close their own copies when they drain.
-            await shutdown.run_unless_forced(supervisor.drain(self.settings.drain_timeout))
+            await self._drain(supervisor, shutdown)
 
     @asynccontextmanager
     async def _serve_admin_socket(self, shutdown: ShutdownController) -> AsyncIterator[str]:
@@ -197,10 +195,18 @@ class Frontend:
         return RequestAccounting(self.registry.metrics, self.recorder)
 
     async def _wait_until_closing(self, shutdown: ShutdownController) -> None:
+        if not shutdown.requested.is_set():
+            await self.on_serving()
         await shutdown.requested.wait()
-        log.info("stopping", code=LogCode.STOPPING)
-        await self.on_stopping()
+        if not shutdown.is_replaced:
+            log.info("stopping", code=LogCode.STOPPING)
+            await self.on_stopping()
         self._closing.set()
+
+    async def _drain(self, server: ProxyServer | WorkerSupervisor, shutdown: ShutdownController) -> None:
+        await shutdown.run_unless_forced(
+            server.drain(self.settings.drain_timeout, is_replaced=shutdown.is_replaced)
+        )
 
     async def _stop_server(self, server: SupervisedTask, shutdown: ShutdownController) -> None:
         """Give an internal server the drain timeout plus `FORCE_CLOSE_SECONDS` to finish its requests, and

@@ -39,6 +39,7 @@ from analysis.chaos.faults import (
     make_engine_restart_fault,
 )
 from analysis.chaos.faulty_engine_proxy import FaultyEngineProxy
+from analysis.chaos.restarts import RESTART_FAULTS, prepare_restart_fault
 from analysis.harness.load_balancer import REPLICA_PROGRAMS, LoadBalancer, replica_command
 from loadbalancer.config.settings import Settings
 
@@ -73,21 +74,23 @@ async def run_fault(name: str, fault: Fault, backend: str, image: str) -> FaultR
     options, replicas = (options_for_row(name), REPLICAS) if deployment else ((), 3)
     # Undo the harness's override.
     options += ("--heartbeat-timeout", str(Settings.model_validate({}).heartbeat_timeout))
-    if backend == "process":
-        command = replica_command("released" if deployment else "odd")
-        with LoadBalancer("--command", command, *options, replicas=replicas) as lb:
-            return await fault(ChaosSystem(lb, kill_process, freeze_process))
-    if deployment:
-        options += ("--command", "python released.py")
-    fleet = f"chaos-{uuid.uuid4().hex[:8]}"
-    options += ("--backend", "docker", "--image", image, "--fleet", fleet)
-    with tempfile.TemporaryDirectory() as folder:
-        async with FaultyEngineProxy(Path(folder) / "docker.sock") as engine:
-            env = {"DOCKER_HOST": f"unix://{engine.path}"}
+    with tempfile.TemporaryDirectory() as folder_name:
+        folder = Path(folder_name)
+        env = prepare_restart_fault(name, folder)
+        if backend == "process":
+            command = replica_command("released" if deployment else "odd")
+            with LoadBalancer("--command", command, *options, replicas=replicas, env=env) as lb:
+                return await fault(ChaosSystem(lb, kill_process, freeze_process, folder=folder))
+        if deployment:
+            options += ("--command", "python released.py")
+        fleet = f"chaos-{uuid.uuid4().hex[:8]}"
+        options += ("--backend", "docker", "--image", image, "--fleet", fleet)
+        async with FaultyEngineProxy(folder / "docker.sock") as engine:
+            env["DOCKER_HOST"] = f"unix://{engine.path}"
             lb = LoadBalancer(*options, replicas=replicas, env=env)
             try:
                 await asyncio.to_thread(lb.start)
-                return await fault(ChaosSystem(lb, kill_container, freeze_container, engine, fleet))
+                return await fault(ChaosSystem(lb, kill_container, freeze_container, engine, fleet, folder))
             finally:
                 try:
                     await asyncio.to_thread(lb.__exit__, None, None, None)
@@ -141,6 +144,10 @@ second in an open loop.
   replicas missing from the rotation, and leftover versions or containers. The 500 responses come from the canary.
 - **docker restart** uses one minute of load and `--on-exit keep`. *Recovery* is the time between the first and last failed request. The
   minimal server shows how much of that is due to Docker.
+- **Hot restarts and SIGTERM** use three clients that send POST requests in turn and never retry: with HTTP/1.1, with HTTP/2, and on new
+  connections. *Recovery* is the longest request of a run. *Failed* also counts a replaced replica, a wrong exit status of a command or the
+  job, and growth in memory or descriptors. After SIGTERM, the load lasts until just before the worker exits.
+- **SIGKILL at a random moment** has no load. *Failed* counts the replicas that were lost or ran twice after any of the kills.
 """  # noqa: E501 - the lines of a Markdown page
 
 
@@ -175,7 +182,7 @@ def main() -> int:
     parser.add_argument("--report", type=Path, help="page to write the report to")
     options = parser.parse_args()
     backends = BACKENDS if options.backend == "both" else (options.backend,)
-    faults = {**FAULTS, **MANUAL_FAULTS, **DEPLOYMENTS}
+    faults = {**FAULTS, **MANUAL_FAULTS, **DEPLOYMENTS, **RESTART_FAULTS}
     if options.restart_engine:
         faults[f"engine restarted{options.restarted}"] = make_engine_restart_fault(options.restart_engine)
     runs: dict[str, FaultRunner] = {name: partial(run_fault, name, fault) for name, fault in faults.items()}

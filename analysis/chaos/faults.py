@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
 from datetime import datetime
+from pathlib import Path
 from typing import Any
 
 from analysis.chaos.faulty_engine_proxy import FaultyEngineProxy
@@ -49,6 +50,7 @@ class ChaosSystem:
         freeze: Suspends a replica as SIGSTOP does, given its `/lb/replicas` entry.
         engine: The proxy in front of the Docker Engine, or None for the process backend.
         fleet: The fleet name of the containers.
+        folder: A temporary directory for the fault.
     """
 
     lb: LoadBalancer
@@ -56,6 +58,7 @@ class ChaosSystem:
     freeze: Callable[[dict[str, Any]], Awaitable[None]]
     engine: FaultyEngineProxy | None = None
     fleet: str = ""
+    folder: Path = field(default_factory=Path)
 
     def make_load(self) -> SteadyLoad:
         """Return a load generator that requests `/home` at `REQUESTS_PER_SECOND`."""

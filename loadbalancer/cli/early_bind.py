@@ -11,6 +11,7 @@ from contextlib import ExitStack, contextmanager, suppress
 
 from loadbalancer.config.defaults import DEFAULT_HOST as DEFAULT_HOST
 from loadbalancer.config.defaults import DEFAULT_PORT as DEFAULT_PORT
+from loadbalancer.hot_restart.inheritance import get_inherited_sockets
 from loadbalancer.net.listeners import ListenError, ListeningPort, open_port
 
 DEFAULT_WORKERS = 1
@@ -74,5 +75,5 @@ class PreboundPort:
             if self._port is not None and self._target == target:
                 yield self._port
                 return
-        with open_port(*target) as port:
+        with open_port(*target, inherited=get_inherited_sockets()) as port:
             yield port

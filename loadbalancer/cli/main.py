@@ -13,8 +13,9 @@ def main() -> None:
     _install_signal_handlers(is_serve)
     if is_serve:
         from loadbalancer.cli.early_bind import PreboundPort, guess_bind_target
+        from loadbalancer.hot_restart.inheritance import get_inheritance
 
-        early_port = PreboundPort(guess_bind_target(argv, os.environ))
+        early_port = PreboundPort(None if get_inheritance() else guess_bind_target(argv, os.environ))
     from loadbalancer.cli.commands import run
 
     if not is_serve:
@@ -41,4 +42,4 @@ def _install_signal_handlers(is_serve: bool) -> None:
         signal.signal(signum, lambda *_: os._exit(0))
     # Defer these signals until `ShutdownController` handles them, because the files that they reload or
     # reopen may already have been read.
-    signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGHUP, signal.SIGUSR1))
+    signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2))

@@ -10,6 +10,7 @@ from loadbalancer.cli.config_commands import apply, forget
 from loadbalancer.cli.cron_commands import cron
 from loadbalancer.cli.deploy_commands import deploy, rollback, versions
 from loadbalancer.cli.destroy_command import destroy
+from loadbalancer.cli.hot_restart_command import hot_restart
 from loadbalancer.cli.inspect_commands import certificates, logs, services, status
 from loadbalancer.cli.job_commands import jobs, run_command
 from loadbalancer.cli.project_commands import down, env, up
@@ -23,7 +24,7 @@ from loadbalancer.cli.traffic_commands import client, get, pause, resume
         *(rep, add, rm, scale, restart),
         *(up, down, env),
         *(deploy, rollback, versions),
-        *(apply, forget, destroy),
+        *(apply, forget, hot_restart, destroy),
         *(status, services, certificates, logs),
         *(get, client, pause, resume),
         *(run_command, jobs, cron),

@@ -67,6 +67,8 @@ class BalancerProcessContext:
         """Whether startup is complete. From then on, this load balancer can become the leader only by
         failover.
         """
+        self.is_handing_over = False
+        """Whether a hot restart is under way, so that the other process may still need the replicas."""
         self.on_reload: Subscribers[[LoadedConfig | None]] = Subscribers()
         """Gives the leader's control plane each configuration that this load balancer or a standby has
         reloaded, or None if only the htpasswd files can be reloaded.
@@ -76,6 +78,11 @@ class BalancerProcessContext:
         self._reload_lock = asyncio.Lock()
         self._reload_jobs = JobGroup()
         self._stack = AsyncExitStack()
+
+    @property
+    def keeps_replicas(self) -> bool:
+        """Whether a control plane that closes now must leave the replicas and jobs running."""
+        return self.is_handing_over or self.settings.on_exit == "keep"
 
     async def open(self) -> None:
         """Record the startup configuration, and install the SIGHUP handler that reloads it."""

@@ -12,7 +12,7 @@ import select
 import socket
 import stat
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
@@ -66,9 +66,10 @@ class ListeningPort:
 
     Args:
         listeners: One socket, or one per worker. The kernel distributes new connections among them.
+            There may be more after a hot restart, because closing a socket would reset its connections.
         lock: The socket from `acquire_port_lock`, which keeps other load balancers off the port, or None if
             there are no workers.
-        is_served: Whether workers of a previous control plane serve the port until the new workers are ready.
+        is_served: Whether an earlier process or its workers serve the port until this one is ready.
     """
 
     listeners: list[socket.socket]
@@ -76,8 +77,8 @@ class ListeningPort:
     is_served: bool = False
 
     def listen(self) -> None:
-        """Start listening, so that the kernel queues connections. Do nothing while the workers of a previous
-        control plane still serve the port.
+        """Start listening, so that the kernel queues connections. Do nothing while an earlier process
+        serves the port.
         """
         if not self.is_served:
             for listener in self.listeners:
@@ -85,9 +86,9 @@ class ListeningPort:
 
     def refuse(self) -> None:
         """Reset the connections that have not been accepted yet, and refuse new ones until `listen` is
-        called.
+        called. Do nothing while an earlier process serves the port.
         """
-        for listener in self.listeners:
+        for listener in () if self.is_served else self.listeners:
             with suppress(OSError):  # On macOS, only `close` stops a listening socket.
                 listener.shutdown(socket.SHUT_RDWR)
 
@@ -103,13 +104,16 @@ class _BindAddress:
 
 
 @contextmanager
-def open_port(host: str, port: int, workers: int, option: str = "--port") -> Iterator[ListeningPort]:
+def open_port(
+    host: str, port: int, workers: int, option: str = "--port", inherited: Sequence[socket.socket] = ()
+) -> Iterator[ListeningPort]:
     """Listen on a port for the duration of a `with` block.
 
     Args:
         host: A hostname or an IP address.
         workers: The number of processes that accept connections.
         option: The option that sets the port, for error messages.
+        inherited: The listening sockets from a hot restart. Those of this address are used.
 
     Raises:
         ListenError: The host cannot be resolved, or the port cannot be bound.
@@ -117,9 +121,18 @@ def open_port(host: str, port: int, workers: int, option: str = "--port") -> Ite
     with ExitStack() as stack:
         try:
             address = _resolve(host, port)
-            listeners = [stack.enter_context(_bind(address, shared=workers > 1)) for _ in range(workers)]
-            lock = stack.enter_context(acquire_port_lock(address.sockaddr)) if workers > 1 else None
-            opened = ListeningPort(listeners, lock, is_served=lock is not None and _is_served(address, lock))
+            listeners = [*map(stack.enter_context, _select_bound(inherited, address.sockaddr))]
+            is_inherited = bool(listeners)
+            for listener in listeners if workers > 1 else ():  # The earlier process may have had no workers.
+                listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+            while len(listeners) < workers:
+                listeners.append(stack.enter_context(_bind(address, shared=workers > 1)))
+            lock = None
+            if workers > 1:
+                locks = _select_bound(inherited, _get_lock_name(address.sockaddr).encode())
+                lock = stack.enter_context(locks[0] if locks else acquire_port_lock(address.sockaddr))
+            is_served = is_inherited or (lock is not None and _is_served(address, lock))
+            opened = ListeningPort(listeners, lock, is_served)
             opened.listen()
         except OSError as error:
             reason = f"{error.strerror}{format_bind_hint(error, option)}"
@@ -142,21 +155,30 @@ def format_bind_hint(error: OSError, option: str) -> str:
 
 
 @contextmanager
-def open_admin_listener(host: str, port: int) -> Iterator[socket.socket]:
+def open_admin_listener(
+    host: str, port: int, inherited: Sequence[socket.socket] = ()
+) -> Iterator[socket.socket]:
     """Listen on the `--admin-listen` address for the duration of a `with` block.
 
     Args:
         host: A hostname, an IP address or a Unix socket path. The socket's owner and group may connect.
         port: The port number, or 0 for a Unix socket.
+        inherited: See `open_port`.
 
     Raises:
         ListenError: The address does not exist or is in use.
     """
     with ExitStack() as stack:
         try:
-            listener = stack.enter_context(
-                _bind(_resolve(host, port), shared=False) if port else _bind_unix_socket(host)
-            )
+            if port:
+                bind_address = _resolve(host, port)
+                found = _select_bound(inherited, bind_address.sockaddr)
+                listener = stack.enter_context(found[0] if found else _bind(bind_address, shared=False))
+            elif found := _select_bound(inherited, host):
+                stack.callback(_remove_stale_socket, host)
+                listener = stack.enter_context(found[0])
+            else:
+                listener = stack.enter_context(_bind_unix_socket(host))
             listener.listen(LISTEN_BACKLOG)
         except OSError as error:
             address = authority(host, port) if port else host
@@ -164,6 +186,14 @@ def open_admin_listener(host: str, port: int) -> Iterator[socket.socket]:
                 f"--admin-listen: cannot listen on {address}: {error.strerror or error}"
             ) from None
         yield listener
+
+
+def _select_bound(sockets: Sequence[socket.socket], address: object) -> list[socket.socket]:
+    return [listener for listener in sockets if listener.getsockname() == address]
+
+
+def _get_lock_name(address: object) -> str:
+    return f"\0loadbalancer {address}"
 
 
 @contextmanager
@@ -256,7 +286,7 @@ def acquire_port_lock(address: object) -> socket.socket:
     """
     lock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        lock.bind(f"\0loadbalancer {address}")
+        lock.bind(_get_lock_name(address))
         lock.listen()
     except OSError:
         lock.close()

@@ -80,6 +80,15 @@ class UdpPort:
     def close(self) -> None:
         self._socket.close()
 
+    def share(self) -> None:
+        """Let the new process of a hot restart bind the port too."""
+        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+
+    def stop_receiving(self) -> None:
+        """Have the kernel give all datagrams to the other sockets of the port. This one can still send."""
+        with suppress(OSError):  # A connected socket receives only from its peer, which here is itself.
+            self._socket.connect(self._socket.getsockname())
+
     def encode_name(self) -> bytes:
         """Return the bound address as `host:port`."""
         return self._name.encode()

@@ -29,6 +29,7 @@ from loadbalancer.proxy.upstream.http2_pool import Http2Pool
 from loadbalancer.routing.snapshot import SnapshotSource
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.util import tasks
+from loadbalancer.util.subscribers import Subscribers
 
 TICK_SECONDS = 0.05
 """How often the server updates its `CoarseClock`. A short request or response body is held back for one or
@@ -60,6 +61,8 @@ class ProxyServer(ProxyContext):
         self._proxy_protocol = settings.proxy_protocol
         self._admission = AdmissionControl(self)
         self._acceptors: dict[socket.socket, Acceptor] = {}
+        self.on_replaced: Subscribers[[]] = Subscribers()
+        """Notified when the server starts to drain while another one serves the port."""
         self._subscribed: list[SnapshotSource] = []
         self._deadline_task = tasks.SupervisedTask(self._run_ticks, "proxy deadlines")
         shortest = min(
@@ -149,27 +152,43 @@ class ProxyServer(ProxyContext):
         """Stop accepting connections on a socket. Existing connections stay open."""
         self._acceptors.pop(listener).stop()
 
-    async def drain(self, timeout: float) -> None:
+    async def drain(self, timeout: float, *, is_replaced: bool = False) -> None:
         """Stop accepting connections, and wait up to `timeout` seconds for in-flight requests to finish.
 
         Connections that remain are aborted when the context manager exits.
+
+        Args:
+            is_replaced: Whether another server has taken the port over. Clients then keep sending, so each
+                gets `LINGER_SECONDS` to learn that its connection ends, before the connection is closed.
         """
         self.is_draining = True
+        self.is_replaced = is_replaced
+        if is_replaced:
+            self.on_replaced.notify()
         for acceptor in self._acceptors.values():
             acceptor.accept_backlog()
         self._stop_accepting()
-        for connection in tuple(self._connections):
-            connection.drain()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout):
-                if self._admission.opening:
-                    await asyncio.wait(self._admission.opening)
-                await asyncio.sleep(0)  # The last accepted connections reach their protocols.
-                if self._connections:
-                    await self._no_connections.wait()
+        self._drain_connections()
+        second_round = asyncio.get_running_loop().call_later(LINGER_SECONDS, self._drain_connections)
+        if not is_replaced:
+            second_round.cancel()
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout):
+                    if self._admission.opening:
+                        await asyncio.wait(self._admission.opening)
+                    await asyncio.sleep(0)  # The last accepted connections reach their protocols.
+                    if self._connections:
+                        await self._no_connections.wait()
+        finally:
+            second_round.cancel()
         for upstream in (*self.pools, *self._http2_pools):
             upstream.expire()  # This sends a close frame to WebSocket clients.
         await asyncio.sleep(0)
+
+    def _drain_connections(self) -> None:
+        for connection in tuple(self._connections):
+            connection.drain()
 
     def _stop_accepting(self) -> None:
         while self._acceptors:

@@ -174,8 +174,18 @@ class FailoverManager:
 
     # Startup and shutdown
 
-    async def open(self, *, allow_standby: bool) -> None:
+    async def open(
+        self,
+        *,
+        allow_standby: bool,
+        serving: Collection[str] = (),
+        is_gone: Callable[[LockHolder], bool] = lambda holder: False,
+    ) -> None:
         """Become the leader, or a standby if there already is a leader.
+
+        Args:
+            serving: Addresses of replicas that are known to be up, in addition to those in rotation here.
+            is_gone: Returns whether a leader is known to have exited, although the engine cannot tell.
 
         Raises:
             BackendError: There is a leader and `allow_standby` is false, or no replica can be started.
@@ -183,7 +193,7 @@ class FailoverManager:
         while self._election.role is not ElectionRole.ACTIVE:
             await self._poll_lock()
             leader = self.remote_leader
-            if leader is not None and await self._lock.is_alive(leader):
+            if leader is not None and not is_gone(leader) and await self._lock.is_alive(leader):
                 if not allow_standby:
                     raise BackendError(
                         f"another load balancer runs the fleet '{self._fleet}' ({leader}): pass --standby "
@@ -198,7 +208,7 @@ class FailoverManager:
                 self._election.record_exit(leader)
             await self._step_election()
         else:
-            await self._become_leader()
+            await self._become_leader(serving)
         for task in self._tasks:
             task.start()
 
@@ -350,16 +360,16 @@ class FailoverManager:
         self._handoff_interrupt.interrupt()
         await self._teardown_jobs.join()
 
-    async def _become_leader(self) -> None:
+    async def _become_leader(self, serving: Collection[str] = ()) -> None:
         """Start managing the replicas as the leader. This runs to completion even if the caller is cancelled.
 
         Raises:
             BackendError: The replicas can be neither adopted nor started.
         """
-        await wait_shielded(self._takeover_jobs.start(self._start_term(), "begin of the term"))
+        await wait_shielded(self._takeover_jobs.start(self._start_term(serving), "begin of the term"))
 
-    async def _start_term(self) -> None:
-        serving = self._registry.list_upstream_addresses()
+    async def _start_term(self, known: Collection[str]) -> None:
+        serving = {*known, *self._registry.list_upstream_addresses()}
         await self._close_previous_terms()
         term: LeaderTerm | None = None
 

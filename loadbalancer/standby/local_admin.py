@@ -16,13 +16,17 @@ def _takes_requests(snapshot: Snapshot) -> bool:
 
 
 def create_local_admin(
-    registry: ServiceRegistry, admin_token: SecretStr | None, identify: IdentifySender
+    registry: ServiceRegistry,
+    admin_token: SecretStr | None,
+    identify: IdentifySender,
+    role: str = ElectionRole.STANDBY.value,
 ) -> Quart:
-    """Create the application that serves `/lb/health` and `/lb/metrics` on a standby.
+    """Create the application that serves `/lb/health` and `/lb/metrics` without a control plane.
 
     Args:
         admin_token: The bearer token that `/lb/metrics` requires, or None.
         identify: See `AdminAuth`.
+        role: The role that `/lb/health` reports, or "" for none.
     """
 
     def collect_readiness() -> list[Readiness]:
@@ -38,6 +42,6 @@ def create_local_admin(
     app = Quart(__name__, static_folder=None)
     add_auth(app, AdminAuth(admin_token, identify))
     add_error_handlers(app)
-    add_health_route(app, collect_readiness, ElectionRole.STANDBY.value)
+    add_health_route(app, collect_readiness, role)
     add_metrics_route(app, registry.collect_metrics)
     return app

@@ -2,7 +2,8 @@
 
 import asyncio
 import signal
-from collections.abc import AsyncIterator, Awaitable
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import TypeVar
@@ -14,6 +15,9 @@ from loadbalancer.util.subscribers import Subscribers
 
 SHUTDOWN_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 """The signals that shut the load balancer down."""
+
+OTHER_SIGNALS = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+"""The other signals that the load balancer handles."""
 
 T = TypeVar("T")
 
@@ -39,8 +43,8 @@ class _Deadline:
 class ShutdownController:
     """Handles SIGTERM and SIGINT: the first signal requests a graceful shutdown, and the second forces it.
 
-    The controller also handles SIGHUP (reload) and SIGUSR1 (reopen the access log), which would otherwise
-    terminate the process. If there is nothing to reload or reopen, these two signals only log a warning.
+    The controller also handles SIGHUP (reload), SIGUSR1 (reopen the access log) and SIGUSR2 (hot restart),
+    which would otherwise terminate the process. If there is nothing to do, these signals only log a warning.
     """
 
     def __init__(self) -> None:
@@ -52,6 +56,13 @@ class ShutdownController:
         """Notified on SIGHUP, to reload the configuration and the TLS certificates."""
         self.on_reopen: Subscribers[[]] = Subscribers()
         """Notified on SIGUSR1, to reopen the access log file."""
+        self.on_hot_restart: Subscribers[[]] = Subscribers()
+        """Notified on SIGUSR2."""
+        self.on_replaced: Subscribers[[]] = Subscribers()
+        self.is_replaced = False
+        """Whether the shutdown is that of a process which a hot restart has replaced."""
+        self._stop_signals: Counter[bool] = Counter()
+        """The shutdown signals so far, by whether the relay has passed them on."""
         self.on_force: Subscribers[[]] = Subscribers()
         """Notified on the second shutdown signal."""
         self._deadlines: set[_Deadline] = set()
@@ -61,20 +72,25 @@ class ShutdownController:
             self._loop.add_signal_handler(signum, self._handle_stop_signal)
         self._loop.add_signal_handler(signal.SIGHUP, self._handle_sighup)
         self._loop.add_signal_handler(signal.SIGUSR1, self._handle_sigusr1)
+        self._loop.add_signal_handler(signal.SIGUSR2, self._handle_sigusr2)
         # The CLI blocks these signals at startup, until their handlers are installed.
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, (signal.SIGHUP, signal.SIGUSR1))
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, OTHER_SIGNALS)
 
     def close(self) -> None:
-        """Ignore SIGTERM, SIGINT, SIGHUP and SIGUSR1 from now on, because the shutdown is complete.
+        """Ignore the signals from now on, because the shutdown is complete.
 
         A late signal would otherwise kill the process while the interpreter exits, and change the exit
-        status. For the same reason, the signals are blocked while their handlers are replaced.
+        status.
         """
-        handled = (*SHUTDOWN_SIGNALS, signal.SIGHUP, signal.SIGUSR1)
-        signal.pthread_sigmask(signal.SIG_BLOCK, handled)
+        if not self.is_replaced:
+            self._replace_handlers(signal.SIG_IGN)
+
+    def _replace_handlers(self, handler: Callable[[int, object], None] | signal.Handlers) -> None:
+        handled = (*SHUTDOWN_SIGNALS, *OTHER_SIGNALS)
+        signal.pthread_sigmask(signal.SIG_BLOCK, handled)  # In between, a signal would kill the process.
         for signum in handled:
             self._loop.remove_signal_handler(signum)
-            signal.signal(signum, signal.SIG_IGN)
+            signal.signal(signum, handler)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, handled)
 
     def fail(self, reason: str) -> None:
@@ -84,7 +100,31 @@ class ShutdownController:
         if not self.requested.is_set():
             self.reason = reason
             log.error("the load balancer must be restarted", code=LogCode.RESTART_REQUIRED, reason=reason)
-            self._handle_stop_signal()
+            self._request()
+
+    def force(self) -> None:
+        """Cut the shutdown short, as a second signal does."""
+        self._request()
+        if not self.forced.is_set():
+            self.forced.set()
+            self.on_force.notify()
+            self._reschedule_all()
+
+    def mark_replaced(self, on_signal: Callable[[int], None]) -> None:
+        """Start the shutdown of a process that a hot restart has replaced. All later signals are meant for
+        the new process, and go to `on_signal`.
+        """
+        self._replace_handlers(lambda signum, _: on_signal(signum))
+        self.is_replaced = True
+        self._request()
+        self.on_replaced.notify()
+
+    def handle_relayed_signal(self, signum: int) -> None:
+        """Handle a signal that the first process has received (see `hot_restart.relay`)."""
+        if signum in SHUTDOWN_SIGNALS:
+            self._handle_stop_signal(is_relayed=True)
+        elif signum in OTHER_SIGNALS:
+            signal.raise_signal(signum)
 
     async def run_unless_forced(self, awaitable: Awaitable[T]) -> T | None:
         """Await an operation and return its result. If a second shutdown signal forces the shutdown first,
@@ -146,12 +186,25 @@ class ShutdownController:
             reason = "there is no access log file to reopen"
             log.warning("SIGUSR1 ignored", code=LogCode.SIGUSR1_IGNORED, reason=reason)
 
-    def _handle_stop_signal(self) -> None:
+    def _handle_sigusr2(self) -> None:
+        if not self.on_hot_restart.notify():
+            reason = "the load balancer is starting or stopping"
+            log.warning("SIGUSR2 ignored", code=LogCode.SIGUSR2_IGNORED, reason=reason)
+
+    def _handle_stop_signal(self, *, is_relayed: bool = False) -> None:
+        # One signal that is sent by process name arrives both directly and through the relay.
+        self._stop_signals[is_relayed] += 1
+        if self._stop_signals[is_relayed] > 1 or self.reason:
+            self.force()
+        else:
+            self._request()
+
+    def _request(self) -> None:
         if not self.requested.is_set():
             self._requested_at = self._loop.time()
             self.requested.set()
-        elif not self.forced.is_set():
-            self.forced.set()
-            self.on_force.notify()
+            self._reschedule_all()
+
+    def _reschedule_all(self) -> None:
         for deadline in self._deadlines:
             self._reschedule(deadline)

@@ -35,10 +35,11 @@ In a worker process:
 
 - `worker`: the entry point, which serves clients.
 - `rotation_follower`: applies rotations and reports counts.
-- `datagram_forwarder`: forwards an HTTP/3 datagram to the worker that owns its connection.
 
 In both:
 
 - `messages`: the messages between the control plane and a worker.
+- `http3_listener`: serves HTTP/3 on a port that other processes may share.
+- `datagram_forwarder`: forwards an HTTP/3 datagram to the process that owns its connection.
 - `handoff`: lets orphaned workers wait for the next control plane.
 """

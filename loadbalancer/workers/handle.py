@@ -185,17 +185,18 @@ class WorkerHandle:
         """Tell the worker to reopen its access log."""
         self._send(messages.ReopenLogCommand())
 
-    def drain(self, timeout: float) -> None:
+    def drain(self, timeout: float, *, is_replaced: bool = False) -> None:
         """Tell the worker to finish its in-flight requests and exit. If the worker is still starting, kill it
         instead.
 
         Args:
             timeout: Maximum seconds to wait for in-flight requests.
+            is_replaced: See `ProxyServer.drain`.
         """
         if self._state is WorkerState.STARTING:
             self.kill()
         elif self._state in (WorkerState.SERVING, WorkerState.SILENT):
-            self._send(messages.DrainCommand(patience=timeout))
+            self._send(messages.DrainCommand(patience=timeout, is_replaced=is_replaced))
             self._set_state(WorkerState.STOPPING)
 
     def kill(self) -> None:
@@ -303,7 +304,7 @@ async def _spawn(listeners: Sequence[socket.socket]) -> tuple[Process, socket.so
     try:
         with worker_end:
             process = await asyncio.create_subprocess_exec(
-                *(*_get_python_command(), "-m", "loadbalancer.workers.worker", *map(str, descriptors)),
+                *(*get_python_command(), "-m", "loadbalancer.workers.worker", *map(str, descriptors)),
                 stdin=DEVNULL,
                 pass_fds=descriptors,
             )
@@ -313,7 +314,7 @@ async def _spawn(listeners: Sequence[socket.socket]) -> tuple[Process, socket.so
     return process, channel
 
 
-def _get_python_command() -> list[str]:
+def get_python_command() -> list[str]:
     """Return the command that starts Python with `-P`, so that a worker imports nothing from the working
     directory, which may be untrusted.
 

@@ -7,7 +7,7 @@ Every socket therefore needs a serving worker, including while its own worker is
 from collections.abc import Sequence
 
 
-def assign_sockets(serving: Sequence[bool]) -> list[list[int]]:
+def assign_sockets(serving: Sequence[bool], sockets: int = 0) -> list[list[int]]:
     """Assign each listening socket to the workers that should accept from it.
 
     A worker always keeps its own socket, so that it accepts as soon as it has started or recovered. If it is
@@ -15,6 +15,7 @@ def assign_sockets(serving: Sequence[bool]) -> list[list[int]]:
 
     Args:
         serving: Whether each worker is serving.
+        sockets: The number of sockets, if a hot restart has left more of them than there are workers.
 
     Returns:
         For each worker, the indices of its sockets in ascending order.
@@ -29,4 +30,6 @@ def assign_sockets(serving: Sequence[bool]) -> list[list[int]]:
             if serving[other]:
                 assignments[other].append(index)
                 break
-    return [sorted(indices) for indices in assignments]
+    return [
+        [index for index in range(max(sockets, count)) if index % count in indices] for indices in assignments
+    ]

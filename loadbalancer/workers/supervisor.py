@@ -38,7 +38,7 @@ class WorkerSupervisor:
     `supervise_workers`.
 
     Args:
-        listeners: One listening socket per worker. The sockets stay open in this process, so that when a
+        listeners: At least one listening socket per worker. They stay open in this process, so that when a
             worker exits, another worker can accept the connections queued on its socket.
     """
 
@@ -46,7 +46,8 @@ class WorkerSupervisor:
         self._context = context
         self._listeners = listeners
         self._workers = [
-            WorkerHandle(context, number, self._on_change) for number in range(1, len(listeners) + 1)
+            WorkerHandle(context, number, self._on_change)
+            for number in range(1, context.settings.workers + 1)
         ]
         context.registry.on_change.append(self._send_services)
         self._ready = asyncio.Event()
@@ -76,18 +77,19 @@ class WorkerSupervisor:
             self._changed.clear()
             await self._changed.wait()
 
-    async def drain(self, timeout: float) -> None:
+    async def drain(self, timeout: float, *, is_replaced: bool = False) -> None:
         """Tell all workers to finish their in-flight requests and exit. Wait until all have exited or the
         timeout expires.
 
         Args:
             timeout: Maximum seconds for in-flight requests. Workers get another `EXIT_TIMEOUT_SECONDS` to
                 exit.
+            is_replaced: See `ProxyServer.drain`.
         """
         self._stopping.set()
         for worker in self._workers:
             worker.send_rotations()  # A pause may have just ended.
-            worker.drain(timeout)
+            worker.drain(timeout, is_replaced=is_replaced)
         await self._wait_for_exit(timeout + EXIT_TIMEOUT_SECONDS)
 
     async def stop(self) -> None:
@@ -163,7 +165,9 @@ class WorkerSupervisor:
         if all(serving):
             self._ready.set()
         if not self._stopping.is_set():
-            for worker, sockets in zip(self._workers, assign_sockets(serving), strict=True):
+            for worker, sockets in zip(
+                self._workers, assign_sockets(serving, len(self._listeners)), strict=True
+            ):
                 worker.accept(sockets)
 
 
@@ -171,7 +175,7 @@ class WorkerSupervisor:
 async def supervise_workers(
     context: WorkerContext, listeners: Sequence[socket.socket]
 ) -> AsyncIterator[WorkerSupervisor]:
-    """Run one worker per listening socket for the duration of a `with` block."""
+    """Run the workers for the duration of a `with` block."""
     supervisor = WorkerSupervisor(context, listeners)
     async with AsyncExitStack() as stack:
         context.registry.pause_ack_waiters.append(supervisor.wait_for_pause_ack)

@@ -35,11 +35,11 @@ from loadbalancer.telemetry.log_stream import get_stderr_stream
 from loadbalancer.telemetry.logs import configure as configure_logs
 from loadbalancer.tls.context import CertificateError, CertificateSelector
 from loadbalancer.tls.setup import create_selector, watch_certificates
-from loadbalancer.util.clock_and_random import new_rng, new_token
+from loadbalancer.util.clock_and_random import new_rng
 from loadbalancer.util.libc import tune_malloc
 from loadbalancer.workers import messages
-from loadbalancer.workers.datagram_forwarder import WORKER_TAG_BYTES, DatagramForwarder
 from loadbalancer.workers.handoff import wait_for_successor
+from loadbalancer.workers.http3_listener import serve_http3
 from loadbalancer.workers.messages import MAX_MESSAGE_BYTES, SYNC_INTERVAL_SECONDS, ControlMessage
 from loadbalancer.workers.rotation_follower import FollowerGroup
 
@@ -52,7 +52,7 @@ def main() -> int:
     Returns:
         The exit status: 0, or 1 after an unexpected error, which is logged with its traceback.
     """
-    for ignored in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1):
+    for ignored in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
         signal.signal(ignored, signal.SIG_IGN)
     configure_logs("auto", "info")  # Defaults until the settings arrive.
     tune_malloc()
@@ -152,20 +152,12 @@ def _listen_http3(
     """Start serving HTTP/3 until `stack` is closed. The worker opens its own UDP socket, which closes when
     the worker dies, so that the kernel stops queueing datagrams for it.
     """
-    from loadbalancer.proxy.downstream.http3_endpoint import Http3Endpoint  # Optional dependency.
-
     try:
         port = stack.enter_context(contextlib.closing(UdpPort(listener, shared=True)))
     except ListenError as error:
         log.error("this worker cannot serve HTTP/3", code=LogCode.HTTP3_UNAVAILABLE, reason=str(error))
         return
-    tag = bytes.fromhex(new_token(WORKER_TAG_BYTES))
-    endpoint = Http3Endpoint(
-        server, port, certificate, key, tag, allows_early_data=not settings.http3_no_early_data
-    )
-    stack.callback(endpoint.close)
-    forwarder = stack.enter_context(DatagramForwarder(port.encode_name(), tag, endpoint.receive))
-    stack.enter_context(port.deliver_to(forwarder.dispatch))
+    stack.enter_context(serve_http3(server, port, certificate, key, settings))
 
 
 class _Acceptor:
@@ -229,10 +221,10 @@ class _Acceptor:
         while self._listeners:
             self._listeners.pop().close()
 
-    async def drain(self, timeout: float) -> None:
+    async def drain(self, timeout: float, *, is_replaced: bool = False) -> None:
         """Stop accepting connections, and wait up to `timeout` seconds for in-flight requests."""
         self.close_listeners()
-        await self.server.drain(timeout)
+        await self.server.drain(timeout, is_replaced=is_replaced)
 
 
 async def _handle_commands(
@@ -262,7 +254,7 @@ async def _handle_commands(
             elif isinstance(command, messages.ReopenLogCommand) and recorder is not None:
                 recorder.reopen()
             elif isinstance(command, messages.DrainCommand):
-                await acceptor.drain(command.patience)
+                await acceptor.drain(command.patience, is_replaced=command.is_replaced)
                 return
 
 

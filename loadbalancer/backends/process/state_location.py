@@ -101,24 +101,25 @@ def choose_slot(owner: StateOwner, slots: Sequence[StateSlot]) -> StateSlot | No
 
 @contextmanager
 def claim_state(
-    folder: Path, fleet: str, host: str, port: int, config: Path | None
+    folder: Path, fleet: str, host: str, port: int, config: Path | None, slot: str = ""
 ) -> Iterator[StateLocation]:
     """Choose this load balancer's state files, and lock them against other load balancers during a `with`
-    block.
+    block. `slot` names the files that the previous process of a hot restart has used.
     """
     owner = StateOwner(
         fleet=fleet,
         address=f"{quote(host, safe='')}-{port}",
         config=os.path.abspath(config) if config else None,
     )
-    name = owner.address
+    name = slot or owner.address
     with ExitStack() as stack:
         # A full or read-only disk must not prevent the start. The state's own reader and writer report it.
         with suppress(OSError):
             private_files.make_folder(folder)
             with lock_folder(folder):
                 slots = list_slots(folder, fleet)
-                chosen = choose_slot(owner, slots)
+                inherited = (other for other in slots if other.name == slot and not other.is_in_use)
+                chosen = next(inherited, None) or choose_slot(owner, slots)
                 name = chosen.name if chosen else _find_free_name(owner.address, slots)
                 file = folder / f"{fleet}-{name}.owner"
                 if chosen is None:

@@ -30,3 +30,5 @@ def test_next_serving_worker_takes_over_socket() -> None:
     assert assign_sockets([True, True, False]) == [[0, 2], [1], [2]]
     assert assign_sockets([False, False, True]) == [[0], [1], [0, 1, 2]]
     assert assign_sockets([False, False]) == [[0], [1]]
+    assert assign_sockets([True, True], sockets=5) == [[0, 2, 4], [1, 3]]
+    assert assign_sockets([True, False], sockets=3) == [[0, 1, 2], [1]]

@@ -1,0 +1,164 @@
+"""The new process's side of a hot restart."""
+
+import asyncio
+import os
+import signal
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing, suppress
+from dataclasses import dataclass
+
+from hypercorn.typing import ASGIFramework
+
+from loadbalancer import __version__
+from loadbalancer.control.process_context import BalancerProcessContext
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import BackendError
+from loadbalancer.fleet.autoscaler import RequestDemand
+from loadbalancer.hot_restart.inheritance import Inheritance
+from loadbalancer.hot_restart.messages import Committed, Prepared, Released, Serving, receive_message
+from loadbalancer.internal_server import create_internal_server
+from loadbalancer.net.listeners import listen_for_peers
+from loadbalancer.routing.upstream import Upstream, authority
+from loadbalancer.standby.leader_server import LeaderServer
+from loadbalancer.util.clock_and_random import new_token
+from loadbalancer.util.tasks import JobGroup
+from loadbalancer.workers.messages import MAX_MESSAGE_BYTES, encode_message
+
+
+@dataclass(slots=True)
+class _LocalLeader:
+    """A `LeaderLocator` that always names this process."""
+
+    admin: ASGIFramework | None
+    takeover: "asyncio.Future[None]"
+    remote_leader: None = None
+
+
+class Predecessor:
+    """The connection to the process that this one replaces. Create it with `connect_to_predecessor`."""
+
+    def __init__(
+        self,
+        node: BalancerProcessContext,
+        inheritance: Inheritance,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+    ) -> None:
+        self._node = node
+        self._inheritance = inheritance
+        self._reader = reader
+        self._writer = writer
+        self._key = new_token()
+        self._leader = _LocalLeader(None, asyncio.get_running_loop().create_future())
+        # It must exist before the control plane sets the services, in order to send those.
+        self._server = LeaderServer(self._key, self._leader, node.registry, lambda _: None)
+        self._jobs = JobGroup()
+        self._leased: list[Upstream] = []
+
+    def get_demand(self, service: str) -> RequestDemand:
+        """Return the load that the old process still sends to a service. It wakes one that is asleep."""
+        return self._server.get_demand(service)
+
+    async def request_release(self) -> Released:
+        """Ask the old process to close its control plane, and wait until it has. May raise `BackendError`."""
+        settings = self._node.configuration.settings
+        prepared = Prepared(release=__version__, fleet=settings.fleet, backend=settings.effective_backend())
+        self._writer.write(encode_message(prepared))
+        if (released := await receive_message(self._reader, Released)) is None:
+            raise _make_abandoned_error()
+        self._node.is_handing_over = True
+        return released
+
+    def lease_upstreams(self) -> None:
+        """Keep the adopted replicas from being stopped while the old process may have requests at them."""
+        services = self._node.registry.services.values()
+        self._leased = [upstream for service in services for upstream in service.switch.snapshot.upstreams]
+        for upstream in self._leased:
+            upstream.leases += 1
+
+    async def commit(self, admin: ASGIFramework) -> None:
+        """Tell the old process that this one serves, and wait for its consent. May raise `BackendError`.
+
+        Args:
+            admin: Handles the admin requests that the old process forwards.
+        """
+        self._leader.admin = admin
+        listener = listen_for_peers(in_container=False)
+        address = authority(*listener.getsockname())
+        closed = asyncio.Event()
+        server = create_internal_server(
+            self._node.settings, self._server, listener, closed.wait, "server for the previous process"
+        )
+        server.start()
+
+        async def wait_for_exit() -> None:
+            try:
+                with suppress(ConnectionError):
+                    await self._reader.read()
+            finally:
+                self._end_leases()
+                closed.set()
+                await server.stop()
+                listener.close()
+                self._writer.close()
+
+        try:
+            self._writer.write(encode_message(Serving(address=address, key=self._key)))
+            if await receive_message(self._reader, Committed) is None:
+                raise _make_abandoned_error()
+        except BaseException:
+            await server.stop()
+            listener.close()
+            raise
+        self._jobs.start(wait_for_exit(), "previous process")
+        asyncio.get_running_loop().add_reader(self._inheritance.relay, self._read_signals)
+
+    def stop_reading_signals(self) -> None:
+        """Leave the relay's signals to the process that has replaced this one."""
+        asyncio.get_running_loop().remove_reader(self._inheritance.relay)
+
+    async def wait_until_gone(self) -> None:
+        """Wait until the old process has finished its requests."""
+        await self._jobs.join()
+
+    async def close(self) -> None:
+        """Disconnect, which makes the old process cut off its remaining requests."""
+        await self._jobs.cancel()
+        self._end_leases()
+
+    def _end_leases(self) -> None:
+        while self._leased:
+            self._leased.pop().end_lease(0)
+
+    def _read_signals(self) -> None:
+        try:
+            signums = self._inheritance.relay.recv(1)
+        except ConnectionError:
+            signums = b""
+        if not signums:  # Whoever has killed the first process meant the load balancer.
+            os.kill(os.getpid(), signal.SIGKILL)
+        self._node.shutdown.handle_relayed_signal(signums[0])
+
+
+@asynccontextmanager
+async def connect_to_predecessor(
+    node: BalancerProcessContext, inheritance: Inheritance | None
+) -> AsyncIterator[Predecessor | None]:
+    """Yield the connection to the process that this one replaces, or None after a normal start."""
+    if inheritance is None:
+        yield None
+        return
+    # The original stays open, so that the old process sees a failure only after it has been reported.
+    reader, writer = await asyncio.open_connection(sock=inheritance.channel.dup(), limit=MAX_MESSAGE_BYTES)
+    predecessor = Predecessor(node, inheritance, reader, writer)
+    with closing(writer):
+        try:
+            yield predecessor
+        finally:
+            await predecessor.close()
+
+
+def _make_abandoned_error() -> BackendError:
+    return BackendError(
+        "the previous process has given up the hot restart", code=ErrorCode.HOT_RESTART_FAILED
+    )
