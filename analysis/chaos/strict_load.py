@@ -86,7 +86,7 @@ class _Http2Client:
             if kind == _SETTINGS and not flags & _ACK:
                 connection.sendall(_encode_frame(_SETTINGS, _ACK, 0, b""))
             if kind == _HEADERS:
-                status = int(dict(self._decoder.decode(payload)).get(":status", status))
+                status = int(dict(self._decoder.decode(payload, raw=True)).get(b":status", status))
             if kind in (_HEADERS, _DATA) and flags & _END_STREAM:
                 break
         if is_last:
