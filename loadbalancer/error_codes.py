@@ -64,6 +64,8 @@ class ErrorCode(StrEnum):
     GIT_TIMEOUT = "git_timeout"
     HEADERS_TOO_LARGE = "headers_too_large"
     HOSTNAME_IN_USE = "hostname_in_use"
+    HOT_RESTART_FAILED = "hot_restart_failed"
+    HOT_RESTART_IN_PROGRESS = "hot_restart_in_progress"
     HTTPS_REQUIRED = "https_required"
     IDEMPOTENCY_KEY_REUSED = "idempotency_key_reused"
     IMAGE_LOAD_FAILED = "image_load_failed"

@@ -19,6 +19,7 @@ The modules, in reading order:
 - `project_file`: reads a project's file, and resolves its paths on the client.
 - `project_code`: the folder or image of a project's service.
 - `project_deployment`: the steps of `up`.
+- `hot_restart_command`: the command `hot-restart`.
 - `destroy_command`: the command `destroy`.
 - `inspect_commands`: the commands `status`, `services`, `certificates` and `logs`.
 - `traffic_commands`: the commands `get`, `client`, `pause` and `resume`.

@@ -34,6 +34,7 @@ from loadbalancer.control.service_manager import ServiceManager, bind_service_na
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, ConflictError, LoadBalancerError, ShuttingDownError
 from loadbalancer.fleet.autoscaler import RequestDemand
+from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.message.trusted_proxies import TrustedProxies
@@ -246,6 +247,11 @@ class ControlPlane:
         """The snapshot publisher of each service, by service name."""
         return {name: controller.fleet.publisher for name, controller in self._manager.controllers.items()}
 
+    @property
+    def fleets(self) -> dict[str, Fleet]:
+        """The fleet of each service, by service name."""
+        return {name: controller.fleet for name, controller in self._manager.controllers.items()}
+
     async def admin(self, scope: Scope, receive: ASGIReceiveCallable, send: ASGISendCallable) -> None:
         """Handle an admin request (ASGI). A request for `/lb/services/NAME/X` is handled as `/lb/X` for the
         service NAME.
@@ -292,7 +298,7 @@ class ControlPlane:
 
     async def stop_background(self) -> None:
         """Stop the workers and jobs while the sites still serve, unless they are to be kept."""
-        if self._node.settings.on_exit != "keep":
+        if not self._node.keeps_replicas:
             await self._manager.stop_background()
 
     async def close(self, *, lost_leadership: bool = False) -> None:
@@ -309,9 +315,7 @@ class ControlPlane:
         if lost_leadership:
             self.prepare_stop()
         try:
-            await self._manager.close(
-                keep=self._node.settings.on_exit == "keep", lost_leadership=lost_leadership
-            )
+            await self._manager.close(keep=self._node.keeps_replicas, lost_leadership=lost_leadership)
         finally:
             await self._stack.aclose()
 

@@ -70,7 +70,7 @@ def test_code_references_existing_pages() -> None:
 
 def test_commands_page_lists_every_command() -> None:
     told = re.findall(r"^\| (`[^|]+`) \|", (ROOT / "docs/reference/cli.md").read_text(), re.MULTILINE)
-    names = {name for row in told for name in re.findall(r"`([a-z]+)`", row)}
+    names = {name for row in told for name in re.findall(r"`([a-z-]+)`", row)}
     assert set(commands.list_commands(click.Context(commands))) <= names
 
 

@@ -107,6 +107,8 @@ class ProxyContext(CoarseClock):
         stopping a replica each have a timeout of their own.
         """
         self.is_draining = False
+        self.is_replaced = False
+        """Whether the server drains because of a hot restart. See `ProxyServer.drain`."""
         self.accounting = accounting
         self.counters = accounting.metrics.counters
         self.byte_counters: ByteCounters = self.counters

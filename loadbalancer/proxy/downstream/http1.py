@@ -310,7 +310,7 @@ class Http1DownstreamConnection(DownstreamSession, BatchReceiver):
             return
         if (
             not keep_alive
-            or context.is_draining
+            or (context.is_draining and not context.is_replaced)
             or (self.is_half_closed and self.is_last_response)
             or self.transport.is_closing()
         ):
@@ -318,7 +318,9 @@ class Http1DownstreamConnection(DownstreamSession, BatchReceiver):
             return
         parser.finish_response()
         if parser.state is IDLE:
-            self.deadline = context.now + context.limits.idle_timeout
+            self.deadline = context.now + (
+                LINGER_SECONDS if context.is_draining else context.limits.idle_timeout
+            )
         else:
             self._linger(MAX_LINGER_SECONDS)
         if self.transport.is_read_paused:
@@ -476,15 +478,15 @@ class Http1DownstreamConnection(DownstreamSession, BatchReceiver):
         """Close the connection if it is idle. Otherwise it closes after the current response.
 
         A connection that has not served a request yet stays open for `LINGER_SECONDS`, because its first
-        request may be in transit.
+        request may be in transit. In a hot restart, the same goes for the next request of any connection.
         """
         self.context.batch.process_pending(self)
         if self.parser.state is not IDLE or self.parser.unread:
             return
-        if self._has_served:
+        if self._has_served and not self.context.is_replaced:
             self._close_after_flush()
         else:
-            self.deadline = self.context.now + LINGER_SECONDS
+            self.deadline = min(self.deadline, self.context.now + LINGER_SECONDS)
 
     def abort(self) -> None:
         """Close the connection immediately."""

@@ -67,6 +67,7 @@ class Http2DownstreamConnection(Http2FrameWriter, BatchReceiver):
         self._wait_reason = _HEAD
         self._wait_deadline = context.now + context.limits.head_timeout
         self._lingering_close = LingeringClose()
+        self._is_drain_announced = False
 
     def start(self, early_data: bytes) -> None:
         """Take over the socket and process `early_data`, the bytes that the client has already sent."""
@@ -164,7 +165,11 @@ class Http2DownstreamConnection(Http2FrameWriter, BatchReceiver):
     def drain(self) -> None:
         """Stop accepting requests, and close the connection when its in-flight requests have finished."""
         self._batch.process_pending(self)
-        self.machine.drain()
+        if self.context.is_replaced and not self._is_drain_announced:
+            self._is_drain_announced = True  # The server calls this method again.
+            self.machine.announce_drain()
+        else:
+            self.machine.drain()
         self.flush_soon()
 
     def reject(self, message: str) -> None:

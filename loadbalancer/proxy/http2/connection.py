@@ -142,6 +142,11 @@ class Http2ConnectionState(ABC):
         self._flood_budget.refund(len(progressed))
         return data, progressed
 
+    def announce_drain(self) -> None:
+        """Ask the peer to open no more streams, but still accept those in transit (RFC 9113, section 6.8)."""
+        if self.state is not CLOSED and self.state is not DRAINING:
+            self.output.control_frames.append(encode_goaway(2**31 - 1, Http2ErrorCode.NO_ERROR))
+
     def drain(self) -> None:
         """Send GOAWAY, and stop opening and accepting streams."""
         if self.state is not CLOSED and self.state is not DRAINING:

@@ -77,8 +77,8 @@ async def serve_https_redirects(
     respond: Callable[[str, str], LocalResponse],
     timeout: float,
     proxies: TrustedProxies | None,
-) -> AsyncIterator[None]:
-    """Serve redirects for the duration of an `async with` block.
+) -> AsyncIterator[Callable[[], None]]:
+    """Serve redirects for the duration of an `async with` block. Yield a function that stops accepting.
 
     Args:
         listener: A bound socket.
@@ -113,7 +113,7 @@ async def serve_https_redirects(
     )
     acceptor.start(LISTEN_BACKLOG)
     try:
-        yield
+        yield acceptor.stop
     finally:
         acceptor.abort()
         await jobs.cancel()

@@ -202,13 +202,15 @@ class HypercornConnection(asyncio.StreamReaderProtocol):
         """Stop accepting requests, and close the connection when its in-flight requests have finished.
 
         A connection that has not served a request yet stays open for `LINGER_SECONDS`, because its first
-        request may be in transit.
+        request may be in transit. In a hot restart, the same goes for the next request of any connection.
         """
         self._protocol.drain()
-        if self._has_served and not self._protocol.in_flight:
+        if self._has_served and self._protocol.in_flight:
+            return
+        if self._has_served and not self.context.is_replaced:
             self.close_gracefully()
-        elif not self._has_served:
-            self._deadline = self.context.now + LINGER_SECONDS
+        else:
+            self._deadline = min(self._deadline, self.context.now + LINGER_SECONDS)
 
     def close_gracefully(self) -> None:
         """Start a lingering close, so that the client can read everything that was written.
