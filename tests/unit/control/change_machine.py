@@ -2,7 +2,8 @@
 
 The service `app` has containers and static files, and `api` is an external server with a key. They compete
 for the host `www`. A deployment bakes until the rule `finish` ends it, so several commands can be open at
-once. After any step, the machine may apply the unchanged file or restart the load balancer.
+once. After any step, the machine may apply the unchanged file or restart the load balancer. In some
+sequences, `app` is a project, which `up` and `down` change.
 """
 
 import asyncio
@@ -59,6 +60,8 @@ ROUTE_EDITS = [
 REPEATS = [*[""] * 14, "apply", "apply", "sighup", "kill", "stop", "reboot", "takeover"]
 RULE_WEIGHTS = {"apply": 6, "ship": 4, "finish": 2, "roll_back": 4, "deploy": 2, "apply_twice": 1}
 STEPS = 10
+PROJECT = {"app"}
+SUBSETS = [(), ("app",), ("api",), ("app", "api")]
 
 
 def draw_sequence(rng: random.Random) -> tuple[str, ...]:
@@ -69,7 +72,7 @@ def draw_sequence(rng: random.Random) -> tuple[str, ...]:
         edits += [(rng.choice(NAMES), *rng.choice(CONTROLS)) for _ in range(rng.choice([0, 1, 1, 2]))]
         return edits + rng.choices(ROUTE_EDITS, k=rng.choice([0, 0, 1]))
 
-    steps = [f"machine.start({rng.randrange(1000)})"]
+    steps = [f"machine.start({rng.randrange(1000)}, has_project={rng.random() < 0.35})"]
     for name in rng.choices([*RULE_WEIGHTS], [*RULE_WEIGHTS.values()], k=STEPS):
         arguments: dict[str, list[object]] = {
             "apply_twice": [*rng.choices(SPEC_EDITS, k=2)],
@@ -84,7 +87,7 @@ def draw_sequence(rng: random.Random) -> tuple[str, ...]:
 
 @dataclass
 class Apply:
-    """An `apply` that has not exited. After its response, `running` has the changes that it follows."""
+    """An `apply` or `up` that has not exited. After its response, `running` has the changes that it follows."""
 
     file: dict[str, Entry]
     parts: list[Any]
@@ -110,6 +113,10 @@ def format_file(file: dict[str, Entry]) -> str:
             f"{key} = {json.dumps(one)}\n" for key, one in options.items()
         )
     return text
+
+
+def select(file: dict[str, Entry], names: set[str]) -> dict[str, Entry]:
+    return {name: entry for name, entry in file.items() if name in names}
 
 
 def edit_file(file: dict[str, Entry], edits: list[Edit]) -> dict[str, Entry]:
@@ -167,7 +174,9 @@ class ConfigChangeMachine:
 
     # Rules
 
-    def start(self, seed: int) -> None:
+    def start(self, seed: int, has_project: bool = False) -> None:
+        self.owners = [{"app"}, {"api"}] if has_project else [{"app", "api"}]
+        """The services that one command changes together."""
         create_publisher = static_files.StaticFilePublisher.__init__
 
         def create_without_disk(publisher: Any, *args: Any) -> None:
@@ -187,29 +196,43 @@ class ConfigChangeMachine:
         self.network = self._stack.enter_context(simulate_network(self.world))
         self._run = runner.run
         self._run(self.world.start(format_file(self.file)))
+        if has_project:  # The project takes its service over from the file.
+            for names in self.owners:
+                self._run(self._send(self.file, names))
+                self._run(advance_time(1))
         self._check("")
 
     def apply(self, edits: list[Edit], then: str = "") -> None:
-        self._run(self._send_apply(edits))
-        for balancer in self.models:
-            balancer.apply(self.file)
-        self._check(then)
+        """Edit the configuration, and have each owner whose services differ send its own."""
+        file = edit_file(self.file, edits)
+        owners = [names for names in self.owners if select(file, names) != select(self.file, names)]
+        # One owner must give up the host before the other can have it.
+        owners.sort(key=lambda names: any("www" in entry.hosts for entry in select(file, names).values()))
+        for names in owners or self.owners[:1]:
+            others = {name: entry for name, entry in self.file.items() if name not in names}
+            self._run(self._send(others | select(file, names), names))
+            for balancer in self.models:
+                balancer.apply(self.file, names, force=names == PROJECT)
+            self._check("")
+        self._check_repetition(then)
 
     def apply_twice(self, first: Edit, second: Edit, then: str = "") -> None:
-        """Two operators apply different files at the same moment."""
+        """Two operators send different configurations at the same moment."""
+        earlier = edit_file(self.file, [first])
+        later = edit_file(earlier, [second])
+        owners = [next(names for names in self.owners if edit[0] in names) for edit in (first, second)]
 
         async def send_both() -> None:
-            await self._send_apply([first])
-            await self._send_apply([second])
+            await self._send(earlier, owners[0])
+            await self._send(later, owners[1])
 
-        earlier = edit_file(self.file, [first])
         self._run(send_both())
+        reached = [owners[0]] if owners[0] != owners[1] else [owners[0] - {*one} for one in SUBSETS]
         permitted = []
-        reached: list[set[str]] = [set(), {"app"}, {"api"}, {"app", "api"}]
-        for balancer, only, cuts_over in product(self.models, reached, (True, False)):
+        for balancer, names, cuts_over in product(self.models, reached, (True, False)):
             permitted.append(deepcopy(balancer))
-            permitted[-1].apply(earlier, only, cuts_over)
-            permitted[-1].apply(self.file)
+            permitted[-1].apply(earlier, names, owners[0] == PROJECT, cuts_over)
+            permitted[-1].apply(later, owners[1], owners[1] == PROJECT)
         self.models = permitted
         self._check(then)
 
@@ -232,7 +255,7 @@ class ConfigChangeMachine:
                     balancer.services[name].finish()
                     balancer.cut_over()
                 self._check("")
-        self._check(then)
+        self._check_repetition(then)
 
     def ship(self, edits: list[Edit], then: str = "") -> None:
         """Few short sequences would otherwise have several versions to roll back to."""
@@ -241,13 +264,21 @@ class ConfigChangeMachine:
 
     # Commands
 
-    async def _send_apply(self, edits: list[Edit]) -> None:
-        self.file = edit_file(self.file, edits)
-        text = format_file(self.file)
-        self.world.file.write_text(text)
+    async def _send(self, file: dict[str, Entry], names: set[str]) -> None:
+        """Send the command with which the owner of `names` makes `file` the whole configuration."""
+        self.file = file
+        own = select(file, names)
+        table = tomllib.loads(format_file(own))
         parts: list[Any] = []
-        task = self.world.send("PUT", "/lb/services", tomllib.loads(text), parts)
-        self.commands.append(Apply(self.file, parts, task))
+        if names != PROJECT:
+            self.world.file.write_text(format_file(own))
+            task = self.world.send("PUT", "/lb/services", table, parts)
+        elif own:
+            request = {"services": {"app": {"options": table["service"]["app"]}}}
+            task = self.world.send("PUT", "/lb/projects/shop", request, parts)
+        else:
+            task = self.world.send("DELETE", "/lb/projects/shop?services=app", None, parts)
+        self.commands.append(Apply(own, parts, task))
 
     def _command(self, name: str, method: str, body: Any, action: str, *args: Any) -> None:
         if name not in self.file:
@@ -296,11 +327,14 @@ class ConfigChangeMachine:
                 return
         raise AssertionError(f"the deployment never ends: {fleet.deployer.describe()}")
 
-    def _repeat(self, how: str) -> None:
+    def _check_repetition(self, how: str) -> None:
         """Apply the unchanged file in some way. Unless it retries a failure, nobody can tell."""
+        if not how:
+            return
         before = self.seen
+        names = self.owners[-1] if how in ("apply", "sighup") else {*self.file}
         if how == "apply":
-            self._run(self._send_apply([]))
+            self._run(self._send(self.file, names))
         elif how == "sighup":
             self._run(self._send_sighup())
         else:
@@ -313,7 +347,7 @@ class ConfigChangeMachine:
             for service in balancer.services.values()
         )
         for balancer in self.models:
-            balancer.apply(self.file)
+            balancer.apply(self.file, names)
         self._check("")
         assert is_retry or self.seen == before, f"an unchanged {how} is visible: {pformat(before)}"
 
@@ -335,8 +369,7 @@ class ConfigChangeMachine:
         self.models = [*agreeing.values()]
         self.commands = [command for command in self.commands if self._run(self._follow(command))]
         assert not self.world.logged_exceptions()
-        if then:
-            self._repeat(then)
+        self._check_repetition(then)
 
     async def _follow(self, command: Apply) -> bool:
         """Check what a command reports for each service. Return whether it is still running."""
@@ -351,7 +384,7 @@ class ConfigChangeMachine:
             failed = {failure.partition(":")[0] for failure in message["failures"]}
             command.running = message["running"]
             command.model_ids = {name: balancer.services[name].change.id for name in wanted}
-            is_alone = command.file == self.file
+            is_alone = command.file == select(self.file, {*command.file})
             for name in command.file.keys() - message["running"].keys():
                 # A change that needs no version can be done just before the next file arrives.
                 is_brief = not is_alone and command.file[name].spec == balancer.services[name].applied_spec

@@ -8,7 +8,7 @@ A spec maps `code`, and a variable or an upstream's `key`, to values. Controls m
 `allow` to the prefix length of the admitted network, so that a larger value admits fewer clients.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
 BROKEN = "broken"
@@ -80,22 +80,28 @@ class Service:
     def get_held(self, version: Version) -> Controls:
         return {name: value for name, value in version.controls.items() if name not in self.applied_controls}
 
-    def apply(self, entry: Entry) -> None:
+    def apply(self, entry: Entry, force: bool = False) -> None:
+        """Take on an entry. `up` forces it, which also undoes `deploy` and `rollback`."""
         last = self.change
-        if last.entry == entry and (last.stage != "failed" or self.candidate):
+        if last.entry == entry and not force and (last.stage != "failed" or self.candidate):
             return  # An unchanged file only retries a failure, and only while nothing else is running.
         edits = _diff(self.applied_spec, entry.spec)
         self.change = Change(last.id + (last.entry != entry), entry, edits=edits, aborted=last.aborted)
         self._refresh_allow(entry.controls)
         candidate = self.candidate
         base = self.serving[-1].spec
-        names = _diff((candidate and candidate.configured) or self.applied_spec, entry.spec)
+        names = _diff(
+            base if force else (candidate and candidate.configured) or self.applied_spec, entry.spec
+        )
         if names and "key" in entry.spec:  # An upstream and its key never part.
             names = {*entry.spec}
         spec = {**base, **{name: entry.spec[name] for name in names}}
         if spec["code"] == MISSING:
             self.change.stage = "failed"
-        elif spec != base:
+            return
+        if force:
+            self.change.edits = edits | names
+        if spec != base:
             self.candidate = Candidate(self._make_version(spec), entry.spec, is_from_file=True)
         else:
             self._apply_without_deployment(entry)
@@ -215,13 +221,17 @@ class Balancer:
         self.services = {name: Service(entry) for name, entry in file.items()}
         self.owners = {host: name for name, entry in file.items() for host in entry.hosts}
 
-    def apply(self, file: Mapping[str, Entry], only: set[str] | None = None, cuts_over: bool = True) -> None:
-        """Apply a file. If another arrives at once, it may reach `only` some services, or move nothing."""
+    def apply(
+        self, file: Mapping[str, Entry], names: Collection[str], force: bool = False, cuts_over: bool = True
+    ) -> None:
+        """Make `file` the configuration of all owners, by a command that reaches the services in `names`.
+
+        If another command arrives at once, this one may reach fewer services, or move nothing.
+        """
         self.file = file
         self.cut_over()
-        for name, entry in file.items():
-            if only is None or name in only:
-                self.services[name].apply(entry)
+        for name in file.keys() & {*names}:
+            self.services[name].apply(file[name], force)
         if cuts_over:
             self.cut_over()
 
