@@ -87,7 +87,7 @@ def draw_sequence(rng: random.Random) -> tuple[str, ...]:
 
 @dataclass
 class Apply:
-    """An `apply` or `up` that has not exited. After its response, `running` has the changes that it follows."""
+    """An `apply` or `up` that has not exited. After its response, `running` has the changes to follow."""
 
     file: dict[str, Entry]
     parts: list[Any]
