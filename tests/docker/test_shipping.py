@@ -240,3 +240,29 @@ def test_large_push_uses_little_memory(fleet: str, site: Path, monkeypatch: pyte
             print(f"{when}: median {median(part):.1f} ms, p99 {quantiles(part, n=100)[-1]:.1f} ms")
         assert {*statuses} == {200}
         assert grown < 20
+
+
+def test_up_builds_again_only_if_the_context_has_changed(fleet: str, site: Path) -> None:
+    table = f"""
+        [service.{fleet}]
+        host = "shop.test"
+        build = "."
+        command = "python -m http.server -d /srv 5000"
+        heartbeat-path = "/home"
+        replicas = 1
+        stop-timeout = 0
+    """
+    write_files(site, {"lb.toml": table, ".dockerignore": "*.log"})
+    with DockerBalancer(fleet, *FILE_SERVER_OPTIONS, replicas=0) as lb:
+        options = ("--config", str(site / "lb.toml"), "--url", url_of(lb))
+
+        def up(files: dict[str, str]) -> tuple[bytes, int]:
+            write_files(site, files)
+            assert_succeeds(loadbalancer("up", *options))
+            history = lb.call("GET", f"/lb/services/{fleet}/versions").json["message"]["versions"]
+            return lb.call("GET", "/home", None, {"Host": "shop.test"}).body, len(history)
+
+        assert up({}) == (b"1", 1)
+        assert up({"debug.log": "ignored"}) == (b"1", 1)
+        assert up({"home": "2"}) == (b"2", 2)
+        assert_succeeds(loadbalancer("down", *options))
