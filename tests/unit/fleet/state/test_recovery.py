@@ -606,8 +606,7 @@ def test_options_without_state_keep_deployable_fields() -> None:
                 (*CONFIGURED_SPEC.env, ("C", "3")),
             )
         [log_record] = [line for line in log if line.get("code") == LogCode.DESIRED_STATE_RESTORED]
-        assert re.search(
-            r"loadbalancer deploy shop:0 --env A=VALUE --env B(?!=| --env)", log_record["remedy"]
-        )
+        # Only the running version has B, and `--env B` would delete its only copy.
+        assert re.search(r"loadbalancer deploy shop:0 --env A=VALUE(?! --env)", log_record["remedy"])
 
     run(body())
