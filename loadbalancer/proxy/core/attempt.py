@@ -58,7 +58,8 @@ def try_upstream(
         UpstreamError: The attempt failed and cannot be retried.
     """
     _start_attempt(session, retry_state, upstream, stats)
-    started_at = service.accounting.clock()
+    clock = service.accounting.clock
+    started_at = clock()
     next_upstream: Upstream | None = None
     try:
         pool = _get_pool(session, service, upstream)
@@ -74,7 +75,7 @@ def try_upstream(
             yield from _finish_skew_retry(session, session.skew_retry, upstream, channel, head, chunk, stats)
             return None
         if chunk.health_status:
-            upstream.record_answer(chunk.health_status, service.accounting.clock() - started_at)
+            upstream.record_answer(chunk.health_status, clock() - started_at)
         # A replica that declines a request has not processed it. Its response is relayed only if no other
         # replica can take the request at once.
         if chunk.is_declined:
