@@ -144,7 +144,7 @@ def append_log_tail(description: str, log_tail: str, option: str = "--command") 
             ErrorCode.COMMAND_NOT_EXECUTABLE,
         )
     reason = Reason.from_source(description)
-    return Reason(reason.summary, reason.code, log_tail or reason.output, reason.detail)
+    return Reason(reason.summary, reason.code, log_tail or reason.output, reason.detail, reason.exit_status)
 
 
 def strip_log_tail(source: str | LoadBalancerError) -> Reason:
