@@ -387,7 +387,9 @@ class ConfigChangeMachine:
             is_alone = command.file == select(self.file, {*command.file})
             for name in command.file.keys() - message["running"].keys():
                 # A change that needs no version can be done just before the next file arrives.
-                is_brief = not is_alone and command.file[name].spec == balancer.services[name].applied_spec
+                service = balancer.services.get(name)  # A later file may have dropped it.
+                is_applied = service is not None and command.file[name].spec == service.applied_spec
+                is_brief = not is_alone and is_applied
                 assert (name in failed) == (stages[name] != "done") or is_brief, (name, message)
         assert command.running is not None
         for name, id in [*command.running.items()]:
