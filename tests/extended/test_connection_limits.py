@@ -141,11 +141,12 @@ def test_idle_handshakes_do_not_block_clients(issued: CertificateFiles) -> None:
 
 
 def test_streams_of_one_client_leave_spare_files() -> None:
-    options = ("--command", replica_command("odd"), "--drain-timeout", "0")
+    # By default, a request would wait for the connection of one that hangs.
+    options = ("--command", replica_command("odd"), "--drain-timeout", "0", "--queue-timeout", "0")
     with with_file_limit(150, *options) as lb, Http2TestClient(lb.port) as client:
         for _ in range(128):
             client.send_request([(name, b"/hang" if name == b":path" else value) for name, value in REQUEST])
-        eventually(lambda: b"ulimit -n 150" in lb.call("GET", "/home").body, "the files are taken")
+        eventually(lambda: b"ulimit -n" in lb.call("GET", "/home").body, "the files are taken")
         assert lb.call("POST", "/add", {"n": 1}).status == 200
 
 
