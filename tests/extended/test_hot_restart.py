@@ -168,7 +168,8 @@ def test_rereads_options_that_need_a_restart(tmp_path: Path) -> None:
 
 
 def test_replica_outlives_the_requests_of_the_old_process() -> None:
-    with LoadBalancer("--command", replica_command("odd"), replicas=1) as lb, ThreadPoolExecutor() as pool:
+    options = ("--command", replica_command("odd"), "--drain-timeout", "60")  # Longer than the request.
+    with LoadBalancer(*options, replicas=1) as lb, ThreadPoolExecutor() as pool:
         slow = pool.submit(lb.call, "GET", "/slow?seconds=15")
         eventually(lambda: lb.state()["Server-1"]["in_flight"] == 1, "the request is in flight")
         hot_restart(lb)
