@@ -241,13 +241,18 @@ async def test_websocket_gets_the_drain_timeout() -> None:
 async def test_https_and_http3(workers: str) -> None:
     plain_port = free_port()
     https = ("--tls-local", "--http3", "--http-port", str(plain_port), "--workers", workers)
-    with LoadBalancer("--command", replica_command("odd"), *https, replicas=1) as lb:
+    options = ("--command", replica_command("odd"), "--drain-timeout", "60")
+    with LoadBalancer(*options, *https, replicas=1) as lb:
         if workers != "1":
             lb.wait_for(LogCode.WORKERS_READY)
         with StrictLoad(lb.port, uses_tls=True) as load:
             async with connect_http3(lb.port) as client:
+                assert (await client.request("/home")).status == 200
+                control = client.control
                 slow = asyncio.create_task(client.request("/slow?seconds=15"))
                 await asyncio.to_thread(hot_restart, lb)
+                # An old worker accepts connections until it drains, and then rejects their first requests.
+                await asyncio.to_thread(eventually, lambda: client.control != control, "GOAWAY arrives")
                 for _ in range(8):  # The old process still has its socket, but takes no new connection.
                     async with connect_http3(lb.port) as other:
                         assert (await other.request("/home")).status == 200
