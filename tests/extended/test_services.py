@@ -327,7 +327,8 @@ def test_applies_file_change_after_first_migration(tmp_path: Path) -> None:
     text = f"command = '{replica_command('plain')}'\nbefore = 'sh {migration}'\n"
     file.write_text(text)
     # Whoever acts on the signal too early ends the migration within that second.
-    migration.write_text(f"echo \"env = ['A=1']\" >> {file}; kill -HUP $PPID; sleep 1; echo > {done}\n")
+    reload = "kill -HUP $(cut -d ' ' -f 4 /proc/$PPID/stat)"  # The parent is the shim.
+    migration.write_text(f"echo \"env = ['A=1']\" >> {file}; {reload}; sleep 1; echo > {done}\n")
     with LoadBalancer("--config", str(file), replicas=2) as lb:
         assert done.exists()
         assert lb.wait_for(LogCode.CONFIG_APPLIED)["changes"] == ["default: env"]
