@@ -23,7 +23,7 @@ def shorten(*_):
     handle.KILL_AFTER_SECONDS = {STUCK_AFTER}
     print('{{"event": "impatient"}}', file=sys.stderr, flush=True)
 
-signal.signal(signal.SIGUSR2, shorten)
+signal.signal(signal.SIGWINCH, shorten)
 main()
 """
 
@@ -35,7 +35,7 @@ def impatient() -> Iterator[LoadBalancer]:
     lb.replace_program("-c", SHORT_TIMEOUT_PROGRAM)
     with lb:
         lb.wait_for(LogCode.WORKERS_READY)
-        lb.process.send_signal(signal.SIGUSR2)
+        lb.process.send_signal(signal.SIGWINCH)
         lb.wait_for_record(event="impatient")
         yield lb
 
