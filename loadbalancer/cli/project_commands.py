@@ -97,7 +97,7 @@ def env(as_json: bool, url: str, token: str | None) -> None:
     if as_json:
         print(json.dumps(message))
         return
-    rows = [(one["name"], one["source"], one["process"] or "") for one in message["variables"]]
+    rows = [(entry["name"], entry["source"], entry["process"] or "") for entry in message["variables"]]
     if not sys.stdout.isatty():
         terminal.print_tsv(rows)
         return

@@ -63,7 +63,7 @@ def select_dropped_access(current: Options, remembered: Options) -> Controls:
     for name, value in hold_dropped_access(current, remembered).items():
         if name not in current:
             dropped[name] = value
-        elif isinstance(value, list) and (entries := [one for one in value if one not in current[name]]):
+        elif isinstance(value, list) and (entries := [item for item in value if item not in current[name]]):
             dropped[name] = entries
     return dropped
 
