@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from tests.extended.test_shipping import assert_succeeds, url_of
-from tests.harness import PYTHON, LoadBalancer, loadbalancer
+from tests.harness import PYTHON, CommandResult, HttpResponse, LoadBalancer, loadbalancer
 from tests.unit.artifacts.test_folders import write_files
 
 APP = """
@@ -40,16 +40,16 @@ def write_shop(directory: Path, number: int, options: str = "") -> Path:
     return write_files(directory, files)
 
 
-def run_in(project: Path, lb: LoadBalancer, *arguments: str):
+def run_in(project: Path, lb: LoadBalancer, *arguments: str) -> CommandResult:
     return loadbalancer(*arguments, "--config", str(project / "lb.toml"), "--url", url_of(lb))
 
 
-def get(lb: LoadBalancer, path: str, host: str = "shop.test"):
+def get(lb: LoadBalancer, path: str, host: str = "shop.test") -> HttpResponse:
     return lb.call("GET", path, None, {"Host": host})
 
 
 def list_replicas(lb: LoadBalancer) -> list[str]:
-    return lb.call("GET", "/lb/services/shop/rep").json["message"]["replicas"]
+    return list(lb.call("GET", "/lb/services/shop/rep").json["message"]["replicas"])
 
 
 def assert_shop_serves(lb: LoadBalancer, number: int) -> None:
