@@ -28,7 +28,7 @@ health-command = "true"
 
 [service.shop.cron.report]
 schedule = "0 3 29 2 *"
-command = "sh -c 'exit 3'"
+command = "sh -c 'echo no rows; exit 3'"
 
 [service.mailer.process.sender]
 command = "sleep 1000"
@@ -70,12 +70,16 @@ async def test_shows_and_controls_workers_and_cron_jobs(page: Page, lb: LoadBala
         await expect(row.locator("[data-title=Memory]")).to_have_text(re.compile(r"[\d.]+ MiB"))
         await expect(row.locator("[data-title=CPU]")).to_have_text(re.compile(r"\d+ %"))
 
+    await expect(job.locator("[data-act=cron-output]")).to_be_disabled()
     await job.locator("[data-act=run-cron]").click()
     await confirm_dialog(page)
     await expect_success(page)
     await expect(job.locator(".badge")).to_have_text("failed")
     await expect(job.locator(".reason")).to_contain_text(in_order(3))
     await expect(page.locator("#journal [data-event=cron]")).to_contain_text("report")
+    await job.locator("[data-act=cron-output]").click()
+    await expect(page.locator("#output-lines")).to_have_text("no rows")
+    await page.keyboard.press("Escape")
 
     await page.locator("[data-act=scale]").click()
     await page.locator("#field-replicas").fill("2")
@@ -91,11 +95,11 @@ async def test_shows_and_controls_workers_and_cron_jobs(page: Page, lb: LoadBala
     ("service", "actions", "panels"),
     [
         ("mailer", ["deploy", "roll-back"], ["workers", "deployment", "journal"]),
-        ("docs", ["deploy", "roll-back"], ["failures", "traffic", "deployment", "journal"]),
+        ("docs", ["deploy", "roll-back"], ["deployment", "failures", "traffic", "journal"]),
         (
             "legacy",
             ["roll-back", "pause"],
-            ["replicas", "failures", "traffic", "ring", "deployment", "journal"],
+            ["replicas", "deployment", "failures", "traffic", "ring", "journal"],
         ),
     ],
 )

@@ -14,6 +14,7 @@ from loadbalancer.admin.common.response_schemas import FailureResponse
 from loadbalancer.admin.common.service_context import current_service
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError, UnknownReplicaError
+from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.logs.chunks import OutputFilter, OutputKind
 from loadbalancer.fleet.model.external import check_own_replicas
 from loadbalancer.fleet.model.instance import Lines
@@ -35,7 +36,7 @@ class LogsQuery(BaseModel):
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
-    hostname: str | None = Field(None, description="hostname of the replica; default: all replicas")
+    hostname: str | None = Field(None, description="hostname of a replica, or ID of a cron run; default: all")
     process: str | None = Field(None, description="process type, such as web; default: all types")
     tail: TailCount = Field(
         DEFAULT_TAIL_LINES,
@@ -80,7 +81,7 @@ def add_log_routes(app: Quart) -> None:
             since=0 if query.since is None else parse_since(query.since, wall_time()),
             kinds=(OutputKind.REGULAR, OutputKind.HEARTBEAT) if query.heartbeats else (OutputKind.REGULAR,),
         )
-        if query.hostname is not None and not await output.is_known(OutputFilter(hostname=query.hostname)):
+        if query.hostname is not None and not await _is_replica_or_job(fleet, query.hostname):
             raise UnknownReplicaError(query.hostname)
         if query.process is not None and not await output.is_known(OutputFilter(process=query.process)):
             fleet.check_process(query.process)
@@ -93,6 +94,13 @@ def add_log_routes(app: Quart) -> None:
             content_type="text/plain; charset=utf-8",
             headers={"Cache-Control": "no-store"},
         )
+
+
+async def _is_replica_or_job(fleet: Fleet, hostname: str) -> bool:
+    """Return whether `hostname` is known. A job that has printed nothing has only a record."""
+    if await fleet.log_reader.is_known(OutputFilter(hostname=hostname)):
+        return True
+    return await fleet.job_history.find(hostname) is not None
 
 
 def parse_since(text: str, now: float) -> int:

@@ -8,7 +8,7 @@ import { ask, isDialogOpen } from "./dialog.js";
 import { addFailures, resetFailures, showResponses, showHttpVersions } from "./failures.js";
 import { milliseconds, number, toSentence, setText, time } from "./format.js";
 import * as journal from "./journal.js";
-import { showOutput } from "./output.js";
+import { showReplicaOutput } from "./output.js";
 import { Processes } from "./processes.js";
 import { Ring } from "./ring.js";
 import { Scaling } from "./scaling.js";
@@ -19,7 +19,7 @@ import { Table } from "./table.js";
 
 const state = new State();
 const table = new Table((action, hostname) => {
-  if (action === "output") showOutput(state.replicas.get(hostname));
+  if (action === "output") showReplicaOutput(state.replicas.get(hostname));
   else act(action, hostname);
 });
 const processes = new Processes();
@@ -62,7 +62,7 @@ function show() {
     table.show(state);
     const [inFlight, rate, errors, p50, p99] = state.totals;
     const values = {
-      up: `${state.count("up")} of ${state.desired}`,
+      up: runId === null ? "–" : `${state.count("up")} of ${state.desired}`,
       rate: number(rate),
       errors: number(errors),
       p50: milliseconds(p50),

@@ -1,7 +1,7 @@
-// The log viewer, which shows a replica's recent output and follows new lines.
+// The log viewer, which shows the recent output of a replica or a job, and follows new lines.
 
 import { open } from "./api.js";
-import { toSentence, setText } from "./format.js";
+import { dateTime, toSentence, setText } from "./format.js";
 
 /** The number of lines to load initially, and the maximum number to keep. */
 const [INITIAL_LINES, MAX_LINES] = [200, 2000];
@@ -15,17 +15,30 @@ let reading = null;
 dialog.addEventListener("close", () => reading?.abort());
 
 /**
- * Show the output of a replica until the dialog is closed.
+ * Show the output of a replica.
  * @param {Object} row - the replica's entry in /lb/replicas
  */
-export async function showOutput(row) {
-  reading?.abort();
-  const controller = (reading = new AbortController());
-  const { hostname } = row;
-  setText(document.getElementById("output-title"), `Output of ${hostname}`);
+export function showReplicaOutput(row) {
   const version = row.version ? `, version ${row.version}${row.image ? ` (${row.image})` : ""}` : "";
   const reason = row.reason ? `. Last reason: ${row.reason}` : "";
-  setText(document.getElementById("output-facts"), toSentence(`The replica is ${row.state}${version}, ${row.address ?? "no address"}${reason}`));
+  showOutput(row.hostname, row.hostname, `The replica is ${row.state}${version}, ${row.address ?? "no address"}${reason}`);
+}
+
+/**
+ * Show the output of a cron job's last run.
+ * @param {Object} job - the job's entry in /lb/cron
+ */
+export function showCronOutput({ name, last_run: run }) {
+  const result = run.status === "running" ? "is running" : run.reason || run.status;
+  showOutput(run.job, name, `The run of ${dateTime(run.time)}, in version ${run.version}: ${result}`);
+}
+
+/** Follow the output that is stored under `hostname` until the dialog is closed. */
+async function showOutput(hostname, title, facts) {
+  reading?.abort();
+  const controller = (reading = new AbortController());
+  setText(document.getElementById("output-title"), `Output of ${title}`);
+  setText(document.getElementById("output-facts"), toSentence(facts));
   lines.replaceChildren();
   setText(state, "No output yet.");
   if (!dialog.open) dialog.showModal();

@@ -2,7 +2,7 @@
 
 import { act } from "./actions.js";
 import { dateTime, duration, element, setChildren, usage } from "./format.js";
-import { showOutput } from "./output.js";
+import { showCronOutput, showReplicaOutput } from "./output.js";
 
 const workers = document.getElementById("workers");
 const cron = document.getElementById("cron");
@@ -16,11 +16,13 @@ const RESULT_LEVELS = { succeeded: "good", failed: "bad", "timed-out": "bad" };
 export class Processes {
   constructor() {
     this.types = [];
+    this.cronJobs = [];
     for (const section of [workers, cron]) section.addEventListener("click", ({ target }) => this.handleClick(target));
   }
 
   handleClick({ dataset: { act: action }, value }) {
-    if (action === "output") showOutput(this.types.flatMap((type) => type.replicas).find((row) => row.hostname === value));
+    if (action === "output") showReplicaOutput(this.types.flatMap((type) => type.replicas).find((row) => row.hostname === value));
+    else if (action === "cron-output") showCronOutput(this.cronJobs.find((job) => job.name === value));
     else if (action === "scale") act(action, this.types.find((type) => type.name === value));
     else if (action) act(action, value);
   }
@@ -28,6 +30,7 @@ export class Processes {
   /** Render a service's entry in /lb/status, with the usage by hostname. */
   show(service, usages) {
     this.types = service.workers;
+    this.cronJobs = service.cron;
     this.showWorkers(usages);
     cron.hidden = !service.cron.length;
     showTable(cron, CRON_TITLES, service.cron.map(renderJob));
@@ -58,8 +61,11 @@ function renderWorker(type, { hostname, state, version, restarts, since, reason 
 function renderJob({ name, schedule, timezone, last_run: last, next_time: next, problem }) {
   const result = last ? element("span", { class: "badge", "data-level": RESULT_LEVELS[last.status] ?? "warn", text: last.status }) : "no run yet";
   const when = element("span", {}, element("code", { text: schedule }), ` ${timezone}`);
-  const run = button("run-cron", name, "Run now…", `Run now: ${name}…`, last?.status === "running");
-  const cells = [name, result, when, last ? dateTime(last.time) : "–", next ? dateTime(next) : "–", run];
+  const actions = [
+    button("cron-output", name, "Logs", `Logs of ${name}`, !last?.job),
+    button("run-cron", name, "Run now…", `Run now: ${name}…`, last?.status === "running"),
+  ];
+  const cells = [name, result, when, last ? dateTime(last.time) : "–", next ? dateTime(next) : "–", actions];
   const further = problem?.count > 1 ? ` and ${problem.count - 1} more` : "";
   return renderRow(CRON_TITLES, cells, problem && `${dateTime(problem.time)}${further}: ${problem.reason}`);
 }
