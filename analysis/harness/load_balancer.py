@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Self
+from typing import IO, Any, Self
 
 from analysis import CHECKOUT
 from analysis.harness import fork_server
@@ -146,7 +146,8 @@ class LoadBalancer:
         self._replicas = replicas
         self._log_changed = threading.Condition()
         """Guards `records` and `_log_ended`, and is notified when either changes."""
-        self._log_ended = False
+        self._log_ended = threading.Event()
+        """Each start has its own, because a killed process's shim can keep that log open for longer."""
         self._argv = [
             *(sys.executable, "-m", "loadbalancer", "serve"),
             *("--port", str(self.port), "--log-format", "json"),
@@ -207,13 +208,15 @@ class LoadBalancer:
     def start(self) -> None:
         """Start the load balancer, or restart it after `kill`, and wait until its replicas are up."""
         mark = self.mark()
-        self._log_ended = False
+        self._log_ended = threading.Event()
         self.process: subprocess.Popen[bytes] | fork_server.ForkedProcess
         if self._preloaded:
             self.process = fork_server.ForkedProcess(self._argv[3:], self._env, self._constants)
         else:
             self.process = subprocess.Popen(self._argv, stderr=subprocess.PIPE, env=self._env)
-        self._reader = threading.Thread(target=self._read_log, daemon=True)
+        self._reader = threading.Thread(
+            target=self._read_log, args=(self.process.stderr, self._log_ended), daemon=True
+        )
         self._reader.start()
         try:
             self.wait_for(LogCode.SERVING, after=mark)
@@ -312,16 +315,16 @@ class LoadBalancer:
         """Like `wait_for`, but match by `fields` alone, for records without a code (the access log)."""
         with self._log_changed:
             self._log_changed.wait_for(
-                lambda: len(self._find_records(after, fields)) >= count or self._log_ended, self.wait_timeout
+                lambda: len(self._find_records(after, fields)) >= count or self._log_ended.is_set(),
+                self.wait_timeout,
             )
             matches = self._find_records(after, fields)
         assert len(matches) >= count, f"no {fields} ({len(matches)} of {count}) in: {self.records[after:]}"
         return matches[count - 1]
 
-    def _read_log(self) -> None:
+    def _read_log(self, log: IO[bytes], ended: threading.Event) -> None:
         """Append each record of the log to `records` until the log ends."""
-        assert self.process.stderr is not None
-        with self.process.stderr as log:
+        with log:
             for line in log:
                 record = json.loads(line) if line.startswith(b"{") else {"event": line.decode()}
                 add_legacy_code(record)
@@ -331,7 +334,7 @@ class LoadBalancer:
                     self.records.append(record)
                     self._log_changed.notify_all()
         with self._log_changed:
-            self._log_ended = True
+            ended.set()
             self._log_changed.notify_all()
 
 
