@@ -39,6 +39,9 @@ PACKAGE = "loadbalancer/__init__.py"
 VERSION = re.compile(r'(?<=^__version__ = ")[^"]+', re.MULTILINE)
 EXTENSION = "loadbalancer.proxy._speedups"
 
+IMAGE_FILES = ("Dockerfile.lb", "docker-entrypoint.sh", "requirements.lock", "requirements-uv.lock")
+"""An installation builds its own image from these files; see `loadbalancer/cli/compose/image.py`."""
+
 MAX_COMPILER_JOBS = 8
 """A container may see many more cores than it has memory for."""
 
@@ -86,7 +89,7 @@ def _can_compile() -> bool:
 
 
 class WheelHook(BuildHookInterface[Any]):
-    """Adds the version and the compiled modules to a wheel."""
+    """Adds the version, the compiled modules and the build files of the image to a wheel."""
 
     def dependencies(self) -> list[str]:
         """Return the build requirements in addition to hatchling."""
@@ -112,6 +115,9 @@ class WheelHook(BuildHookInterface[Any]):
         for path in built.rglob("*"):
             if path.is_file():
                 build_data["force_include"][str(path)] = str(path.relative_to(built))
+        for name in IMAGE_FILES:
+            if (ROOT / name).exists():  # The wheel in the image itself is built without them.
+                build_data["force_include"][str(ROOT / name)] = f"loadbalancer/_bundled/image/{name}"
 
     def _try_compile(self, built: Path) -> bool:
         """Compile into `built`, and return whether that succeeded. A failure leaves nothing there.

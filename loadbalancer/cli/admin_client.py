@@ -46,6 +46,11 @@ WARNINGS_KEY = "loadbalancer.warned"
 
 SERVICES_PREFIX = "/lb/services/"
 
+CONTAINER_SCHEME = "docker://"
+"""`docker://CONTAINER` is the URL of an admin API that listens on `CONTAINER_SOCKET` in that container."""
+
+CONTAINER_SOCKET = "/tmp/admin.sock"  # noqa: S108 (the container has its own /tmp)
+
 _LEGACY_HTTPS_REQUIRED = "this port speaks HTTPS"
 """The error text by which older load balancers, which send no error codes, report `ErrorCode.HTTPS_REQUIRED`.
 It must match their text exactly.
@@ -269,6 +274,8 @@ class AdminConnection:
         """
         import aiohttp
 
+        from loadbalancer.cli.docker_exec import ExecError, NotListeningError
+
         url = self._url
         if SERVICES_PREFIX in url:
             path = path.removeprefix("/lb")
@@ -283,6 +290,12 @@ class AdminConnection:
             raise CommandError(
                 f"{_redact_url(url)} is not an HTTP URL such as http://127.0.0.1:5000",
                 code=ErrorCode.INVALID_URL,
+            ) from None
+        except ExecError as error:
+            container = url.removeprefix(CONTAINER_SCHEME).partition(SERVICES_PREFIX)[0]
+            raise (NotRunningError if isinstance(error, NotListeningError) else AdminUnavailableError)(
+                f"cannot connect to the container {container} ({make_printable(str(error))}); see `docker "
+                f"logs {container}`, or start it with `loadbalancer up`"
             ) from None
         except BrokenPipeError:
             raise  # This comes from writing to stdout, not from the connection.
@@ -353,12 +366,18 @@ def _create_ssl_context(url: str) -> ssl.SSLContext | bool:
     return ssl_context
 
 
-def _create_connector(url: str) -> tuple[aiohttp.UnixConnector | None, str]:
+def _create_connector(url: str) -> tuple[aiohttp.BaseConnector | None, str]:
     """Return the aiohttp connector and the base URL for requests. The connector is None, which selects TCP,
-    unless `url` has the form `unix:PATH`.
+    unless `url` has the form `unix:PATH` or `docker://CONTAINER`.
     """
     import aiohttp
 
+    if url.startswith(CONTAINER_SCHEME):
+        from loadbalancer.cli.docker_exec import DockerExecConnector
+
+        container, services, name = url.removeprefix(CONTAINER_SCHEME).partition(SERVICES_PREFIX)
+        connector = DockerExecConnector(container.rstrip("/"), CONTAINER_SOCKET)
+        return connector, f"http://localhost{services}{name}"
     if not url.startswith("unix:"):
         return None, url.rstrip("/")
     file, services, name = url.removeprefix("unix:").partition(SERVICES_PREFIX)

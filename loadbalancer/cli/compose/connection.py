@@ -1,0 +1,220 @@
+"""Finds the load balancer of a Compose project.
+
+Its container has the label `SERVICE_LABEL`, besides the labels of Compose. No label holds a path of the
+client, because `up` from another checkout would then recreate the container.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import subprocess
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import click
+
+from loadbalancer.cli import admin_client
+from loadbalancer.cli.admin_client import CommandError
+from loadbalancer.config.defaults import get_state_folder
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.util.clock_and_random import precise_time
+from loadbalancer.util.private_files import make_folder
+
+ADMIN_LISTEN = f"unix:{admin_client.CONTAINER_SOCKET}"
+"""The value of `LB_ADMIN_LISTEN` in the load balancer's container."""
+
+SERVICE_LABEL = "loadbalancer.compose.service"
+"""Marks the container of a load balancer. The value is the name of the service that it runs."""
+
+COMPOSE_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
+
+LOOKUP_TIMEOUT_SECONDS = 45.0
+"""This is longer than Docker's own timeout for SSH, whose message is more useful."""
+
+READY_INTERVAL_SECONDS = 0.25
+
+
+@dataclass(frozen=True)
+class LoadBalancerContainer:
+    """The container of a load balancer that stands in for `web_service`, and runs it as `service`."""
+
+    name: str
+    project: str
+    web_service: str
+    service: str
+    is_running: bool
+
+    @property
+    def url(self) -> str:
+        return build_container_url(self.name)
+
+
+def build_container_url(container: str) -> str:
+    """Return the URL of the admin API in the container with this name or ID."""
+    return admin_client.CONTAINER_SCHEME + container
+
+
+def run_docker(*args: str, timeout: float | None = None) -> str:
+    """Run the `docker` CLI, and return its standard output, or raise `CommandError` with its message."""
+    return _run_docker(args, timeout, subprocess.PIPE)
+
+
+def _run_docker(args: Sequence[str], timeout: float | None, stderr: int) -> str:
+    argv = ["docker", *args]
+    try:
+        result = subprocess.run(
+            argv,
+            stdin=subprocess.DEVNULL,  # The input belongs to the command of `run`.
+            stdout=subprocess.PIPE,
+            stderr=stderr,
+            encoding="utf-8",
+            errors="replace",
+            timeout=timeout,
+        )
+    except OSError as error:
+        raise CommandError(
+            f"cannot run docker, which a Compose project needs: {error.strerror}",
+            code=ErrorCode.COMMAND_NOT_FOUND,
+        ) from None
+    except subprocess.TimeoutExpired:
+        raise CommandError(
+            f"docker {args[0]} did not answer within {timeout:g} s", code=ErrorCode.DOCKER_ERROR
+        ) from None
+    if result.returncode:
+        reason = " ".join((result.stderr or result.stdout).split())
+        raise CommandError(f"docker {args[0]} failed: {reason}", code=ErrorCode.DOCKER_ERROR)
+    return result.stdout.strip()
+
+
+def list_load_balancers(project: str | None = None) -> list[LoadBalancerContainer]:
+    """Return the load balancers of `project`, or of all projects, including stopped ones."""
+    labels = ("com.docker.compose.project", "com.docker.compose.service", SERVICE_LABEL)
+    columns = ["{{.Names}}", "{{.State}}", *(f'{{{{.Label "{label}"}}}}' for label in labels)]
+    filters = (f"--filter=label={SERVICE_LABEL}", "--filter=label=com.docker.compose.oneoff=False")
+    listing = run_docker(
+        "ps", "--all", *filters, "--format", "|".join(columns), timeout=LOOKUP_TIMEOUT_SECONDS
+    )
+    containers = []
+    for line in sorted(listing.splitlines()):
+        name, state, its_project, web_service, service = line.split("|", 4)
+        if project in (None, its_project):
+            containers.append(
+                LoadBalancerContainer(name, its_project, web_service, service, state == "running")
+            )
+    return containers
+
+
+def wait_until_ready(url: str, timeout: float = 120) -> None:
+    """Wait until the admin API of a container that was just started answers.
+
+    Raises:
+        CommandError: The container has exited, or did not answer in time. The message ends with its log.
+    """
+    deadline = precise_time() + timeout
+    while True:
+        try:
+            admin_client.fetch(url, "/lb/health", None)
+        except admin_client.AdminUnavailableError as error:
+            is_starting = isinstance(error, admin_client.NotRunningError)
+            if is_starting and precise_time() < deadline:
+                time.sleep(READY_INTERVAL_SECONDS)
+                continue
+            container = url.removeprefix(admin_client.CONTAINER_SCHEME)
+            log = _run_docker(("logs", "--tail=20", container), LOOKUP_TIMEOUT_SECONDS, subprocess.STDOUT)
+            problem = f"did not answer within {timeout:g} s" if is_starting else "did not start"
+            raise CommandError(
+                f"the load balancer in the container {container} {problem}:\n{log or error}",
+                code=ErrorCode.NOT_RUNNING,
+            ) from None
+        return
+
+
+# The projects that were started from a directory
+
+
+def _get_record_folder() -> Path:
+    """Return the directory that has an empty file for each project started from the current directory."""
+    return get_state_folder() / "compose" / hashlib.sha256(os.fsencode(os.getcwd())).hexdigest()[:32]
+
+
+def remember_project(project: str) -> None:
+    """Let commands in the current directory find `project`, whichever options of `up` selected it."""
+    try:
+        folder = _get_record_folder()
+        make_folder(folder)
+        (folder / project).touch()
+    except OSError as error:
+        click.echo(
+            f"warning: cannot write to {get_state_folder()} ({error.strerror}), so other commands may need "
+            f"COMPOSE_PROJECT_NAME={project}",
+            err=True,
+        )
+
+
+def forget_project(project: str) -> None:
+    """Undo `remember_project`."""
+    if project in read_remembered_projects():
+        (_get_record_folder() / project).unlink(missing_ok=True)
+
+
+def read_remembered_projects() -> list[str]:
+    """Return the names of the projects that `up` has started from the current directory."""
+    try:
+        return sorted(os.listdir(_get_record_folder()))
+    except OSError:
+        return []
+
+
+# Lookup
+
+
+def find_load_balancers() -> list[LoadBalancerContainer]:
+    """Return the load balancers of the current directory's Compose project, one for each web service.
+
+    Docker is asked only if the directory is a Compose project. Its failure counts only where `up` was used,
+    because many directories have a Compose file and use a load balancer at the default address.
+
+    Raises:
+        CommandError: `up` has started a project from here, but its load balancer cannot be found.
+        click.UsageError: Several projects run from this directory.
+    """
+    remembered = read_remembered_projects()
+    named = os.environ.get("COMPOSE_PROJECT_NAME")
+    has_project_file = os.path.exists("lb.toml")
+    has_compose_file = bool(os.environ.get("COMPOSE_FILE")) or any(map(os.path.exists, COMPOSE_FILES))
+    if not remembered and (has_project_file or not (has_compose_file or named)):
+        return []
+    try:
+        containers = list_load_balancers()
+        projects = [named] if named else remembered
+        if containers and not projects:
+            projects = [_read_project_name()]
+    except CommandError:
+        if remembered:
+            raise
+        return []
+    matching = [container for container in containers if container.project in projects]
+    if len(found := sorted({container.project for container in matching})) > 1:
+        raise click.UsageError(
+            f"several Compose projects run from this directory: {', '.join(found)}; select one with "
+            "COMPOSE_PROJECT_NAME"
+        )
+    if not matching and remembered and not has_project_file:
+        raise admin_client.NotRunningError(
+            f"the Compose project {' or '.join(projects)} has no load balancer on this Docker Engine; run "
+            "`loadbalancer up`, check DOCKER_HOST and the Docker context, or pass --url"
+        )
+    return matching
+
+
+def _read_project_name() -> str:
+    """Ask Compose for the name, which may come from the file, from `.env` or from the directory."""
+    model = run_docker("compose", "config", "--format=json", timeout=LOOKUP_TIMEOUT_SECONDS)
+    try:
+        return str(json.loads(model)["name"])
+    except (ValueError, KeyError, TypeError):
+        raise CommandError("docker compose config printed no name", code=ErrorCode.DOCKER_ERROR) from None
