@@ -31,6 +31,8 @@ The modules, in reading order:
 - `connection_options`: the options that select a load balancer and a service.
 - `shared_options`: option helpers that several commands share.
 - `admin_client`: the HTTP client for the admin API.
+- `docker_exec`: connects that client to the admin API in a container.
+- `relay`: carries those connections over the pipes of `docker exec`.
 - `upload`: uploads an image or a folder.
 - `resumable_transfer`: chunked uploads that survive connection failures.
 - `process_targets`: resolves arguments of the form `SERVICE.TYPE`.

@@ -211,6 +211,12 @@ def rollback(version: int | None, url: str, token: str | None) -> int:
     initial = admin_client.call_across_restart(url, "DELETE", path, token)
     # Rolling back further than the latest deployment starts a new deployment, which ends as "done".
     wait_for_deployment(initial, url, token, "rolled-back" if initial["state"].startswith("roll") else "done")
+    if url.startswith(admin_client.CONTAINER_SCHEME):
+        print(
+            "the rollback covers the web service and its workers; it does not restore other Compose "
+            "services, mounted files or data",
+            file=sys.stderr,
+        )
     with suppress(admin_client.CommandError):  # The rollback has succeeded regardless.
         history = admin_client.call(url, "GET", "/lb/versions", token)
         drift = {admin_client.parse_service_name(url): history.get("drift", ())}

@@ -12,7 +12,7 @@ from urllib.parse import urlencode
 import click
 
 from loadbalancer.cli import admin_client
-from loadbalancer.cli.connection_options import add_connection_options, add_service_options
+from loadbalancer.cli.connection_options import add_load_balancer_options, add_service_options
 from loadbalancer.cli.process_targets import find_process_target
 
 
@@ -57,7 +57,7 @@ def _fetch_status(url: str, token: str | None) -> Any:
 
 
 @click.command(short_help="List the services and their routes.")
-@add_connection_options
+@add_load_balancer_options
 def services(url: str, token: str | None) -> None:
     """List the services with their routes and replica counts."""
     from rich.console import Console
@@ -89,7 +89,7 @@ def services(url: str, token: str | None) -> None:
 
 @click.command()
 @click.option("--retry", is_flag=True, help="Reload the certificate files and retry failed orders first.")
-@add_connection_options
+@add_load_balancer_options
 def certificates(retry: bool, url: str, token: str | None) -> int:
     """List the certificates and their expiry dates. Exits with status 1 if any needs attention."""
     from rich.console import Console
