@@ -479,7 +479,12 @@ async def _run_with_failover(
             registry, election, lambda: node.settings, lambda: node.config_json, node.static_cache
         )
         proxies = TrustedProxies(settings.trusted_proxies)
-        local_admin = create_local_admin(registry, settings.admin_token, proxies.identify_for_admin)
+        local_admin = create_local_admin(
+            registry,
+            settings.admin_token,
+            proxies.identify_for_admin,
+            has_leader=lambda: leader_client.is_connected,
+        )
 
         control_plane: ControlPlane | None = None
 

@@ -29,7 +29,7 @@ COMMON_OPTIONS = {
 }
 
 HELP_TOPICS = {
-    "replicas": "command folder replicas env* backend before* drain-* stop-* on-exit fresh upstream* "
+    "replicas": "command folder replicas env* backend before* drain-* stop-* on-exit fresh empty upstream* "
     "build-* release-* members-* keep-versions update-order skew-*",
     "https": "tls-* acme-* http-port hsts http3*",
     "health": "heartbeat-* max-fail-count start-* busy-* eject-* slow-start",

@@ -27,7 +27,8 @@ StatusPoller = Callable[[], dict[str, Any]]
 
 It returns a dict with the `message` of four endpoints: `fleet` from `/lb/replicas`, `deployment` from
 `/lb/deploy`, `scaling` from `/lb/scaling`, and `status` from `/lb/status`. `status` is None if the load
-balancer is too old to have that endpoint. It may also have `usage`, the `replicas` of `/lb/usage`.
+balancer is too old to have that endpoint. It may also have `usage`, the `replicas` of `/lb/usage`. Without
+any service, `fleet` has no replicas, and `deployment` and `scaling` are None.
 """
 
 
@@ -96,7 +97,7 @@ def show_once(poll: StatusPoller, *, as_json: bool, is_service_named: bool = Fal
     elif sys.stdout.isatty():
         Console().print(render_status(state, {}, is_service_named=is_service_named))
     else:
-        if (status := state.get("status")) and status["level"] != "good":
+        if (status := state.get("status")) and (status["level"] != "good" or not status["services"]):
             Console(stderr=True).print(render_summary(status))
         if status:
             for line in list_drift(list_selected(status) if is_service_named else status["services"]):

@@ -52,6 +52,8 @@ def render_status(state: Json, rates: Mapping[str, float | None], *, is_service_
             make_text(f"{up} of {state['fleet']['desired']} replicas are up"),
             *_render_service(state, {}, rates),
         )
+    if not status["services"]:
+        return render_summary(status)
     if len(status["services"]) > 1 and not is_service_named:
         return render_services(status)
     selected = list_selected(status)

@@ -158,6 +158,9 @@ class GlobalOptions(BaseModel):
         description="discard the saved state (what was added, deployed and applied) and "
         "start from the options",
     )
+    empty: bool = Field(
+        False, description="start without the sample service, and wait for `loadbalancer up` or `apply`"
+    )
     on_exit: Literal["remove", "keep"] = Field(
         "remove", description="whether a graceful shutdown removes or keeps the replicas"
     )

@@ -11,6 +11,7 @@ from typing import Any, Protocol, Self
 
 from loadbalancer.config.defaults import DEFAULT_SERVICE as DEFAULT_SERVICE
 from loadbalancer.config.global_options import GlobalOptions
+from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.settings import GLOBAL_OPTIONS, Settings
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
@@ -66,8 +67,8 @@ class ServiceSettings:
             `redirect-host`. If empty, any host matches.
         paths: The path prefixes to match. If empty, any path matches.
         strip_path: Whether the matched prefix is removed before a request is forwarded.
-        has_replicas: Whether the service runs. It is False only for `default`, when there are named services
-            and no per-service option is set at the top level.
+        has_replicas: Whether the service runs. It is False only for `default`: when there are named services
+            and no per-service option is set at the top level, or when `--empty` leaves out the sample.
         excluded_routes: Routes that are configured for this service, but that another service still serves.
         files: Maps field names to the files from which those options were read.
     """
@@ -122,7 +123,8 @@ class Configuration:
         reload: Loads the configuration again from the given table, or from the file if passed None. The
             generator yields after each service, and may raise `BadRequestError`.
         file: The configuration file, if any.
-        has_services: Whether any option describes a service. If none does, the sample service runs.
+        has_services: Whether any option describes a service. If none does, the sample service runs, unless
+            `--empty` is set.
         load_error: Why the file could not be loaded, or "" if it was. If set, the services are unknown.
         save_last_good: Saves the fallback for a later start with an invalid file. May raise `OSError`.
         warnings: Configuration errors that do not prevent startup.
@@ -157,6 +159,13 @@ class Configuration:
         if self.warnings:
             message = "\n".join(warning.message for warning in self.warnings)
             raise BadRequestError(message, code=self.warnings[0].code)
+
+
+def is_sample(spec: ServiceSpec) -> bool:
+    """Return whether `spec` runs the sample program, because it names nothing else to serve."""
+    has_own_image = spec.image not in ("", Settings.model_fields["image"].default)
+    has_own_code = spec.command or spec.folder or spec.files or spec.static or spec.procfile
+    return not (has_own_image or has_own_code or spec.upstream or spec.processes or spec.cron)
 
 
 def list_certificate_hosts(settings: GlobalOptions, services: Iterable[ServiceSettings]) -> list[str]:

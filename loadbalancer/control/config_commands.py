@@ -13,7 +13,7 @@ import structlog
 from loadbalancer.admin.routes.apply import ApplyResult, ChangeState
 from loadbalancer.admin.routes.projects import ProjectResult
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
-from loadbalancer.config.loader.sources import check_services
+from loadbalancer.config.loader.sources import EMPTY_CONFIG_MESSAGE, check_services
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings, list_restart_options
 from loadbalancer.control import projects
 from loadbalancer.control.desired_state import DesiredServices, LoadedConfig, ServiceEntry, index_by_name
@@ -24,6 +24,8 @@ from loadbalancer.control.process_context import (
     to_loaded_config,
 )
 from loadbalancer.control.service_manager import ServiceManager
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import BadRequestError
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.names import MOVED_TAG
 from loadbalancer.fleet.state.changes import ChangeStage
@@ -74,6 +76,8 @@ class ConfigCommands:
             configuration = await reload_configuration(node.configuration, table)
             configuration.reject_warnings()
             loaded = await to_loaded_config(configuration)
+            if not loaded.services and any(not entry.project for entry in self._desired.wanted):
+                raise BadRequestError(EMPTY_CONFIG_MESSAGE, code=ErrorCode.EMPTY_CONFIG_FILE)
             wanted = projects.replace_own_services(self._desired, loaded.services)
             if len(wanted) > len(loaded.services):
                 await self._check_together(wanted)

@@ -20,7 +20,7 @@ from loadbalancer.admin.routes.apply import ApplyResult
 from loadbalancer.admin.routes.projects import ProjectResult
 from loadbalancer.admin.routes.services import GLOBAL_PATH_PREFIXES, split_service_path
 from loadbalancer.config.loader.project_tables import ProjectRequest
-from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
+from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings, is_sample
 from loadbalancer.control.config_commands import ConfigCommands
 from loadbalancer.control.dependencies import observe_dependencies
 from loadbalancer.control.desired_state import DesiredServices, LoadedConfig, ServiceEntry, index_by_name
@@ -202,7 +202,8 @@ class ControlPlane:
             )
         if desired is None and loaded is None:
             raise BackendError(node.config_error, code=ErrorCode.INVALID_OPTION)
-        desired = desired or DesiredServices()
+        if desired is None or (loaded and not node.has_started and self._awaits_sample(desired)):
+            desired = DesiredServices()
         # A standby's configuration and htpasswd files may predate the last change, and must not revert it.
         if not node.has_started:
             desired = await self._merge(desired, loaded)
@@ -230,6 +231,14 @@ class ControlPlane:
         self._reload_subscription.enter_context(node.on_reload.subscribe(self._start_reload))
         if node.loaded_config is not loaded:  # A SIGHUP arrived in the meantime.
             self._start_reload(node.loaded_config)
+
+    def _awaits_sample(self, desired: DesiredServices) -> bool:
+        """Return whether the sample service is configured and nothing is stored, as after a start without the
+        sample image. The image may have been built since.
+        """
+        default = self._node.configuration.services[0]
+        is_configured = default.has_replicas and is_sample(default.settings.service_spec())
+        return is_configured and not (desired.wanted or desired.services or desired.retired)
 
     async def _retire_all(self) -> DesiredServices:
         """Return a desired state that lists every previously saved service as removed, so that `--fresh` can

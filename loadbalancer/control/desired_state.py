@@ -16,6 +16,7 @@ from loadbalancer.config.global_options import GlobalOptions
 from loadbalancer.config.middleware_options import to_key
 from loadbalancer.config.service_options import ServiceOptions
 from loadbalancer.config.services import (
+    DEFAULT_SERVICE,
     FileSource,
     RouteKey,
     ServiceSettings,
@@ -222,7 +223,8 @@ class DesiredServices(StoredState):
         configuration and `loaded`.
 
         Changes made with `apply` are kept. If they conflict with `loaded`, then `loaded` takes precedence.
-        The services of projects stay, unless `loaded` adds one of the same name.
+        The services of projects stay, unless `loaded` adds one of the same name. The sample service does not
+        join them.
 
         Raises:
             ConflictError: `loaded` needs a route of a project.
@@ -235,9 +237,12 @@ class DesiredServices(StoredState):
         for name in before.keys() - after.keys():
             if name in desired and not desired[name].project:
                 del desired[name]
+        has_projects = any(entry.project for entry in self.wanted)
         for name, entry in after.items():
             if name in before and name in desired:
                 desired[name] = desired[name].with_changes(before[name], entry)
+            elif has_projects and name == DEFAULT_SERVICE and not entry.options:
+                continue
             elif name not in before or before[name].diff(entry):
                 desired[name] = entry
         # `down` may have removed the last service, which an unchanged configuration does not undo.

@@ -9,8 +9,7 @@ from dataclasses import dataclass, replace
 from loadbalancer.config.access_controls import Controls, select_access
 from loadbalancer.config.service_options import ServiceOptions
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
-from loadbalancer.config.settings import Settings
+from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings, is_sample
 from loadbalancer.control.change_status import ChangeStatus, ServiceProgress, evaluate_change
 from loadbalancer.control.desired_state import ServiceEntry
 from loadbalancer.control.failure_causes import log_config_failure
@@ -37,6 +36,8 @@ from loadbalancer.util.clock_and_random import wall_time
 
 INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 1.0, 60.0
 """The limits of the exponential backoff between retries of a failed reconciliation step."""
+
+_MISSING_IMAGE_CODES = (ErrorCode.IMAGE_NOT_FOUND, ErrorCode.IMAGE_PULL_FAILED)
 
 _POSSIBLY_TRANSIENT_CODES = (
     ErrorCode.ENGINE_UNAVAILABLE,
@@ -188,11 +189,14 @@ class ServiceController:
     @property
     def runs_sample(self) -> bool:
         """Whether the service runs the default program, because nobody has configured or deployed one."""
-        spec = self.fleet.deployer.version.spec
-        has_own_image = spec.image not in ("", Settings.model_fields["image"].default)
-        return not (
-            has_own_image or spec.command or spec.files or spec.upstream or spec.static or spec.procfile
-        )
+        return is_sample(self.fleet.deployer.version.spec)
+
+    @property
+    def lacks_sample_image(self) -> bool:
+        """Whether this is the sample service, and its first version has failed for want of the image."""
+        if self.active.name != DEFAULT_SERVICE or self.is_open or self.failure is None:
+            return False
+        return self.failure.code in _MISSING_IMAGE_CODES and is_sample(self.service.settings.service_spec())
 
     @property
     def change(self) -> ConfigChange | None:

@@ -134,6 +134,8 @@ class ServiceManager:
                 break
         if is_stopping():
             return
+        if [*starting] == [DEFAULT_SERVICE] and starting[DEFAULT_SERVICE].lacks_sample_image:
+            await self._drop_sample(starting.pop(DEFAULT_SERVICE))
         failed = {name: controller.failure for name, controller in starting.items() if not controller.is_open}
         for name, error in failed.items():
             if len(failed) == len(starting) or isinstance(error, EngineUnavailableError | NotLeaderError):
@@ -149,6 +151,17 @@ class ServiceManager:
                 controller.attach_publisher()
             await yield_if_needed()
         self._loop_task.start()
+
+    async def _drop_sample(self, sample: ServiceController) -> None:
+        """Continue without any service. A load balancer that exited could never receive `up` or `apply`."""
+        log.warning(
+            "starting without a service, because the sample image is missing",
+            code=LogCode.CONFIG_WARNING,
+            reason=str(sample.failure),
+            remedy="run `loadbalancer up` in your project; to skip the sample, start with --empty",
+        )
+        await self.update((), self.store.desired.given)
+        await self._reconcile_service(DEFAULT_SERVICE)
 
     async def update(self, services: Sequence[ServiceEntry], given: LoadedConfig) -> None:
         """Store the wanted services (see `DesiredServices.with_services`). Call `wait_until_applied`

@@ -285,6 +285,8 @@ def summarize_status(
     idle = (ServiceStatus.STARTING, ServiceStatus.STOPPED, ServiceStatus.PAUSED, ServiceStatus.MAINTENANCE)
     broken.update(row.service for row in rows if row.state in idle)
     suffix = "" if level is Severity.GOOD else ", but something needs attention"
+    if not rows:
+        return level, "No service yet: run `loadbalancer up` in the directory of your project's lb.toml"
     if len(rows) == 1:
         (row,) = rows
         noun = "servers" if row.served_by is ServedBy.UPSTREAM else "replicas"

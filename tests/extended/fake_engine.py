@@ -96,6 +96,8 @@ class FakeEngine:
         """The default log configuration of containers."""
         self.warnings: list[str] = []
         """The warnings in the response to a container creation."""
+        self.has_images = True
+        """Whether every image exists. Otherwise none does, and pulls fail."""
         self.has_health_check = False
         """Whether the image has one."""
         self.immediate_exit_code: int | None = None
@@ -327,6 +329,8 @@ class FakeEngine:
                 return web.json_response([])
             case "POST", "images", _, "tag":
                 return web.Response(status=201)
+            case _, "images", *_ if not self.has_images:
+                return _error_response(404, "No such image")
             case "GET", "images", *_:
                 return web.json_response({"Id": IMAGE})
             case "GET", "containers", "json":

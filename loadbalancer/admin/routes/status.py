@@ -11,10 +11,14 @@ from quart import Quart, Response
 from quart_schema import document_response
 
 from loadbalancer.admin.common.responses import success_response
-from loadbalancer.admin.common.service_context import current_service
+from loadbalancer.admin.common.service_context import (
+    current_service,
+    find_current_service,
+    get_current_service_name,
+)
 from loadbalancer.admin.routes.services import has_service_prefix
 from loadbalancer.config.service_spec import WEB
-from loadbalancer.config.services import DEFAULT_SERVICE, ConfigWarning, ServiceSettings
+from loadbalancer.config.services import ConfigWarning, ServiceSettings
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.resource_usage import ResourceUsage
 from loadbalancer.status import summary
@@ -96,8 +100,7 @@ def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None
     async def status() -> Response:
         """Get the status of all services, or of the one in the path, with problems and suggested fixes."""
         inputs = get_inputs()
-        current = current_service().sampler
-        name = current.fleet.name or DEFAULT_SERVICE
+        name = get_current_service_name()
         if has_service_prefix():
             inputs = _select_config_problems(inputs, name)
         diagnoses = await asyncio.gather(
@@ -124,13 +127,18 @@ def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None
         if has_service_prefix():
             problems = [problem for problem in problems if not problem.services or name in problem.services]
             level, verdict = summary.summarize_status([row for row in rows if row.service == name], problems)
-        replicas = {
-            replica.hostname: current.rates.get_replica_traffic(replica.hostname)
-            for replica in current.fleet.replica_set.replicas
-        }
         return success_response(
-            StatusReport(level, verdict, problems, rows, [*inputs.certificates], name, replicas)
+            StatusReport(level, verdict, problems, rows, [*inputs.certificates], name, _get_replica_traffic())
         )
+
+
+def _get_replica_traffic() -> dict[str, TrafficStats]:
+    if (current := find_current_service()) is None:
+        return {}
+    return {
+        replica.hostname: current.sampler.rates.get_replica_traffic(replica.hostname)
+        for replica in current.fleet.replica_set.replicas
+    }
 
 
 def _select_config_problems(inputs: StatusInputs, service: str) -> StatusInputs:

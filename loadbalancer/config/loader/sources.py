@@ -41,6 +41,7 @@ from loadbalancer.config.services import (
     FileSource,
     ServiceSettings,
     find_route_conflict,
+    is_sample,
 )
 from loadbalancer.config.settings import (
     BACKEND_OPTIONS,
@@ -187,21 +188,26 @@ def _load_in_steps(
     settings, files = _build_settings(sources, environ, notices, warnings)
     has_default_service = any(values.keys() - GLOBAL_OPTIONS for _, values in sources)
     reload = partial(_reload, options, config, environ, has_default_service or bool(tables))
-    default = ServiceSettings(
-        DEFAULT_SERVICE, settings, has_replicas=has_default_service or not tables, files=files
-    )
+    omits_sample = settings.empty and is_sample(settings.service_spec())
+    runs_default = (has_default_service or not tables) and not omits_sample
+    default = ServiceSettings(DEFAULT_SERVICE, settings, has_replicas=runs_default, files=files)
     services = [middleware_checks.add_redirect_hosts(process_tables.drop_unused_route(default))]
     warnings += [
         *tolerated_errors.check_mistyped_services(tables),
         *tolerated_errors.check_service_count(len(tables), location),
         *tolerated_errors.check_service(default, sources, is_alone=not tables),
     ]
-    if tables and has_default_service and not file.keys() - GLOBAL_OPTIONS:
+    if has_default_service:
         option = next(
             describe(name) for describe, values in sources for name in values if name not in GLOBAL_OPTIONS
         )
-        notices.append(f"{option}: creates a service 'default' for all requests that match no other service")
-    is_alone = len(tables) == 1 and not has_default_service
+        if omits_sample:
+            notices.append(f"{option}: has no effect with --empty; set it in the table of a service")
+        elif tables and not file.keys() - GLOBAL_OPTIONS:
+            notices.append(
+                f"{option}: creates a service 'default' for all requests that match no other service"
+            )
+    is_alone = len(tables) == 1 and not runs_default
     for name, own_sources in tables.items():
         services.append(
             load_named_service(name, own_sources, settings, environ, notices, warnings, is_alone=is_alone)
@@ -250,7 +256,9 @@ def _check_configuration(configuration: Configuration) -> Configuration:
     """Check that `--acme-email` has a host to certify, and that the services which `forward-auth` and
     `depends-on` name are usable. Return the configuration unchanged.
     """
-    if configuration.settings.acme_email and not configuration.hosts:
+    settings = configuration.settings
+    # An empty server learns its hosts from `up`.
+    if settings.acme_email and not (configuration.hosts or settings.empty):
         raise SettingsError(
             "--acme-email: requires --acme-host, the host to obtain a certificate for",
             code=ErrorCode.MISSING_OPTION,

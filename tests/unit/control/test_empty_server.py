@@ -47,7 +47,7 @@ async def test_accepts_apply(world: ControlPlaneRig) -> None:
 @scenario
 async def test_routes_of_a_service_name_up(world: ControlPlaneRig) -> None:
     await remove_last_service(world)
-    for path in ("/rep", "/lb/status", "/lb/env", "/lb/services/shop/status"):
+    for path in ("/rep", "/lb/env", "/lb/services/shop/status"):
         status, message = await world.admin_request("GET", path)
         assert (status, world.last_error_code) == (404, ErrorCode.UNKNOWN_SERVICE), path
         assert "`loadbalancer up` adds one" in message
