@@ -140,6 +140,7 @@ services:
       LB_STOP_TIMEOUT:
       LB_ON_EXIT:
       LB_FRESH:
+      LB_EMPTY:
       LB_ADMIN_TOKEN:
       LB_WEBHOOK:
       LB_ACCESS_LOG:

@@ -27,11 +27,19 @@ def status(once: bool, as_json: bool, url: str, token: str | None) -> None:
     from loadbalancer.cli import status as live_status
 
     def poll() -> dict[str, Any]:
+        report = _fetch_status(url, token)
+        if report is not None and not report["services"]:
+            return {
+                "fleet": {"desired": 0, "replicas": []},
+                "deployment": None,
+                "scaling": None,
+                "status": report,
+            }
         state = {
             "fleet": admin_client.call(url, "GET", "/lb/replicas", token),
             "deployment": admin_client.call(url, "GET", "/lb/deploy", token),
             "scaling": admin_client.call(url, "GET", "/lb/scaling", token),
-            "status": _fetch_status(url, token),
+            "status": report,
         }
         is_overview = state["status"] and len(state["status"]["services"]) > 1 and not is_service_named
         if as_json or (sys.stdout.isatty() and not is_overview):  # The other outputs do not show it.

@@ -1,10 +1,13 @@
 """The admin routes that a standby handles itself: health and metrics."""
 
+from collections.abc import Callable
+
 from pydantic import SecretStr
 from quart import Quart
 
 from loadbalancer.admin.app import add_error_handlers, add_metrics_route
 from loadbalancer.admin.auth.token_auth import AdminAuth, IdentifySender, add_auth
+from loadbalancer.admin.common.service_context import NO_SERVICE_MESSAGE
 from loadbalancer.admin.routes.health import Readiness, add_health_route, get_readiness
 from loadbalancer.proxy.services.registry import ServiceRegistry
 from loadbalancer.routing.snapshot import Snapshot
@@ -20,6 +23,7 @@ def create_local_admin(
     admin_token: SecretStr | None,
     identify: IdentifySender,
     role: str = ElectionRole.STANDBY.value,
+    has_leader: Callable[[], bool] = lambda: True,
 ) -> Quart:
     """Create the application that serves `/lb/health` and `/lb/metrics` without a control plane.
 
@@ -27,10 +31,14 @@ def create_local_admin(
         admin_token: The bearer token that `/lb/metrics` requires, or None.
         identify: See `AdminAuth`.
         role: The role that `/lb/health` reports, or "" for none.
+        has_leader: Returns whether a leader reports its services to this process.
     """
 
     def collect_readiness() -> list[Readiness]:
         services = [entry for entry in registry.services.values() if entry.service.has_replicas]
+        if not services:
+            # With --empty, only the leader can confirm that there is nothing to serve.
+            return [Readiness(True, NO_SERVICE_MESSAGE) if has_leader() else Readiness(False, "no leader")]
         routed = [
             get_readiness(entry.switch)
             for entry in services

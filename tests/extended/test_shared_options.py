@@ -9,6 +9,7 @@ import http.client
 import json
 import socket
 import ssl
+import tomllib
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
@@ -168,6 +169,14 @@ def second_stands_by(run: Run) -> str:
     return str(run.start(None).wait_for(LogCode.STANDBY_STARTED)["code"])
 
 
+def default_service_after_apply(run: Run) -> int:
+    """Apply a file whose top-level option would start the sample service. Return the status of its path."""
+    table = tomllib.loads((run.folder / "lb.toml").read_text())
+    table["service"]["shop"]["host"] = "shop.test"
+    assert run.lb.call("PUT", "/lb/services", {"replicas": 1, **table}).status == 200
+    return run.lb.call("GET", "/lb/services/default/rep").status
+
+
 def replicas_after_restart(run: Run) -> int:
     run.lb.call("POST", "/add", {"n": 1})
     run.lb.stop()
@@ -270,6 +279,7 @@ ROWS = {
     "standby": Row(True, second_stands_by, LogCode.STANDBY_STARTED, DOCKER),
     "on_exit": Row("keep", containers_after_stop, ["shop-1"], DOCKER),
     "fresh": Row(True, replicas_after_restart, 1),
+    "empty": Row(True, default_service_after_apply, 404),
     # Requests
     "trusted_proxies": Row(
         "127.0.0.1",
