@@ -44,6 +44,9 @@ INSECURE_KEY = "loadbalancer.insecure"
 WARNINGS_KEY = "loadbalancer.warned"
 """Key in Click's `Context.meta` for the warnings that were already shown."""
 
+LOOKUP_FAILURE_KEY = "loadbalancer.lookup_failure"
+"""Key in Click's `Context.meta` for the reason why Docker could not tell if this is a Compose project."""
+
 SERVICES_PREFIX = "/lb/services/"
 
 CONTAINER_SCHEME = "docker://"
@@ -415,6 +418,9 @@ def _describe_connection_error(error: Exception, url: str) -> str:
         case _:
             return f"{url} closed the connection before the response was complete"
     hint = "start `loadbalancer serve`, or set its address with --url or LB_URL"
+    context = click.get_current_context(silent=True)
+    if context is not None and (failure := context.meta.get(LOOKUP_FAILURE_KEY)):
+        hint += f"\nthe load balancer of a Compose project could not be looked up either: {failure}"
     return f"cannot connect to {url} ({reason}); {hint}"
 
 

@@ -167,3 +167,15 @@ def test_children_of_bundled_programs_find_packages(python: Path, tmp_path: Path
         "sys.argv[1:] = ['analysis']; bundled.main()"
     )
     subprocess.run([str(python), "-c", program], cwd=tmp_path, check=True)
+
+
+def test_installation_has_build_context_of_image(python: Path, tmp_path: Path) -> None:
+    program = (
+        "import sys; from loadbalancer.cli.compose import image\n"
+        "assert 'site-packages' in image.__file__\n"
+        "sys.stdout.buffer.write(image.make_build_context())"
+    )
+    with open(tmp_path / "context.tar", "wb") as file:
+        subprocess.run([str(python), "-c", program], cwd=tmp_path, stdout=file, check=True)
+    with tarfile.open(tmp_path / "context.tar") as context:
+        assert {"Dockerfile", "docker-entrypoint.sh", "requirements.lock"} < set(context.getnames())

@@ -9,11 +9,14 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import socket
 import subprocess
+import sys
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import click
 
@@ -31,6 +34,8 @@ SERVICE_LABEL = "loadbalancer.compose.service"
 """Marks the container of a load balancer. The value is the name of the service that it runs."""
 
 COMPOSE_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
+
+DEFAULT_ENGINE_SOCKET = "/var/run/docker.sock"
 
 LOOKUP_TIMEOUT_SECONDS = 45.0
 """This is longer than Docker's own timeout for SSH, whose message is more useful."""
@@ -88,6 +93,27 @@ def _run_docker(args: Sequence[str], timeout: float | None, stderr: int) -> str:
         reason = " ".join((result.stderr or result.stdout).split())
         raise CommandError(f"docker {args[0]} failed: {reason}", code=ErrorCode.DOCKER_ERROR)
     return result.stdout.strip()
+
+
+def find_engine_socket() -> str:
+    """Return the path under which the Docker Engine can mount its own socket into a container.
+
+    Raises:
+        CommandError: The Engine is rootless and on another machine, and its address does not give the path.
+    """
+    host, _, security = run_docker("info", "--format={{.Name}} {{.SecurityOptions}}").partition(" ")
+    endpoint = urlsplit(run_docker("context", "inspect", "--format={{.Endpoints.docker.Host}}"))
+    # Docker Desktop has a local socket too, but its Engine runs in a virtual machine with another host name.
+    is_local = endpoint.scheme == "unix" and sys.platform == "linux" and host == socket.gethostname()
+    if is_local or (endpoint.scheme == "ssh" and endpoint.path.strip("/")):
+        return endpoint.path
+    if "name=rootless" in security:
+        raise CommandError(
+            "the Docker Engine is rootless, so the path of its socket is unknown; add the path to the "
+            "address, as in ssh://USER@HOST/run/user/1000/docker.sock",
+            code=ErrorCode.DOCKER_ERROR,
+        )
+    return DEFAULT_ENGINE_SOCKET
 
 
 def list_load_balancers(project: str | None = None) -> list[LoadBalancerContainer]:
@@ -193,9 +219,10 @@ def find_load_balancers() -> list[LoadBalancerContainer]:
         projects = [named] if named else remembered
         if containers and not projects:
             projects = [_read_project_name()]
-    except CommandError:
+    except CommandError as error:
         if remembered:
             raise
+        click.get_current_context().meta[admin_client.LOOKUP_FAILURE_KEY] = error.message
         return []
     matching = [container for container in containers if container.project in projects]
     if len(found := sorted({container.project for container in matching})) > 1:
