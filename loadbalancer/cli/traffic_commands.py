@@ -8,7 +8,7 @@ import click
 
 from loadbalancer import bundled
 from loadbalancer.cli import admin_client
-from loadbalancer.cli.connection_options import add_connection_options, add_service_options
+from loadbalancer.cli.connection_options import add_load_balancer_options, add_service_options
 from loadbalancer.cli.shared_options import env_option_kwargs
 from loadbalancer.config.defaults import (
     DEFAULT_HOST,
@@ -18,7 +18,7 @@ from loadbalancer.config.defaults import (
 
 @click.command()
 @click.argument("path")
-@add_connection_options
+@add_load_balancer_options
 def get(path: str, url: str, token: str | None) -> int:
     """Send a GET request for PATH and print the response body."""
     response = admin_client.fetch(url, path, token)
