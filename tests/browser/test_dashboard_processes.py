@@ -112,3 +112,15 @@ async def test_offers_only_what_applies(
     sections = page.locator("section:not(#verdict):visible")
     assert await sections.evaluate_all("all => all.map((one) => one.id || one.className)") == panels
     await expect(page.locator("[data-action=roll-back]")).to_be_disabled()
+
+
+async def test_an_empty_server_says_what_to_do(page: Page, complaints: list[str]) -> None:
+    with LoadBalancer("--backend", "process", "--empty", replicas=None) as empty:
+        await page.goto(f"http://127.0.0.1:{empty.port}/lb/")
+        await expect(page.locator("#connection")).to_have_attribute("data-state", "lost")
+        await expect(page.locator("#verdict code")).to_have_text("loadbalancer up")
+        await expect(page.locator("section:visible")).to_have_id("verdict")
+        await expect(page.locator("#connection")).to_be_hidden()
+        await page.goto("about:blank")
+    assert all("404" in complaint for complaint in complaints)  # There is no event stream.
+    complaints.clear()

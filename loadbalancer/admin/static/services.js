@@ -40,7 +40,8 @@ function show(status, onService) {
   const overview = hasSeveral && !service;
   const current = services.find((entry) => entry.service === status.service);
   showSummary(status.level, status.verdict, status.problems);
-  document.body.classList.toggle("overview", overview);
+  document.body.classList.toggle("overview", overview || !services.length);
+  document.body.classList.toggle("empty", !services.length);
   find("#services").hidden = !overview;
   if (overview) showTable(services);
   else if (current) showService(current, hasSeveral);
@@ -79,7 +80,7 @@ function rule({ rule: name, value, refused }) {
 
 function showSummary(level, text, problems) {
   find("#verdict").dataset.level = level;
-  setText(find("#verdict-text"), text);
+  setChildren(find("#verdict-text"), [element("span", {}, ...withCode(text))]);
   document.title = level === "bad" ? `⚠ ${text}` : "Load balancer";
   setChildren(find("#problems"), problems.map(problem));
 }
