@@ -17,6 +17,7 @@ The modules, in reading order:
 - `replica_options`: the options from which a `ServiceSpec` is built.
 - `version_options`: the options that a `ServiceSpec` stores as they were given.
 - `process_options`: the options of a process type.
+- `container_template`: the inspect data of a container, from which replicas are cloned.
 - `static_options`: the options for static files.
 - `uploaded_options`: what `up` sends in place of a project's paths.
 - `upstream_options`: the options of a service whose servers run elsewhere.

@@ -1,7 +1,8 @@
 """Recognizes the paths of the admin API: `/rep`, `/add`, `/rm` and `/lb/…`.
 
 With `--admin-paths lb`, requests for `/rep`, `/add` and `/rm` are forwarded to the replicas instead. Those
-admin endpoints are always available as `/lb/rep`, `/lb/add` and `/lb/rm`.
+admin endpoints are always available as `/lb/rep`, `/lb/add` and `/lb/rm`. With `--admin-paths none`, the
+client port has no admin paths at all.
 """
 
 from urllib.parse import unquote_to_bytes

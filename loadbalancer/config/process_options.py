@@ -6,6 +6,7 @@ from typing import Annotated, Any
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 
 from loadbalancer.config import validators
+from loadbalancer.config.container_template import TemplateOption
 from loadbalancer.config.option_traits import (
     NEEDS_CONTAINERS,
     NeedsOption,
@@ -36,6 +37,7 @@ class ProcessOptions(BaseModel):
     stop_signal: StopSignal | None = None
     entrypoint: Annotated[Entrypoint | None, NEEDS_CONTAINERS] = None
     init: Annotated[bool | None, NEEDS_CONTAINERS] = None
+    container_template: TemplateOption = None
 
     def as_spec(self, name: str) -> ProcessSpec:
         """Build the `ProcessSpec` of the process type called `name`."""

@@ -9,11 +9,13 @@ from typing import Annotated, Any
 from pydantic import AfterValidator, BaseModel, BeforeValidator, Field
 
 from loadbalancer.config import validators
+from loadbalancer.config.container_template import TemplateOption
 from loadbalancer.config.env_file import parse_env_file
 from loadbalancer.config.option_traits import (
     IGNORED_WITHOUT_CONTAINERS,
     NEEDS_CONTAINERS,
     NEEDS_SWARM,
+    FileOnly,
     HoldsPath,
     NeedsBackend,
     SecretMarker,
@@ -153,6 +155,9 @@ class ReplicaOptions(BaseModel):
     )
     swarm_config: Annotated[SwarmReferences, Versioned("configs"), NEEDS_SWARM] = Field(
         (), description="swarm: config to mount in replicas, as NAME[:FILE]"
+    )
+    container_template: Annotated[TemplateOption, Versioned(), FileOnly()] = Field(
+        None, description="docker: `docker inspect` data of the container that replicas are cloned from"
     )
 
     def read_environment(

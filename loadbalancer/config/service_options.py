@@ -36,7 +36,7 @@ from loadbalancer.config.option_types import (
 from loadbalancer.config.process_options import ProcessOptions, build_process_specs
 from loadbalancer.config.procfile import check_procfile_path
 from loadbalancer.config.replica_options import ReplicaOptions
-from loadbalancer.config.service_spec import UpdateOrder
+from loadbalancer.config.service_spec import DEFAULT_HEARTBEAT_PATH, UpdateOrder
 from loadbalancer.config.static_options import StaticOptions
 from loadbalancer.config.uploaded_options import UploadedOptions
 from loadbalancer.config.upstream_options import UpstreamOptions
@@ -91,7 +91,8 @@ class ServiceOptions(
         description="protocol for requests to replicas: HTTP/1.1, or HTTP/2 without TLS (h2c), as for gRPC",
     )
     heartbeat_path: Annotated[UrlPath, Versioned()] = Field(
-        "/heartbeat", description="path of the heartbeat, a periodic GET that checks each replica's health"
+        DEFAULT_HEARTBEAT_PATH,
+        description="path of the heartbeat, a periodic GET that checks each replica's health",
     )
     heartbeat_host: Annotated[str, Versioned()] = Field(
         "",

@@ -9,10 +9,11 @@ Engine stores the container's environment anyway.
 import json
 from collections.abc import Mapping
 from datetime import datetime
-from typing import Literal
+from typing import Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
+from loadbalancer.config.container_template import ContainerTemplate
 from loadbalancer.config.upstream_options import make_origin
 from loadbalancer.config.validators import NameValuePairs as NameValuePairs
 from loadbalancer.config.version_options import PullPolicy as PullPolicy
@@ -27,6 +28,8 @@ WEB = "web"
 
 MAX_WORKER_PREFIX_LENGTH = 43
 """With a hyphen and a number, a worker's hostname must fit the 48 characters that a Swarm leaves for it."""
+
+DEFAULT_HEARTBEAT_PATH = "/heartbeat"
 
 HEALTH_COMMAND_RETRIES = 3
 """The number of consecutive failures of its health command after which a worker is replaced."""
@@ -65,6 +68,8 @@ class ProcessSpec(BaseModel):
     stop_signal: str | None = None
     entrypoint: str | None = None
     init: bool | None = None
+    container_template: ContainerTemplate | None = None
+    """Replaces the service's template, and with it the image."""
 
 
 class CronSpec(BaseModel):
@@ -170,6 +175,33 @@ class ServiceSpec(VersionOptions):
     command means that the version has no web process because the Procfile has none.
     """
     cron: tuple[CronSpec, ...] = ()
+    container_template: ContainerTemplate | None = None
+    """The container that replicas and jobs are cloned from. `command` and `env` override its values."""
+
+    @property
+    def all_volumes(self) -> tuple[str, ...]:
+        """The volumes of a container in the syntax of `volumes`, including those of its template."""
+        return self.container_template.volumes if self.container_template else self.volumes
+
+    @property
+    def all_variables(self) -> dict[str, str]:
+        """The environment variables of a container, including those of its template."""
+        return {**(self.container_template.env if self.container_template else {}), **dict(self.env)}
+
+    @property
+    def templates(self) -> list[ContainerTemplate]:
+        """The container templates of the service and of its process types."""
+        owners: list[ServiceSpec | ProcessSpec] = [self, *self.processes]
+        return [owner.container_template for owner in owners if owner.container_template]
+
+    @property
+    def has_connect_heartbeat(self) -> bool:
+        """Whether a heartbeat only opens a connection, because the template's health check sends the
+        requests. Django, for one, would log a traceback for each heartbeat with a foreign `Host`.
+        """
+        template = self.container_template
+        is_configured = self.heartbeat_path != DEFAULT_HEARTBEAT_PATH or self.is_http2
+        return template is not None and template.has_healthcheck and not is_configured
 
     @property
     def process_types(self) -> tuple[str, ...]:
@@ -197,6 +229,8 @@ class ServiceSpec(VersionOptions):
             if field in ServiceSpec.model_fields and value is not None
         }
         del overrides["update_order"]  # The type's default must not hide the order that it inherits.
+        if (template := process.container_template) is not None:
+            overrides.update(image=template.image, networks=template.networks or self.networks)
         env = tuple({**dict(self.env), **dict(process.env)}.items())
         return self.model_copy(update={**overrides, "env": env, "processes": (process,)})
 
@@ -278,7 +312,11 @@ class ServiceVersion(BaseModel):
 
     def for_process(self, name: str) -> "ServiceVersion":
         """Return this version as the replicas of one process type run it. See `ServiceSpec.for_process`."""
-        return self if name == WEB else self.model_copy(update={"spec": self.spec.for_process(name)})
+        if name == WEB:
+            return self
+        spec = self.spec.for_process(name)
+        image_id = spec.container_template.image_id if spec.container_template else self.image_id
+        return self.model_copy(update={"spec": spec, "image_id": image_id})
 
     @property
     def image(self) -> str | None:
@@ -287,9 +325,11 @@ class ServiceVersion(BaseModel):
 
     def to_label(self) -> str:
         """Encode the version as JSON for a container label. The names of environment variables are included,
-        but not their values.
+        but not their values, and of a container template only what is not secret.
         """
-        fields = self.model_dump(mode="json", exclude_defaults=True, exclude={"spec": {"upstream_headers"}})
+        template = {"container_template": {"body"}}
+        secrets: dict[str, Any] = {"upstream_headers": True, **template, "processes": {"__all__": template}}
+        fields = self.model_dump(mode="json", exclude_defaults=True, exclude={"spec": secrets})
         if self.spec.env:
             fields["spec"]["env"] = [name for name, _ in self.spec.env]
         for process in fields.get("spec", {}).get("processes", ()):

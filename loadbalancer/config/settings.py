@@ -60,6 +60,9 @@ class Settings(GlobalOptions, ServiceOptions):
         if self.code is not None:
             fields["files"] = self.code.folder or ""
             fields["image"] = self.code.image or ""
+        if (template := fields.get("container_template")) is not None:
+            fields["image"] = template.image
+            fields["networks"] = self.network or template.networks
         return ServiceSpec(**fields)
 
     @property

@@ -33,7 +33,11 @@ def labels(project: str = "shop", service: str = "lb", replaces: str = "") -> di
 def update(engine: FakeEngine, lb: LoadBalancer, ours: Container, replaces: str) -> Container:
     """Replace the container of the load balancer, and start the other one, as `docker compose up` does."""
     successor = engine.add(
-        f"{ours.id[:12]}_{ours.name}", labels(replaces=replaces), network="shop_default", ours=True
+        f"{ours.id[:12]}_{ours.name}",
+        labels(replaces=replaces),
+        network="shop_default",
+        ours=True,
+        Env=["LOADBALANCER_IN_IMAGE=1"],
     )
     assert lb.stop() == 0
     engine.remove(ours)
@@ -64,4 +68,12 @@ def test_compose_update_keeps_replicas_and_down_removes_them(
         # The labels stay, and the neighbours have theirs.
         engine.add("blog-lb-1", labels(project="blog", replaces="lb-1"))
         engine.add("shop-web-1", labels(service="web", replaces="web-1"))
+    assert engine.names("shop") == []
+
+
+def test_replicas_are_removed_if_the_replacement_is_another_program(engine: FakeEngine) -> None:
+    ours = engine.add("shop-lb-1", labels(), network="shop_default", ours=True)
+    engine.start(ours)
+    with engine.load_balancer("--fleet", "shop", ours=ours, replicas=1):
+        engine.add(f"{ours.id[:12]}_{ours.name}", labels(replaces=ours.id), network="shop_default")
     assert engine.names("shop") == []

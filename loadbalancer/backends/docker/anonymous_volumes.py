@@ -6,8 +6,10 @@ which volumes a replica uses. The load balancer deletes markers, but never a vol
 """
 
 import json
+import re
 from collections.abc import Collection
 from dataclasses import dataclass, field
+from datetime import datetime
 from posixpath import normpath
 from typing import Any
 
@@ -29,6 +31,8 @@ LABEL_IMAGE = "loadbalancer.volume.image"
 LABEL_MOUNTS = "loadbalancer.volume.mounts"
 """The label with a JSON object that maps mount points to volume names."""
 
+_ANONYMOUS_NAME = re.compile(r"[0-9a-f]{64}")
+
 log = structlog.get_logger(__name__)
 
 
@@ -37,7 +41,7 @@ class VolumeMarker:
     """Which anonymous volumes a replica uses.
 
     Args:
-        image: The ID of the image that last used them.
+        image: The ID of the image that last used them, or empty if any image may take them over.
         mounts: The volume names, by mount point.
     """
 
@@ -53,18 +57,54 @@ def list_anonymous_targets(spec: ServiceSpec, declared: Collection[str]) -> list
     Args:
         declared: The paths that the image declares with `VOLUME`.
     """
+    if spec.container_template is not None:  # It lists those of its image too.
+        return sorted(_normalize(volume) for volume in spec.all_volumes if ":" not in volume)
     targets = {*declared, *(volume for volume in spec.volumes if ":" not in volume)}
     return sorted({*map(_normalize, targets)} - _collect_configured_targets(spec))
 
 
 def find_anonymous_mounts(spec: ServiceSpec, details: dict[str, Any]) -> dict[str, str]:
     """Return the names of a container's anonymous volumes by mount point, given its inspect data."""
-    configured = _collect_configured_targets(spec)
-    return {
-        target: mount["Name"]
+    mounts = {
+        _normalize(mount["Destination"]): mount["Name"]
         for mount in details.get("Mounts") or ()
-        if mount["Type"] == "volume" and (target := _normalize(mount["Destination"])) not in configured
+        if mount["Type"] == "volume"
     }
+    return {target: mounts[target] for target in list_anonymous_targets(spec, mounts) if target in mounts}
+
+
+def build_handover_marker(fleet: str, process: str, details: dict[str, Any]) -> dict[str, Any] | None:
+    """Return the marker with which the first replica of a process type takes over the anonymous volumes of a
+    container that Compose has created, or None if the container has none.
+
+    Args:
+        fleet: The fleet name of the service, `FLEET.SERVICE`.
+        details: The container's inspect data.
+    """
+    # Compose names an inherited volume as a source, so only the engine's random name shows what it is.
+    mounts = {
+        _normalize(mount["Destination"]): mount["Name"]
+        for mount in details.get("Mounts") or ()
+        if mount["Type"] == "volume" and _ANONYMOUS_NAME.fullmatch(mount["Name"])
+    }
+    # The time outranks the markers of an earlier stay, which count from 1 or from an earlier time.
+    order = int(datetime.fromisoformat(details["Created"]).timestamp())
+    replica = ReplicaIdentity("", 1, process)
+    return _build_marker(fleet, replica, order, "", mounts) if mounts else None
+
+
+def _build_marker(
+    fleet: str, replica: ReplicaIdentity, order: int, image: str, mounts: dict[str, str]
+) -> dict[str, Any]:
+    """Return the Engine API request that creates a marker."""
+    labels = {
+        LABEL_FLEET: fleet,
+        LABEL_REPLICA: _format_replica(replica),
+        LABEL_ORDER: str(order),
+        LABEL_IMAGE: image,
+        LABEL_MOUNTS: json.dumps(mounts),
+    }
+    return {"Name": f"loadbalancer-mounts-{order}-{_format_replica(replica)}.{fleet}", "Labels": labels}
 
 
 def _collect_configured_targets(spec: ServiceSpec) -> set[str]:
@@ -99,7 +139,7 @@ class AnonymousVolumes:
         if instance.spec.is_job or not (targets or declared or spec.volumes):
             return []
         marker = (await self._list_markers(instance.spec) or [VolumeMarker()])[-1]
-        is_resumed = instance.has_hostname and marker.image == instance.version.image_id
+        is_resumed = instance.has_hostname and marker.image in ("", instance.version.image_id)
         if not (instance.inherits_volumes or is_resumed):
             return []
         binds = []
@@ -129,17 +169,8 @@ class AnonymousVolumes:
         mounts = previous.mounts | mounts  # A rollback may need a volume that this image does not declare.
         if (previous.mounts, previous.image) == (mounts, details["Image"]):
             return
-        replica = _format_replica(instance.spec)
-        order = previous.order + 1
-        labels = {
-            LABEL_FLEET: self._fleet,
-            LABEL_REPLICA: replica,
-            LABEL_ORDER: str(order),
-            LABEL_IMAGE: details["Image"],
-            LABEL_MOUNTS: json.dumps(mounts),
-        }
-        name = f"loadbalancer-mounts-{order}-{replica}.{self._fleet}"
-        await self._docker.volumes.create({"Name": name, "Labels": labels})  # type: ignore[no-untyped-call]
+        config = _build_marker(self._fleet, instance.spec, previous.order + 1, details["Image"], mounts)
+        await self._docker.volumes.create(config)  # type: ignore[no-untyped-call]
         for marker in markers:
             with ignore_not_found():
                 await (await self._docker.volumes.get(marker.name)).delete()  # type: ignore[no-untyped-call]

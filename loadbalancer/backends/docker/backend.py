@@ -35,8 +35,8 @@ from loadbalancer.backends.docker.container_config import (
     LABEL_HOSTNAME,
     LABEL_JOB,
     LABEL_REPLICA_COUNT,
-    build_aliases,
     build_container_config,
+    build_endpoint,
     build_health_command,
     get_container_env,
     get_labels,
@@ -65,6 +65,7 @@ from loadbalancer.backends.docker.images import (
     read_image_config,
     remove_uploaded_images,
     resolve_image,
+    resolve_template_images,
     retain_images,
 )
 from loadbalancer.backends.docker.job_streams import ContainerStreams, configure_attachment
@@ -75,6 +76,8 @@ from loadbalancer.backends.docker.logs import make_container_output
 from loadbalancer.backends.docker.own_container import OwnContainer
 from loadbalancer.backends.docker.state_store import LABEL_DOCUMENT, EngineStateStore, VolumeObjectStore
 from loadbalancer.backends.docker.stats import read_container_resources
+from loadbalancer.backends.docker.template_config import add_binds
+from loadbalancer.backends.docker.template_readiness import TemplateReadinessCheck
 from loadbalancer.backends.interrupted_jobs import log_interrupted_job
 from loadbalancer.backends.procfs import are_leaves_stopped
 from loadbalancer.backends.replica_env import check_env_size
@@ -236,6 +239,8 @@ class DockerBackend(Backend):
                 await network.find_network(self._docker, name)
         self._invalidate_unused_networks()
         await self._volumes.resolve_binds(spec)
+        if spec.container_template is not None:
+            return await resolve_template_images(self._docker, spec.templates)
         return await resolve_image(self._docker, spec)
 
     def image_loader(self) -> ImageLoader:
@@ -314,9 +319,9 @@ class DockerBackend(Backend):
                 container = await asyncio.shield(create_task)
                 if is_alone and not spec.is_job:  # Otherwise the other instance's volumes still count.
                     await self._anonymous_volumes.record(instance, await container.show())
-                aliases = build_aliases(spec, version.spec, self._service)
                 for extra_network in version.spec.networks[1:]:
-                    await network.connect_container(self._docker, extra_network, container.id, aliases)
+                    endpoint = build_endpoint(spec, version.spec, self._service, extra_network)
+                    await network.connect_container(self._docker, extra_network, container.id, endpoint)
                 if (attachment := instance.attachment) is not None:
                     attachment.streams = streams = ContainerStreams(container)
                     await streams.open()
@@ -532,6 +537,7 @@ class DockerBackend(Backend):
         instance.mark_started(details["Id"], address, instance.version.spec.port)
         container = self._docker.containers.container(instance.id)
         health_command = build_health_command(instance.spec, instance.version)
+        has_template = instance.version.spec.container_template is not None
         instance.attach(
             InstanceInspector(
                 make_container_output(container),
@@ -542,6 +548,9 @@ class DockerBackend(Backend):
                 if health_command
                 else None,
                 anonymous_volumes=[*find_anonymous_mounts(instance.version.spec, details)],
+                check_ready=TemplateReadinessCheck(instance, container, details["Config"])
+                if has_template
+                else None,
             )
         )
         instance.set_paused(bool(details["State"].get("Paused")))
@@ -584,17 +593,19 @@ class DockerBackend(Backend):
             image,
         )
         config["Labels"][LABEL_START_ID] = start_id
-        config["HostConfig"]["Binds"] = [
-            *await self._volumes.resolve_binds(version.spec),
-            *await self._anonymous_volumes.list_binds(instance, image.get("Volumes") or ()),
-        ]
+        binds = await self._volumes.resolve_binds(version.spec)
+        binds += await self._anonymous_volumes.list_binds(instance, image.get("Volumes") or ())
+        add_binds(config["HostConfig"], binds)
         if instance.job_label:
             config["Labels"][LABEL_JOB] = instance.job_label
         if spec.is_job:
             config["StopTimeout"] = math.ceil(instance.grace)
-        default = await self._default_log_config.detect(config["Image"], start_id)
-        options = build_log_options(dict(version.spec.log_options), default)
-        config["HostConfig"]["LogConfig"] = {"Type": "", "Config": options}
+        if (cloned := config["HostConfig"].get("LogConfig")) is not None:
+            cloned["Config"] = build_log_options(cloned.get("Config") or {}, cloned)
+        else:
+            default = await self._default_log_config.detect(config["Image"], start_id)
+            options = build_log_options(dict(version.spec.log_options), default)
+            config["HostConfig"]["LogConfig"] = {"Type": "", "Config": options}
         if instance.attachment is not None:
             configure_attachment(config, instance.attachment)
         names = candidate_names(spec.hostname, self._fleet)

@@ -6,11 +6,13 @@ from typing import Any
 
 from loadbalancer import __version__
 from loadbalancer.backends.docker.network import ReplicaNetwork
+from loadbalancer.backends.docker.template_config import clone_template, get_links
 from loadbalancer.backends.replica_env import build_replica_env, expand_variables
+from loadbalancer.config.container_template import ContainerTemplate
 from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion, format_worker_prefix
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
 from loadbalancer.fleet.model.names import lowest_free_number
-from loadbalancer.fleet.model.shared_secret import FleetToken
+from loadbalancer.fleet.model.shared_secret import TOKEN_ENV_VAR, FleetToken
 
 LABEL_FLEET = "loadbalancer.fleet"
 LABEL_HOSTNAME = "loadbalancer.hostname"
@@ -44,8 +46,8 @@ def build_container_config(
     service_name: str = "",
     image_config: Mapping[str, Any] | None = None,
 ) -> dict[str, Any]:
-    """Return the Engine API request body that creates a replica's container. The caller adds `Binds`, which
-    `compose_volume_names` resolves.
+    """Return the Engine API request body that creates a replica's container. The caller adds the `Binds`
+    that `compose_volume_names` and `anonymous_volumes` resolve.
 
     Args:
         network: The network on which the load balancer reaches the replica.
@@ -54,40 +56,86 @@ def build_container_config(
         image_config: The container defaults of the image, if they are known.
     """
     service = version.spec
-    aliases = build_aliases(spec, service, service_name)
     replica_env = build_replica_env(spec, version, service.port, token)
+    if service.container_template is None:
+        config = _build_from_options(spec, service, replica_env, image_config or {})
+    else:
+        config = _build_from_template(
+            spec, service, service.container_template, replica_env, image_config or {}
+        )
+    config["Image"] = version.image_id or service.image
+    config["Labels"].update(build_labels(spec, version, fleet))
+    config["HostConfig"]["NetworkMode"] = network.name
+    endpoint = build_endpoint(spec, service, service_name, network.name) if network.has_dns else {}
+    config["NetworkingConfig"] = {"EndpointsConfig": {network.name: endpoint}}
+    if service.command:
+        config["Cmd"] = build_command(service, replica_env)
+    return config
+
+
+def _build_from_template(
+    spec: ReplicaIdentity,
+    service: ServiceSpec,
+    template: ContainerTemplate,
+    replica_env: dict[str, str],
+    image_config: Mapping[str, Any],
+) -> dict[str, Any]:
+    worker = service.get_process(spec.process)
+    is_own = worker is not None and worker.container_template is not None
+    config = clone_template(template, spec, image_config, is_own=is_own)
+    # The program was not written for variables such as PORT or SERVER_ID, and may give them another meaning.
+    added = dict(service.env)
+    if TOKEN_ENV_VAR in replica_env:
+        added[TOKEN_ENV_VAR] = replica_env[TOKEN_ENV_VAR]
+    kept = [entry for entry in config["Env"] if entry.partition("=")[0] not in added]
+    config["Env"] = [*kept, *(f"{name}={value}" for name, value in added.items())]
+    if spec.is_job and config["HostConfig"].get("Init") is None:  # As PID 1, it would ignore SIGTERM.
+        config["HostConfig"]["Init"] = needs_init(service, config)
+    return config
+
+
+def _build_from_options(
+    spec: ReplicaIdentity, service: ServiceSpec, replica_env: dict[str, str], image_config: Mapping[str, Any]
+) -> dict[str, Any]:
     config: dict[str, Any] = {
-        "Image": version.image_id or service.image,
         "Hostname": spec.hostname,
         "User": service.user,
         "Env": [f"{name}={value}" for name, value in {**dict(service.env), **replica_env}.items()],
-        "Labels": {**dict(service.labels), **build_labels(spec, version, fleet)},
-        "HostConfig": _build_host_config(service, network),
-        "NetworkingConfig": {
-            "EndpointsConfig": {network.name: {"Aliases": aliases} if network.has_dns else {}}
-        },
+        "Labels": dict(service.labels),
+        "HostConfig": _build_host_config(service),
     }
     if anonymous_volumes := [volume for volume in service.volumes if ":" not in volume]:
         config["Volumes"] = {target: {} for target in anonymous_volumes}
     if spec.is_worker:  # The image's health check is that of the web process.
         config["Healthcheck"] = {"Test": ["NONE"]}
-    if service.command:
-        config["Cmd"] = build_command(service, replica_env)
     if service.entrypoint is not None:
         config["Entrypoint"] = build_entrypoint(service.entrypoint, replica_env)
     if service.stop_signal and not spec.is_job:
         config["StopSignal"] = service.stop_signal
-    config["HostConfig"]["Init"] = needs_init(service, image_config or {})
+    config["HostConfig"]["Init"] = needs_init(service, image_config)
     return config
+
+
+def build_endpoint(
+    spec: ReplicaIdentity, service: ServiceSpec, service_name: str, network: str
+) -> dict[str, Any]:
+    """Return the settings with which a container joins a network that resolves names."""
+    endpoint = {"Aliases": build_aliases(spec, service, service_name)}
+    if links := get_links(service.container_template, network):
+        endpoint["Links"] = links
+    return endpoint
 
 
 def build_aliases(spec: ReplicaIdentity, service: ServiceSpec, service_name: str) -> list[str]:
     """Return the names under which other containers reach an instance.
 
     The service's name resolves to its web replicas, or to its workers if it has no web process, as a database
-    does. `SERVICE-TYPE` resolves to the workers of one type.
+    does. `SERVICE-TYPE` resolves to the workers of one type. With a container template, those names belong
+    to Compose's services.
     """
     aliases = [spec.hostname]
+    if service.container_template is not None:
+        return aliases
     if service_name and spec.is_worker:
         aliases.append(format_worker_prefix(service_name, spec.process))
     if service_name and not spec.is_job and not (spec.is_worker and service.has_web):
@@ -143,9 +191,8 @@ def build_health_command(spec: ReplicaIdentity, version: ServiceVersion) -> list
     ]
 
 
-def _build_host_config(service: ServiceSpec, network: ReplicaNetwork) -> dict[str, Any]:
+def _build_host_config(service: ServiceSpec) -> dict[str, Any]:
     config: dict[str, Any] = {
-        "NetworkMode": network.name,
         "Tmpfs": {path: options for path, _, options in (mount.partition(":") for mount in service.tmpfs)},
         "ReadonlyRootfs": service.read_only,
         "Memory": service.memory,

@@ -4,7 +4,7 @@ pruning.
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncIterator, Collection, Sequence
 from typing import Any
 
 import structlog
@@ -14,6 +14,7 @@ from aiodocker.exceptions import DockerError
 from loadbalancer.artifacts.image import UNNAMED_IMAGE_REPOSITORY
 from loadbalancer.backends.docker.client import CONFLICT, NOT_FOUND, engine_call, ignore_not_found
 from loadbalancer.backends.docker.registry_auth import load_credentials
+from loadbalancer.config.container_template import ContainerTemplate
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
@@ -49,6 +50,18 @@ async def resolve_image(docker: Docker, spec: ServiceSpec) -> str:
         if (image_id := await get_image_id(docker, name)) is not None:
             return image_id
     raise BackendError(describe_missing_image(name), code=ErrorCode.IMAGE_NOT_FOUND)
+
+
+async def resolve_template_images(docker: Docker, templates: Sequence[ContainerTemplate]) -> str:
+    """Return the image ID of the first template. Raise `BackendError` if that of any template is missing."""
+    for template in templates:
+        if await get_image_id(docker, template.image_id) is None:
+            raise BackendError(
+                f"the image {template.image_id} no longer exists (it was named '{template.image}'); "
+                "to build or pull it again, run loadbalancer up",
+                code=ErrorCode.IMAGE_NOT_FOUND,
+            )
+    return templates[0].image_id
 
 
 async def get_image_id(docker: Docker, name: str) -> str | None:

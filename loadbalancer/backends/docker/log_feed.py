@@ -53,16 +53,30 @@ def get_log_folder(fleet: str) -> Path:
 class LogDecoder:
     """Turns the engine's multiplexed log stream into lines. No I/O.
 
-    Each frame has one timestamp and one line, or a part of a line that is longer than 16 kB.
+    Each frame has one timestamp and one line, or a part of a line that is longer than 16 kB. The log of a
+    container with a terminal has no frames, and starts with the first line's timestamp instead.
     """
 
     def __init__(self) -> None:
         self._buffer = b""
         self._partial: dict[int, tuple[int, bytes]] = {}
         """The time and the start of an incomplete line, by stream."""
+        self._is_raw: bool | None = None
 
     def feed(self, data: bytes, now: int) -> list[TimedLine]:
         """Return the lines that `data` completes. A frame without a timestamp gets the time `now`."""
+        if self._is_raw is None and data:
+            self._is_raw = data[:1].isdigit()
+        return self._feed_raw(data, now) if self._is_raw else self._feed_frames(data, now)
+
+    def _feed_raw(self, data: bytes, now: int) -> list[TimedLine]:
+        *texts, self._buffer = (self._buffer + data).split(b"\n")
+        if len(self._buffer) > MAX_LINE_CHARS:
+            texts.append(self._buffer)
+            self._buffer = b""
+        return [_parse_raw_line(text, now) for text in texts]
+
+    def _feed_frames(self, data: bytes, now: int) -> list[TimedLine]:
         buffer = self._buffer + data
         lines = []
         position = 0
@@ -74,7 +88,7 @@ class LogDecoder:
             position = start + length
             time = now
             if match := _TIMESTAMP.match(buffer, start, position):
-                time = _parse_seconds(match[1]) * NANOSECONDS_PER_SECOND + int(match[2])
+                time = _parse_time(match)
                 start = match.end()
             text = self._partial.pop(stream, (0, b""))[1] + buffer[start:position]
             if text.endswith(b"\n") or len(text) > MAX_LINE_CHARS:
@@ -86,7 +100,18 @@ class LogDecoder:
 
     def finish(self) -> list[TimedLine]:
         """Return the last lines, if they have no line ending."""
+        if self._is_raw:
+            return [_parse_raw_line(self._buffer, _now())] if self._buffer else []
         return [_make_line(time, text) for time, text in sorted(self._partial.values())]
+
+
+def _parse_raw_line(text: bytes, now: int) -> TimedLine:
+    match = _TIMESTAMP.match(text)
+    return _make_line(_parse_time(match), text[match.end() :]) if match else _make_line(now, text)
+
+
+def _parse_time(timestamp: re.Match[bytes]) -> int:
+    return _parse_seconds(timestamp[1]) * NANOSECONDS_PER_SECOND + int(timestamp[2])
 
 
 @lru_cache(maxsize=16)

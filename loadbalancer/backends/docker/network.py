@@ -8,7 +8,6 @@ network, which all its services share, and removes it at shutdown. In either cas
 import asyncio
 import re
 import socket
-from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -161,8 +160,8 @@ def get_advertised_address(own_details: dict[str, Any]) -> str:
     return "127.0.0.1"  # The container uses host networking.
 
 
-async def connect_container(docker: Docker, name: str, container_id: str, aliases: Sequence[str]) -> None:
-    """Connect a container to an additional network, under the given aliases if the network has DNS.
+async def connect_container(docker: Docker, name: str, container_id: str, endpoint: dict[str, Any]) -> None:
+    """Connect a container to an additional network, with the `endpoint` settings if the network has DNS.
 
     Raises:
         BackendError: The network does not exist.
@@ -170,7 +169,7 @@ async def connect_container(docker: Docker, name: str, container_id: str, aliase
     found = await find_network(docker, name)
     config: dict[str, Any] = {"Container": container_id}
     if found.has_dns:
-        config["EndpointConfig"] = {"Aliases": [*aliases]}
+        config["EndpointConfig"] = endpoint
     await (await docker.networks.get(found.id)).connect(config)
 
 

@@ -10,8 +10,9 @@ import structlog
 from aiodocker import Docker
 
 from loadbalancer.backends.docker import compose_labels
-from loadbalancer.backends.docker.client import engine_call
-from loadbalancer.backends.docker.container_config import get_labels
+from loadbalancer.backends.docker.client import engine_call, ignore_not_found
+from loadbalancer.backends.docker.container_config import get_container_env, get_labels
+from loadbalancer.config.global_options import IN_IMAGE_VARIABLE
 from loadbalancer.errors import BackendError
 from loadbalancer.log_codes import LogCode
 
@@ -50,7 +51,7 @@ class OwnContainer:
         balancer will adopt the replicas.
 
         A replacement is detectable because Docker Compose creates the new container before it stops the old
-        one.
+        one. It need not be a load balancer: a plain `docker compose up` brings the web service back.
         """
         if self._is_disconnected:
             return True
@@ -60,13 +61,16 @@ class OwnContainer:
                 listed = await self._docker.containers.list(
                     all=True, filters={"label": [compose_labels.LABEL_REPLACE]}
                 )
+                for container in listed:
+                    if container.id != own_id and compose_labels.is_replacement(
+                        container["Labels"], own_labels, own_id
+                    ):
+                        with ignore_not_found():
+                            if get_container_env(await container.show()).get(IN_IMAGE_VARIABLE) == "1":
+                                return True
         except BackendError as error:
             log.warning("cannot check for a successor", code=LogCode.SUCCESSOR_UNKNOWN, reason=str(error))
-            return False
-        return any(
-            container.id != own_id and compose_labels.is_replacement(container["Labels"], own_labels, own_id)
-            for container in listed
-        )
+        return False
 
     def on_engine_unreachable(self, seconds: float) -> None:
         """Shut the load balancer down if the mounted Docker socket has been deleted, so that its container

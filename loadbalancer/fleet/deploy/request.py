@@ -47,13 +47,19 @@ class DeploymentRequest:
         unless the request changes the command or the environment without naming an image.
 
         Raises:
-            BadRequestError: An image is given for process replicas, or a folder for container replicas.
+            BadRequestError: An image is given for process replicas or beside a container template, or a
+                folder for container replicas.
         """
         spec = base.spec
         if self.image is not None and not spec.image:
             raise BadRequestError(
                 "image: process replicas have no image; deploy a command instead",
                 code=ErrorCode.UNSUPPORTED_BY_BACKEND,
+            )
+        if self.image is not None and spec.container_template is not None:
+            raise BadRequestError(
+                "image: the service's image is set in its Compose file; change that, and run loadbalancer up",
+                code=ErrorCode.CONFLICTING_OPTIONS,
             )
         if self.folder is not None and spec.image:
             raise BadRequestError(

@@ -29,7 +29,8 @@ def describe_restored_variables(desired: DesiredFleet, record: Deployment) -> st
 
 def _collect_variables(spec: ServiceSpec) -> dict[str, str]:
     """Return a version's variables. One that belongs to a process type is named `NAME (TYPE)`."""
-    variables = dict(spec.env)
+    variables = spec.all_variables
     for process in spec.processes:
-        variables.update({f"{name} ({process.name})": value for name, value in process.env})
+        own = (process.container_template.env if process.container_template else {}) | dict(process.env)
+        variables.update({f"{name} ({process.name})": value for name, value in own.items()})
     return variables

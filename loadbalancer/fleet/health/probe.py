@@ -34,6 +34,11 @@ USER_AGENT = "loadbalancer-heartbeat"
 access log.
 """
 
+TEMPLATE_HOST = "localhost"
+"""The default `Host` of a heartbeat to a clone of a container template. An application that was not written
+for a load balancer is more likely to allow this host than the container's address.
+"""
+
 log = structlog.get_logger("loadbalancer.fleet")
 
 
@@ -118,7 +123,8 @@ class HeartbeatConfig:
             return self
         statuses = _parse_statuses_cached(spec.heartbeat_status)
         origin = spec.get_origin()
-        host = spec.heartbeat_host or (origin.authority if origin else "")
+        default_host = TEMPLATE_HOST if spec.container_template else ""
+        host = spec.heartbeat_host or (origin.authority if origin else default_host)
         return HeartbeatConfig(spec.heartbeat_path, self.timeout, host, statuses, origin)
 
 
@@ -141,6 +147,8 @@ class HeartbeatProber:
     async def probe(self, host: str, port: int, spec: ServiceSpec | None = None) -> HeartbeatOutcome:
         """Send one heartbeat. The heartbeat settings in `spec` override the prober's configuration."""
         config = self._config.for_spec(spec)
+        if spec is not None and spec.has_connect_heartbeat:
+            return await self._probe_connection(host, port, config)
         extra = "".join(f"{name}: {value}\r\n" for name, value in config.extra_headers)
         exchange = HeartbeatProtocol(
             f"GET {config.path} HTTP/1.1\r\nHost: {config.host or authority(host, port)}\r\n"
@@ -165,6 +173,19 @@ class HeartbeatProber:
         if isinstance(response, str):
             return HeartbeatMiss(Reason(f"heartbeat broken: {response}", ReasonCode.HEALTH_CHECK_BROKEN))
         return classify_response(config, response.status, response.load, response.error_code)
+
+    async def _probe_connection(self, host: str, port: int, config: HeartbeatConfig) -> HeartbeatOutcome:
+        try:
+            async with self.make_timeout():
+                transport = await connect(asyncio.Protocol(), host, port, None)
+        except TimeoutError:
+            return make_timeout_miss(config)
+        except OSError as error:
+            if is_resource_exhaustion(error):
+                return report_unsent(error)
+            return make_refused_miss(host, port, error)
+        transport.close()
+        return None
 
 
 def report_unsent(error: OSError) -> HeartbeatUnsent:

@@ -5,6 +5,7 @@ import asyncio
 from loadbalancer.config.service_spec import HEALTH_COMMAND_RETRIES, ProcessSpec
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
+from loadbalancer.fleet.health.readiness import wait_for_readiness_check
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 
@@ -22,6 +23,7 @@ async def wait_until_healthy(instance: Instance, worker: ProcessSpec, uptime: fl
     Raises:
         BackendError: The health command did not pass in time.
     """
+    await wait_for_readiness_check(instance, timeout)
     if not worker.health_command:
         await asyncio.sleep(uptime)
         return

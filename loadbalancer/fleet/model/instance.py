@@ -134,6 +134,8 @@ class InstanceInspector:
         check_health: Runs a worker's health command. Returns why it failed, or an empty string if it passed,
             and raises `BackendError` if the result is unknown. Cancelling the call abandons the command.
         anonymous_volumes: The mount points of the container's anonymous volumes.
+        check_ready: Must pass once before the instance's other health checks begin. Returns why it failed,
+            or an empty string if it passed, and raises `BackendError` if it never will.
     """
 
     output: OutputSource
@@ -146,6 +148,7 @@ class InstanceInspector:
     recent_output: Callable[[float], OutputSource] | None = None
     feed: OutputFeed | None = None
     anonymous_volumes: Sequence[str] = ()
+    check_ready: Callable[[], Awaitable[str]] | None = None
 
 
 @dataclass(eq=False)

@@ -36,7 +36,10 @@ def _list_own_stop_first_types(version: ServiceVersion, other: ServiceVersion) -
         process.name
         for process in spec.processes
         if process.name not in other.spec.process_types
-        and (demands_stop_first(spec, process.name) or (process.replicas == 1 and has_shared_storage(spec)))
+        and (
+            demands_stop_first(spec, process.name)
+            or (process.replicas == 1 and has_shared_storage(spec.for_process(process.name)))
+        )
     ]
 
 

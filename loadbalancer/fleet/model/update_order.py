@@ -15,7 +15,7 @@ from loadbalancer.fleet.model.replica import Replica
 def list_writable_volumes(spec: ServiceSpec) -> list[str]:
     """Return the mount points of the configured volumes that are not read-only."""
     targets = []
-    for volume in spec.volumes:
+    for volume in spec.all_volumes:
         parts = volume.split(":")
         if len(parts) < 3 or "ro" not in parts[2].split(","):
             targets.append(parts[0] if len(parts) == 1 else parts[1])
@@ -83,4 +83,5 @@ class UpdateOrders:
 
 
 def _list_specs(replica: Replica) -> list[ServiceSpec]:
-    return [replica.target.spec, *(instance.version.spec for instance in replica.instances)]
+    target = replica.target.spec.for_process(replica.spec.process)
+    return [target, *(instance.version.spec for instance in replica.instances)]

@@ -22,6 +22,7 @@ from loadbalancer.fleet.health.probe import (
     HeartbeatOutcome,
     HeartbeatUnsent,
 )
+from loadbalancer.fleet.health.readiness import wait_for_readiness_check
 from loadbalancer.fleet.health.worker import wait_until_healthy, wait_until_unhealthy
 from loadbalancer.fleet.model import exit_reasons
 from loadbalancer.fleet.model.backend import Backend
@@ -253,6 +254,7 @@ class InstanceRunner:
         Raises:
             BackendError: No heartbeat succeeded in time.
         """
+        await wait_for_readiness_check(instance, timeout)
         started_at = self._clock()
         last_miss: HeartbeatMiss | HeartbeatNotReady | HeartbeatUnsent = HeartbeatUnsent("none was sent")
         try:

@@ -32,15 +32,18 @@ def complete_version(
 
 
 def restore_process_types(instance: Instance, desired: DesiredFleet) -> ServiceVersion:
-    """Return the version of an instance that was found at startup, with the environment of its process types,
-    which a label does not include.
+    """Return the version of an instance that was found at startup, with the environment and the container
+    templates of its process types, which a label does not include.
     """
     version = instance.version
     stored = next((known for known in desired.versions if known.number == version.number), None)
-    if stored is None or instance.spec.is_worker or not version.spec.processes:
+    if stored is None:
         return version
-    spec = version.spec.model_copy(update={"processes": stored.spec.processes})
-    return version.model_copy(update={"spec": spec})
+    own = stored.spec.for_process(instance.spec.process)
+    secrets: dict[str, object] = {"container_template": own.container_template}
+    if version.spec.processes and not instance.spec.is_worker:
+        secrets["processes"] = own.processes
+    return version.model_copy(update={"spec": version.spec.model_copy(update=secrets)})
 
 
 def find_surviving_instance(

@@ -14,7 +14,7 @@ from loadbalancer.config.service_spec import NameValuePairs, ProcessSpec, Servic
 from loadbalancer.config.settings import FILE_ONLY_OPTIONS, VERSION_OPTIONS, to_option_name
 
 OPTION_BY_FIELD = {
-    trait.field: name if name in FILE_ONLY_OPTIONS else to_option_name(name)
+    trait.field: name.replace("_", "-") if name in FILE_ONLY_OPTIONS else to_option_name(name)
     for name, trait in VERSION_OPTIONS.items()
     if trait.needs_deployment
 }
@@ -109,7 +109,7 @@ def describe_version_changes(older: ServiceVersion, newer: ServiceVersion) -> li
     of environment variables are left out.
     """
     options = diff_options(older.spec, newer.spec)
-    described = ("--env", "web", "process", "cron", "code")
+    described = ("--env", "web", "process", "cron", "code", "container-template")
     changes = [f"another {option}" for option in options if option not in described]
     old_types, new_types = older.spec.process_types, newer.spec.process_types
     for name in dict.fromkeys((*old_types, *new_types)):
@@ -123,7 +123,14 @@ def describe_version_changes(older: ServiceVersion, newer: ServiceVersion) -> li
         changes.append("another build of the image")
     if older.spec.files != newer.spec.files:
         changes.append("another folder")
-    variables = _diff_entries(older.spec, newer.spec, "env")
+    old_template, new_template = older.spec.container_template, newer.spec.container_template
+    if (old_template and old_template.settings) != (new_template and new_template.settings):
+        changes.append("other container settings")
+    old_spec, new_spec = (
+        version.spec.model_copy(update={"env": tuple(version.spec.all_variables.items())})
+        for version in (older, newer)
+    )
+    variables = _diff_entries(old_spec, new_spec, "env")
     changes += [f"variable {name} {change}" for name, change in variables.items()]
     return changes or ["a restart"]
 
@@ -145,6 +152,8 @@ def plan_version(
     spec = merge_spec(base.spec if force else applied or options, options, base.spec)
     if not diff_options(base.spec, spec):
         return None
+    if spec.container_template is not None:
+        return ServiceVersion(spec=spec, cause="config", image_id=spec.container_template.image_id)
     is_same_code = (spec.image, spec.files) == (base.spec.image, base.spec.files)
     return ServiceVersion(spec=spec, cause="config", image_id=base.image_id if is_same_code else None)
 

@@ -244,7 +244,9 @@ class DesiredFleet(StoredState):
     @property
     def retained_images(self) -> set[str]:
         """The image IDs or folder names of all versions in this state. The backend must not delete them."""
-        return {version.image_id or version.spec.files for version in self.versions} - {""}
+        retained = {version.image_id or version.spec.files for version in self.versions}
+        retained.update(template.image_id for version in self.versions for template in version.spec.templates)
+        return retained - {""}
 
     @property
     def current_version(self) -> ServiceVersion:

@@ -18,7 +18,7 @@ class Variable:
 def list_variables(
     version: ServiceVersion, configured: ServiceSpec, files: Mapping[str, str]
 ) -> list[Variable]:
-    """Return the variables of `version`, sorted by process type and name.
+    """Return the variables of `version`, grouped by process type.
 
     Args:
         files: The env file of each configured variable that comes from one, by `NAME` or `TYPE.NAME`.
@@ -30,7 +30,10 @@ def list_variables(
         else:
             source = "an earlier configuration" if name in version.configured_env else "deploy"
         variables.append(Variable(name, source))
+    variables += _list_template_variables(version.spec, None)
     for process in version.spec.processes:
+        if process.container_template is not None:
+            variables += _list_template_variables(version.spec.for_process(process.name), process.name)
         table = configured.get_process(process.name)
         for name, value in sorted(process.env):
             source = "an earlier configuration"
@@ -38,3 +41,8 @@ def list_variables(
                 source = files.get(f"{process.name}.{name}", "the configuration")
             variables.append(Variable(name, source, process.name))
     return variables
+
+
+def _list_template_variables(spec: ServiceSpec, process: str | None) -> list[Variable]:
+    names = spec.all_variables.keys() - dict(spec.env)
+    return [Variable(name, "the container template", process) for name in sorted(names)]

@@ -215,7 +215,8 @@ def test_accepts_valid_webhook_host(tmp_path: Path, host: str) -> None:
 
 
 def test_secret_options_are_derived_from_types() -> None:
-    assert {"admin_token", "webhook", "env", "basic_auth", "request_header"} == SECRET_OPTIONS
+    expected = {"admin_token", "webhook", "env", "container_template", "basic_auth", "request_header"}
+    assert expected == SECRET_OPTIONS
 
 
 @pytest.mark.wording

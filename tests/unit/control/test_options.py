@@ -112,6 +112,7 @@ TESTED_SEPARATELY = {
     "build_command",
 }
 TESTED_SEPARATELY |= {"code", "error_page_contents"}  # See `tests/extended/test_up.py`.
+TESTED_SEPARATELY |= {"container_template"}  # See `test_container_templates`.
 TESTED_SEPARATELY |= {"depends_on"}  # See `test_dependencies`.
 TESTED_SEPARATELY |= {"static", "spa", "asset_path"}  # See `test_static_files`.
 TESTED_SEPARATELY |= {"process", "web", "update_order"}  # See `test_process_types`.

@@ -1,0 +1,78 @@
+"""Builds the configuration of a container from a `ContainerTemplate`. No I/O.
+
+The clone differs from the original only where two of them could not run side by side, or where the load
+balancer does the job instead of the engine.
+"""
+
+from collections.abc import Iterable, Mapping
+from posixpath import normpath
+from typing import Any
+
+from loadbalancer.config.container_template import ContainerTemplate
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import BackendError
+from loadbalancer.fleet.model.instance import ReplicaIdentity
+
+
+def clone_template(
+    template: ContainerTemplate,
+    spec: ReplicaIdentity,
+    image_config: Mapping[str, Any],
+    *,
+    is_own: bool,
+) -> dict[str, Any]:
+    """Return the request that creates a container like the template's original, without its network.
+
+    Args:
+        image_config: The container defaults of the image.
+        is_own: Whether a worker's process type has this template for itself, and not from the web process.
+
+    Raises:
+        BackendError: Only the part of the template that a container's label holds is known.
+    """
+    if not template.body:
+        raise BackendError(
+            f"cannot start {spec.hostname}: its container template is missing from the saved state; "
+            "run loadbalancer up",
+            code=ErrorCode.STATE_CORRUPTED,
+        )
+    config = template.build_request()
+    host = config["HostConfig"]
+    # The engine would restart a container that the reconciler is replacing, or one of an older version.
+    host.update(RestartPolicy={"Name": "no"}, AutoRemove=False)
+    if not is_own:  # The load balancer has the web service's address.
+        host.update(PortBindings={}, PublishAllPorts=False)
+        config.pop("MacAddress", None)
+        config.pop("Hostname", None)
+    config.setdefault("Hostname", spec.hostname)
+    if not config.get("Entrypoint") and image_config.get("Entrypoint"):
+        config["Entrypoint"] = []  # With null, the engine would restore what the original has removed.
+    has_own_check = is_own and config.get("Healthcheck") != image_config.get("Healthcheck")
+    if config.get("Healthcheck") and (spec.is_job or (spec.is_worker and not has_own_check)):
+        config["Healthcheck"] = {"Test": ["NONE"]}  # The check is that of the web process.
+    if spec.is_job:  # It runs another program.
+        config.update(Tty=False, OpenStdin=False, StopSignal="SIGTERM")
+    return config
+
+
+def get_links(template: ContainerTemplate | None, network: str) -> list[str]:
+    """Return the other names under which the template's containers know containers on a network."""
+    endpoints = template.build_request()["NetworkingConfig"]["EndpointsConfig"] if template else {}
+    return [*endpoints.get(network, {}).get("Links", ())]
+
+
+def add_binds(host_config: dict[str, Any], binds: Iterable[str]) -> None:
+    """Add mounts in the form `SOURCE:TARGET` to a `HostConfig`. A template may already have an anonymous
+    volume at the target, which then gets the source, because the engine rejects a duplicate.
+    """
+    anonymous = {
+        normpath(mount["Target"]): mount
+        for mount in host_config.get("Mounts") or ()
+        if mount["Type"] == "volume" and not mount.get("Source")
+    }
+    for bind in binds:
+        source, _, target = bind.partition(":")
+        if target in anonymous:
+            anonymous[target]["Source"] = source
+        else:
+            host_config["Binds"] = [*(host_config.get("Binds") or ()), bind]

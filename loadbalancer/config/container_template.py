@@ -1,0 +1,139 @@
+"""A container template: the `docker inspect` data of a container, from which replicas are cloned. No I/O.
+
+Docker Compose creates the original, so no key of a Compose file is interpreted here. The data is reduced to a
+canonical form, in which two containers of an unchanged Compose service are equal.
+"""
+
+import json
+from collections.abc import Mapping
+from operator import itemgetter
+from posixpath import normpath
+from typing import Annotated, Any
+
+from pydantic import BaseModel, ConfigDict, Field, model_validator
+
+from loadbalancer.config import validators
+from loadbalancer.config.option_traits import NeedsBackend, SecretMarker
+
+COMPOSE_LABEL_PREFIX = "com.docker.compose."
+"""Compose would take a replica with these labels for a container of its own, and remove it."""
+
+_SORT_KEYS = {"Mounts": "Target", "Ulimits": "Name"}
+"""The lists of objects in `HostConfig` that Compose fills in random order, and the key that orders each."""
+
+
+class ContainerTemplate(BaseModel):
+    """How to create the containers of one process type. Validation also accepts a container's inspect data.
+
+    Only `body` may hold secrets. The other fields are what the fleet's decisions need to know about it.
+    """
+
+    model_config = ConfigDict(frozen=True)
+
+    image: str
+    """The name that the image had. Containers are created from `image_id`."""
+    image_id: str = Field(pattern=r"^sha256:[0-9a-f]{64}$")
+    body: str = Field(default="", repr=False)
+    """The Engine API request that creates such a container, as JSON. A container's label omits it."""
+    networks: tuple[str, ...] = ()
+    volumes: tuple[str, ...] = ()
+    """The volumes and bind mounts in the syntax of `--volume`, including those that the image declares."""
+    has_healthcheck: bool = False
+
+    @model_validator(mode="before")
+    @classmethod
+    def _read_inspect_data(cls, data: Any) -> Any:
+        if isinstance(data, cls) or (isinstance(data, dict) and "image_id" in data):
+            return data
+        try:
+            return _reduce_inspect_data(data)
+        except (KeyError, TypeError, AttributeError, IndexError, ValueError):
+            raise ValueError("must be the object that `docker inspect` prints for one container") from None
+
+    def build_request(self) -> dict[str, Any]:
+        """Return a new copy of the request that `body` holds."""
+        request: dict[str, Any] = json.loads(self.body or "{}")
+        return request
+
+    @property
+    def env(self) -> dict[str, str]:
+        """The environment variables, including those of the image."""
+        pairs = (entry.partition("=") for entry in self.build_request().get("Env", ()))
+        return {name: value for name, equals, value in pairs if equals}
+
+    @property
+    def settings(self) -> dict[str, Any]:
+        """Everything about the container but its image and its variables."""
+        return {key: value for key, value in self.build_request().items() if key != "Env"}
+
+
+TemplateOption = Annotated[
+    ContainerTemplate | None,
+    SecretMarker(),
+    NeedsBackend(("docker",), "requires containers on a single Docker Engine; use --backend docker"),
+]
+"""The type of the option `container-template`, in a service and in a process type."""
+
+
+def build_healthcheck_command(config: Mapping[str, Any]) -> list[str]:
+    """Return the command of the health check in a container's `Config`, or an empty list if it has none."""
+    match (config.get("Healthcheck") or {}).get("Test"):
+        case ["CMD", *argv]:
+            return argv
+        case ["CMD-SHELL", *script]:
+            return [*(config.get("Shell") or ("/bin/sh", "-c")), *script]
+    return []
+
+
+def _reduce_inspect_data(details: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields of a `ContainerTemplate`. Malformed data raises a lookup, type or value error."""
+    config, host = dict(details["Config"]), dict(details["HostConfig"])
+    image = validators.check_image(config.pop("Image"))
+    if details["Id"].startswith(config.get("Hostname", "")):  # The engine's default is the container's ID.
+        config.pop("Hostname", None)
+    config["Env"] = sorted(config.get("Env") or (), key=lambda entry: entry.partition("=")[0])
+    config["Labels"] = {
+        name: value
+        for name, value in (config.get("Labels") or {}).items()
+        if not name.startswith(COMPOSE_LABEL_PREFIX)
+    }
+    for field, key in _SORT_KEYS.items():
+        if host.get(field):
+            host[field] = sorted(host[field], key=itemgetter(key))
+    if host.get("Binds"):
+        host["Binds"] = sorted(host["Binds"])
+    if host.get("ExtraHosts"):  # The order of one name's addresses is the user's.
+        host["ExtraHosts"] = sorted(host["ExtraHosts"], key=lambda entry: entry.partition(":")[0])
+    primary = host.pop("NetworkMode", "")
+    endpoints = {
+        name: {"Links": sorted(endpoint["Links"])} if endpoint.get("Links") else {}
+        for name, endpoint in ((details.get("NetworkSettings") or {}).get("Networks") or {}).items()
+        if name != "none"
+    }
+    body = {**config, "HostConfig": host, "NetworkingConfig": {"EndpointsConfig": endpoints}}
+    return {
+        "image": image,
+        "image_id": details["Image"],
+        "body": json.dumps(body, sort_keys=True, separators=(",", ":")),
+        "networks": sorted(endpoints, key=lambda name: (name != primary, name)),
+        "volumes": _list_volumes(config, host),
+        "has_healthcheck": bool(build_healthcheck_command(config)),
+    }
+
+
+def _list_volumes(config: Mapping[str, Any], host: Mapping[str, Any]) -> list[str]:
+    """Return a container's volumes and bind mounts. The engine takes them from three places."""
+    by_target = {normpath(target): target for target in config.get("Volumes") or ()}
+    for bind in host.get("Binds") or ():
+        by_target[normpath(bind.split(":")[1] if ":" in bind else bind)] = bind
+    for mount in host.get("Mounts") or ():
+        target = normpath(mount["Target"])
+        if mount["Type"] == "tmpfs":
+            by_target.pop(target, None)
+        elif source := mount.get("Source"):
+            by_target[target] = f"{source}:{target}{':ro' if mount.get('ReadOnly') else ''}"
+        else:
+            by_target[target] = target
+    for target in host.get("Tmpfs") or ():
+        by_target.pop(normpath(target), None)
+    return [by_target[target] for target in sorted(by_target)]

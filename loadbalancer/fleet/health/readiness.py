@@ -1,0 +1,37 @@
+"""Waits for the readiness check that a backend may give a new instance, before its other health checks."""
+
+import asyncio
+
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import BackendError
+from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.fleet.model.reason_codes import Reason
+
+RETRY_SECONDS = 0.5
+
+
+async def wait_for_readiness_check(instance: Instance, timeout: float) -> None:
+    """Return once `InstanceInspector.check_ready` has passed, or at once if the instance has none. The caller
+    watches for the instance's exit.
+
+    Raises:
+        BackendError: The check has not passed within `timeout` seconds, or never will.
+    """
+    if instance.handle is None or (check := instance.handle.check_ready) is None:
+        return
+    failure = "its check did not finish"
+    try:
+        async with asyncio.timeout(timeout):
+            while result := await check():
+                failure = result
+                instance.report_problem(Reason.from_source(failure).wrap("not ready yet: "))
+                await asyncio.sleep(RETRY_SECONDS)
+    except TimeoutError:
+        raise BackendError(
+            Reason.from_source(failure).wrap(
+                f"{instance.spec.hostname} was not ready within {timeout:g} s: ",
+                "; if it needs longer to start, increase start-timeout",
+            ),
+            code=ErrorCode.START_TIMEOUT,
+        ) from None
+    instance.report_problem("")

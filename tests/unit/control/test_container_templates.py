@@ -1,0 +1,113 @@
+"""Services whose containers are cloned from a template, from `up` to a rollback."""
+
+import json
+from typing import Any
+
+import pytest
+
+from loadbalancer.config.service_spec import ServiceVersion
+from loadbalancer.error_codes import ErrorCode
+from tests.container_templates import SECRET, image_id, make_inspect_data
+from tests.unit.control.rig import ControlPlaneRig, scenario
+
+
+def build_options(web: int = 1, worker: int = 2, **config: Any) -> dict[str, Any]:
+    return {
+        "container-template": make_inspect_data(build=web, **config),
+        "replicas": 1,
+        "process": {"celery": {"container-template": make_inspect_data("shop-celery", worker)}},
+    }
+
+
+async def up(world: ControlPlaneRig, options: dict[str, Any], query: str = "") -> tuple[int, Any]:
+    body = {"file": "compose.yaml", "services": {"web": {"options": options}}}
+    response = await world.admin_request("PUT", f"/lb/projects/shop{query}", body)
+    await world.settle()
+    return response
+
+
+def get_running(world: ControlPlaneRig) -> dict[str, ServiceVersion]:
+    return {one.spec.hostname: one.version for one in world.engines["web"].running.values()}
+
+
+def get_images(world: ControlPlaneRig) -> dict[str, str]:
+    running = get_running(world).items()
+    return {name: version.spec.templates[0].image_id for name, version in running}
+
+
+@pytest.mark.parametrize("how", ["", "stop", "kill", "reboot"])
+@scenario
+async def test_rollback_restores_each_types_template(world: ControlPlaneRig, how: str) -> None:
+    await world.start("", backend="docker")
+    await up(world, build_options())
+    await up(world, build_options(3, 4))
+    assert get_images(world) == {"web-1": image_id(3), "web-celery-1": image_id(4)}
+    if how:
+        await world.restart(how, backend="docker")
+        await world.settle()
+    assert world.controllers["web"].fleet.store.desired.retained_images >= {*map(image_id, (1, 2, 3, 4))}
+    await world.call("DELETE", "/web/deploy")
+    await world.settle()
+    assert get_images(world) == {"web-1": image_id(1), "web-celery-1": image_id(2)}
+    assert get_running(world)["web-celery-1"].image_id == image_id(2)
+
+
+@scenario
+async def test_same_service_in_another_order_is_no_change(world: ControlPlaneRig) -> None:
+    await world.start("", backend="docker")
+    await up(world, build_options(Env=["A=1", "B=2"]))
+    labels = {"team": "shop", "com.docker.compose.config-hash": "other"}
+    status, result = await up(world, build_options(Env=["B=2", "A=1"], Labels=labels))
+    assert (status, result["changes"]) == (200, [])
+    assert get_running(world)["web-1"].number == 1
+
+
+@scenario
+async def test_secrets_appear_in_no_report(world: ControlPlaneRig) -> None:
+    await world.start("", backend="docker")
+    shown = [await up(world, build_options())]
+    changed = build_options(Env=[f"PASSWORD={SECRET}2", "PATH=/bin"])
+    shown += [await up(world, changed, "?check=true"), await up(world, changed)]
+    paths = ("", "/web/versions", "/web/replicas", "/web/deploy", "/web/env")
+    reports = {path: await world.call("GET", path) for path in paths}
+    rollback = await world.call("DELETE", "/web/deploy")
+    labels = [version.to_label() + repr(version) for version in get_running(world).values()]
+    assert SECRET not in json.dumps([shown, reports, rollback, labels, repr(world.log)])
+    assert "variable PASSWORD changed" in json.dumps(reports["/web/versions"])
+    assert {"name": "PASSWORD", "source": "the container template", "process": "celery"} in reports[
+        "/web/env"
+    ]["variables"]
+
+
+@pytest.mark.parametrize(
+    ("extra", "code"),
+    [
+        ({"image": "shop:1"}, ErrorCode.CONFLICTING_OPTIONS),
+        ({"volume": ["data:/data"]}, ErrorCode.CONFLICTING_OPTIONS),
+        ({"upstream": ["http://elsewhere"]}, ErrorCode.CONFLICTING_OPTIONS),
+        ({"process": {"a": {"command": "work", "memory": "1g"}}}, ErrorCode.CONFLICTING_OPTIONS),
+        ({"container-template": {"Config": {"Env": [SECRET]}}}, ErrorCode.INVALID_OPTION),
+        ({"container-template": SECRET}, ErrorCode.INVALID_OPTION),
+        ({"container-template": make_inspect_data() | {"Image": SECRET}}, ErrorCode.INVALID_OPTION),
+        ({"process": {"a": {"container-template": [make_inspect_data()]}}}, ErrorCode.INVALID_OPTION),
+        ({"container-template": None, "image": "shop:1"}, ErrorCode.MISSING_OPTION),
+    ],
+)
+@scenario
+async def test_rejects_bad_options(world: ControlPlaneRig, extra: dict[str, Any], code: ErrorCode) -> None:
+    await world.start("", backend="docker")
+    status, message = await up(world, build_options() | extra)
+    assert (status, world.last_error_code) == (400, code)
+    assert SECRET not in message
+    assert "web" not in world.running_images()
+
+
+@scenario
+async def test_deploy_changes_variables_but_not_the_image(world: ControlPlaneRig) -> None:
+    await world.start("", backend="docker")
+    await up(world, build_options())
+    status, _ = await world.admin_request("POST", "/lb/services/web/deploy", {"image": "other:1"})
+    assert (status, world.last_error_code) == (400, ErrorCode.CONFLICTING_OPTIONS)
+    await world.call("POST", "/web/deploy", {"env": {"PASSWORD": "new"}})
+    await world.settle()
+    assert {version.spec.all_variables["PASSWORD"] for version in get_running(world).values()} == {"new"}
