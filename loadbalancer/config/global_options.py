@@ -115,9 +115,10 @@ class GlobalOptions(BaseModel):
         le=64,
         description="number of worker processes, with --lane fast; 1 serves in the main process",
     )
-    admin_paths: Literal["all", "lb"] = Field(
+    admin_paths: Literal["all", "lb", "none"] = Field(
         "all",
-        description="paths reserved for the admin API: /add, /rm, /rep and /lb/… (all), or only /lb/… (lb)",
+        description="paths reserved for the admin API: /add, /rm, /rep and /lb/… (all), only /lb/… (lb), "
+        "or with --admin-listen, none",
     )
     trusted_proxies: Networks = Field(
         (), description="address or network (CIDR) of a proxy whose forwarding headers are trusted"

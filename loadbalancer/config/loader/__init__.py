@@ -9,6 +9,7 @@ The modules, in reading order:
 - `cron_tables`: validates the `[cron.NAME]` tables of a service.
 - `named_tables`: checks that both kinds of tables have in common.
 - `middleware_checks`: validates middleware options, and reads the files that they name.
+- `template_checks`: checks the options beside a container template.
 - `upstream_checks`: validates the options of a service whose servers run elsewhere.
 - `service_tables`: parses `[service.NAME]` tables and `LB_SERVICE_*` variables.
 - `project_tables`: loads the services that `loadbalancer up` sends.

@@ -118,14 +118,16 @@ def _names_web_process(settings: Settings, provided: Collection[str], is_named: 
     """Return whether the options of a service with workers describe a web process too. An image's own
     command counts as one only if requests are routed to the service.
     """
-    if any(field in provided for field in ("command", "procfile", "static", "upstream")):
+    if any(
+        field in provided for field in ("command", "procfile", "static", "upstream", "container_template")
+    ):
         return True
     is_routed = not is_named or "host" in provided or "path" in provided
     return is_routed and settings.effective_backend() != "process"
 
 
 def _check_process(process: ProcessOptions, settings: Settings, location: TableLocation) -> None:
-    if process.command is None and not settings.procfile:
+    if process.command is None and process.container_template is None and not settings.procfile:
         raise SettingsError(f"{location.describe('command')}: is missing", code=ErrorCode.MISSING_OPTION)
     if process.replicas > settings.max_replicas:
         raise SettingsError(

@@ -82,6 +82,13 @@ def _check_code(
     sent: ProjectService, provided: Mapping[str, Any], runs_processes: bool, location: str
 ) -> None:
     """Reject code that the backend cannot run, and a table that would start the sample service."""
+    if "container_template" in provided:  # `load_named_service` checks the backend and the other options.
+        if sent.source or sent.code:
+            raise SettingsError(
+                f"container-template in {location}: names its own image; remove {sent.source or 'the code'}",
+                code=ErrorCode.CONFLICTING_OPTIONS,
+            )
+        return
     key = sent.source or ("image" if "image" in provided else "")
     if key and runs_processes != (key in ("folder", "static")):
         problem = (

@@ -22,6 +22,7 @@ from loadbalancer.config.loader import (
     middleware_checks,
     process_tables,
     service_tables,
+    template_checks,
     tolerated_errors,
 )
 from loadbalancer.config.loader.custom_ring import parse_ring_option, validate_ring
@@ -324,6 +325,7 @@ def _build_settings(
     _check_combinations(settings, origin)
     _check_backend(settings, origin, notices)
     _check_volumes(settings, origin)
+    template_checks.check_template_options(settings, origin)
     settings = process_tables.resolve_process_options(
         settings, names, origin, environ, notices, warnings, is_named=shared is not None
     )
@@ -443,6 +445,11 @@ def _check_combinations(settings: Settings, origin: DescribeOrigin) -> None:
             code=ErrorCode.CONFLICTING_OPTIONS,
         )
     _check_https(settings, origin)
+    if settings.admin_paths == "none" and not settings.admin_listen:
+        raise SettingsError(
+            f"{origin('admin_paths')}: 'none' requires --admin-listen, or the admin API would be unreachable",
+            code=ErrorCode.MISSING_OPTION,
+        )
     if settings.workers > 1 and (settings.lane == "asgi" or sys.platform != "linux"):
         raise SettingsError(
             f"{origin('workers')}: multiple workers require --lane fast and Linux",

@@ -128,7 +128,7 @@ def check_service(
     yield from _check_commands(settings, origin, origins)
     # With --admin-listen, /add, /rm and /rep are off this port, and `private` may mean paths below them.
     is_lb_only = settings.admin_paths == "lb" or bool(settings.admin_listen)
-    for path in settings.private:
+    for path in settings.private if settings.admin_paths != "none" else ():
         if is_admin_target(path.encode(), lb_prefix_only=is_lb_only):
             yield ConfigWarning(
                 f"{origin('private')}: {path} belongs to the admin API and cannot be private; use "

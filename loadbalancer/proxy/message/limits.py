@@ -40,6 +40,7 @@ class ProxyLimits:
         queue_timeout: Seconds to wait for an idle connection when no new one can be opened.
         tunnel_idle_timeout: Idle timeout of tunnels and event streams in seconds, or 0 for none.
         lb_prefix_only: Whether admin endpoints are served only under `/lb` (see `admin_paths`).
+        has_admin_paths: Whether any path of the client port is reserved for the admin API.
         half_close: Whether a client that half-closes its connection still gets its response.
         max_connections: Maximum number of open client connections, or 0 for no limit.
         max_client_connections: Maximum number of open connections per client address, or 0 for no limit.
@@ -56,6 +57,7 @@ class ProxyLimits:
     queue_timeout: float
     tunnel_idle_timeout: float
     lb_prefix_only: bool
+    has_admin_paths: bool
     half_close: bool
     max_connections: int
     max_client_connections: int
@@ -74,6 +76,7 @@ class ProxyLimits:
             queue_timeout=settings.queue_timeout,
             tunnel_idle_timeout=settings.tunnel_idle_timeout,
             lb_prefix_only=settings.admin_paths == "lb",
+            has_admin_paths=settings.admin_paths != "none",
             half_close=settings.half_close,
             max_connections=settings.max_connections,
             max_client_connections=settings.max_client_connections,

@@ -237,8 +237,10 @@ class ProxyRequest:
         self.method = method
         self.target = target
         self.info = info
-        self.is_admin = target[1:2] in _ADMIN_PATH_INITIALS and is_admin_target(
-            target, lb_prefix_only=reader.limits.lb_prefix_only
+        self.is_admin = (
+            target[1:2] in _ADMIN_PATH_INITIALS
+            and reader.limits.has_admin_paths
+            and is_admin_target(target, lb_prefix_only=reader.limits.lb_prefix_only)
         )
         """Whether the admin application handles the request."""
         self.is_idempotent = method in IDEMPOTENT_METHODS or info.has_idempotency_key

@@ -322,7 +322,8 @@ class RouteTable:
         service = self.only_service or (self.find(host, target) if host else None)
         if service is None or service.middleware is None:
             return negotiate_error_response(response, head)
-        if is_admin_target(target, lb_prefix_only=service.limits.lb_prefix_only):
+        limits = service.limits
+        if limits.has_admin_paths and is_admin_target(target, lb_prefix_only=limits.lb_prefix_only):
             return negotiate_error_response(response, head)
         return service.middleware.render_error(response, head)
 
