@@ -8,6 +8,7 @@ The modules, in reading order:
 - `placement`: chooses a node for each replica.
 - `rebalancer`: moves replicas when nodes are drained or added.
 - `task_watcher`: detects task exits by polling.
+- `task_streams`: relays the output of `loadbalancer run`.
 - `network`: finds the overlay network.
 - `image_and_secret_refs`: resolves images, secrets and configs.
 - `config_leader_lock`: the leader lock, stored as a config.

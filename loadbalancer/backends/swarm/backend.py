@@ -49,6 +49,7 @@ from loadbalancer.backends.swarm.service_spec import (
 )
 from loadbalancer.backends.swarm.services import SwarmServiceConfig, SwarmServiceManager
 from loadbalancer.backends.swarm.state_store import ConfigObjectStore
+from loadbalancer.backends.swarm.task_streams import LOSSLESS_LOG_DRIVER, TaskStreams
 from loadbalancer.backends.swarm.task_watcher import (
     TERMINAL_STATES,
     NoEligibleNodeError,
@@ -273,7 +274,7 @@ class SwarmBackend(Backend):
                     # The chosen node fails a requirement that only Swarm knows about, so let Swarm choose.
                     await self._services.reschedule(swarm_service, config)
                     task = await self._wait_until_started(swarm_service, version.spec)
-                if task["Status"]["State"] in TERMINAL_STATES:
+                if task["Status"]["State"] in TERMINAL_STATES and instance.attachment is None:
                     await collect_log_tail(instance, self._task_watcher.make_output(task["ID"]))
                 self._watch(instance, swarm_service, task, await self._find_primary_network(version.spec))
         except BaseException:
@@ -388,7 +389,7 @@ class SwarmBackend(Backend):
         mounted = version.spec
         if instance.inherits_volumes:
             mounted = name_anonymous_volumes(mounted, anonymous, spec, self._fleet)
-        return build_service_config(
+        config = build_service_config(
             spec,
             version,
             image=image,
@@ -405,6 +406,9 @@ class SwarmBackend(Backend):
             token=self.token,
             service_name=self._service,
         )
+        if instance.attachment is not None:
+            config["TaskTemplate"]["LogDriver"] = LOSSLESS_LOG_DRIVER
+        return config
 
     def _choose_node(self, instance: Instance) -> str:
         """Return the ID of the Swarm node on which to start an instance. If no known node is eligible, return
@@ -473,6 +477,14 @@ class SwarmBackend(Backend):
             )
         swarm_service.task_id = task["ID"]
         instance.mark_started(get_container_id(task), address, instance.version.spec.port)
+        self._instances[instance] = swarm_service
+        if instance.attachment is not None:
+            node = self._task_watcher.nodes.get(swarm_service.node_id)
+            streams = TaskStreams(self._docker, instance, task["ID"], node.engine_version if node else "")
+            instance.attachment.streams = streams
+            streams.open()
+            self._task_watcher.watch(instance, task["ID"], streams.task_exited)
+            return
         output = self._task_watcher.make_output(swarm_service.task_id)
         instance.attach(
             InstanceInspector(
@@ -483,8 +495,7 @@ class SwarmBackend(Backend):
                 anonymous_volumes=list_named_anonymous_volumes(task),
             )
         )
-        self._instances[instance] = swarm_service
-        self._task_watcher.watch(instance, swarm_service.task_id, instance.version.spec.memory)
+        self._task_watcher.watch(instance, task["ID"], instance.exited)
 
     async def _is_being_removed(self) -> bool:
         """Whether Swarm is stopping this load balancer's own task."""

@@ -33,6 +33,7 @@ class SwarmNode:
         availability: `active`, `pause` or `drain`, as set by the operator.
         attributes: The values that constraints and spread rules refer to, such as `node.role`, except
             `node.ip`.
+        engine_version: The version of the node's Docker Engine, or an empty string if it is unknown.
     """
 
     id: str
@@ -41,6 +42,7 @@ class SwarmNode:
     availability: str
     attributes: Mapping[str, str] = field(default_factory=dict)
     address: str = ""
+    engine_version: str = ""
 
     @property
     def has_drain_label(self) -> bool:
@@ -69,6 +71,7 @@ class SwarmNode:
             spec["Availability"],
             attributes,
             status.get("Addr", ""),
+            engine.get("EngineVersion", ""),
         )
 
 

@@ -153,8 +153,8 @@ class TaskWatcher:
     def __init__(self, docker: Docker, label: str) -> None:
         self._docker = docker
         self._label = label
-        self._watched: dict[str, tuple[Instance, int]] = {}
-        """The instance and its memory limit, by task id."""
+        self._watched: dict[str, tuple[Instance, asyncio.Future[str]]] = {}
+        """The instance and the future for its exit reason, by task id."""
         self._stopping_tasks: set[str] = set()
         """The IDs of the tasks that someone else was stopping at the last poll, and whose exit has not been
         reported yet. See `_report_exits`.
@@ -178,13 +178,14 @@ class TaskWatcher:
         await self._poller.stop()
         await self._reports.cancel()
 
-    def watch(self, instance: Instance, task_id: str, memory: int = 0) -> None:
+    def watch(self, instance: Instance, task_id: str, exited: "asyncio.Future[str]") -> None:
         """Start watching an instance's task.
 
         Args:
-            memory: The memory limit in bytes for the exit reason, or 0 if there is none.
+            exited: The future to resolve with the exit reason. Unless it is `instance.exited`, the caller
+                must report the exit to the instance.
         """
-        self._watched[task_id] = (instance, memory)
+        self._watched[task_id] = (instance, exited)
 
     def unwatch(self, task_id: str) -> None:
         """Stop watching a task that the backend is about to stop."""
@@ -331,7 +332,8 @@ class TaskWatcher:
             for id, (watched, _) in self._watched.items()
         )
         stopping: set[str] = set()
-        for id, (instance, memory) in tuple(self._watched.items()):
+        for id, (instance, exited) in tuple(self._watched.items()):
+            memory = instance.version.spec.memory
             task = snapshot.tasks.get(id)
             exit_reason = (
                 describe_task_exit(task, snapshot.nodes, memory) if task else "its service was removed"
@@ -343,8 +345,10 @@ class TaskWatcher:
                 stopping.add(id)
                 continue
             del self._watched[id]
-            if not instance.exited.done():
-                instance.exited.set_result(exit_reason)
+            if exited.done():
+                continue
+            exited.set_result(exit_reason)
+            if exited is instance.exited:
                 output = (
                     instance.exit_output
                     if task and task["Status"]["State"] in TERMINAL_STATES
