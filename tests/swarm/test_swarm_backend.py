@@ -163,3 +163,18 @@ def test_rejections_name_option(anchor: OverlayNetwork) -> None:
         added = lb.call("POST", "/add", {"n": 1, "hostnames": ["S1"]})
         assert (added.status, added.error_code) == (500, ErrorCode.REPLICA_START_FAILED)
         assert_mentions(added.json["message"], "S1", "--volume", "path does not exist: /nonesuch")
+
+
+def test_braces_arrive_unchanged(anchor: OverlayNetwork) -> None:
+    secret, path = "k9{{x7{{{.Node.ID}}}", "/{{.Task.ID}}"
+    with SwarmLoadBalancer(anchor, "--env", f"KEY={secret}", "--tmpfs", path, replicas=1) as lb:
+        container = lb.state()["Server-1"]["id"]
+        (node,) = anchor.engines.task_nodes(anchor.name).values()
+        script = f"printenv KEY && ls -d '{path}'"
+        assert anchor.engines.docker("exec", container, "sh", "-c", script, node=node).split() == [
+            secret,
+            path,
+        ]
+        lb.kill()
+        lb.start()
+        assert (lb.state()["Server-1"]["id"], lb.state()["Server-1"]["version"]) == (container, 1)

@@ -38,6 +38,9 @@ LABEL_STACK = "com.docker.stack.namespace"
 _OWN_VOLUME = re.compile(r"loadbalancer-[0-9a-f]{8}-")
 _OCTAL = re.compile(r"[0-7]{1,4}")
 
+_TEMPLATE_START = "{{"
+_ESCAPED_TEMPLATE_START = '{{"{{"}}'
+
 NANOSECONDS_PER_SECOND = 1_000_000_000
 
 MIN_HEALTHCHECK_NANOSECONDS = 1_000_000
@@ -101,14 +104,15 @@ def build_service_config(
     service = version.spec
     aliases = build_aliases(spec, service, service_name)
     replica_env = build_replica_env(spec, version, service.port, token)
+    env = {**dict(service.env), **replica_env}
     container: dict[str, Any] = {
         "Image": image,
         "Hostname": spec.hostname,
         "User": service.user,
-        "Env": [f"{name}={value}" for name, value in {**dict(service.env), **replica_env}.items()],
+        "Env": [f"{name}={_escape_template(value)}" for name, value in env.items()],
         "Labels": dict(service.labels),
         "Init": needs_init(service, image_config or {}),
-        "Mounts": mounts or build_mounts(service),
+        "Mounts": [_escape_mount(mount) for mount in mounts or build_mounts(service)],
         "ReadOnly": service.read_only,
         "StopGracePeriod": round(grace * NANOSECONDS_PER_SECOND),
         **objects,
@@ -147,6 +151,21 @@ def build_service_config(
     }
 
 
+def _escape_template(text: str) -> str:
+    """Return the Go template that yields `text`. Swarm expands the values of variables and the paths of
+    mounts as templates, and quotes an invalid one in its error.
+    """
+    return text.replace(_TEMPLATE_START, _ESCAPED_TEMPLATE_START)
+
+
+def _unescape_template(template: str) -> str:
+    return template.replace(_ESCAPED_TEMPLATE_START, _TEMPLATE_START)
+
+
+def _escape_mount(mount: dict[str, Any]) -> dict[str, Any]:
+    return mount | {key: _escape_template(mount[key]) for key in ("Source", "Target") if key in mount}
+
+
 def _build_worker_healthcheck(spec: ReplicaIdentity, version: ServiceVersion) -> dict[str, Any]:
     """Return the health check that replaces the image's in a worker. The worker's node runs the health
     command, because a manager cannot run commands on other nodes.
@@ -166,7 +185,8 @@ def _build_worker_healthcheck(spec: ReplicaIdentity, version: ServiceVersion) ->
 
 def get_service_env(service: dict[str, Any]) -> dict[str, str]:
     """Return the replica's environment from its service's inspect data."""
-    return parse_env(service["Spec"]["TaskTemplate"]["ContainerSpec"].get("Env"))
+    templates = parse_env(service["Spec"]["TaskTemplate"]["ContainerSpec"].get("Env"))
+    return {name: _unescape_template(template) for name, template in templates.items()}
 
 
 def parse_replica_services(
@@ -229,7 +249,9 @@ def name_anonymous_volumes(
 def list_named_anonymous_volumes(task: dict[str, Any]) -> list[str]:
     """Return the mount points of the volumes that `name_anonymous_volumes` gave a task."""
     mounts = task.get("Spec", {}).get("ContainerSpec", {}).get("Mounts") or ()
-    return [mount["Target"] for mount in mounts if _OWN_VOLUME.match(mount.get("Source", ""))]
+    return [
+        _unescape_template(mount["Target"]) for mount in mounts if _OWN_VOLUME.match(mount.get("Source", ""))
+    ]
 
 
 def _parse_volume(text: str) -> dict[str, Any]:

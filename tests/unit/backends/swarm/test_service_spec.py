@@ -6,7 +6,12 @@ import pytest
 
 from loadbalancer.backends.docker.container_config import build_labels
 from loadbalancer.backends.swarm.placement import SwarmNode
-from loadbalancer.backends.swarm.service_spec import LABEL_SEQUENCE, build_mounts, parse_replica_services
+from loadbalancer.backends.swarm.service_spec import (
+    LABEL_SEQUENCE,
+    build_mounts,
+    get_service_env,
+    parse_replica_services,
+)
 from loadbalancer.backends.swarm.service_spec import build_service_config as configuration
 from loadbalancer.backends.swarm.state_store import shorten_fleet_name
 from loadbalancer.backends.swarm.task_watcher import describe_task_exit
@@ -56,6 +61,23 @@ def test_options_reach_task_template() -> None:
     assert template["Placement"]["Constraints"] == ["node.role==worker"]
     assert template["RestartPolicy"] == {"Condition": "none"}
     assert template["Networks"] == [{"Target": "n1", "Aliases": ["S1"]}]
+
+
+@pytest.mark.parametrize(
+    ("text", "template"),
+    [
+        ("k9{{x7", 'k9{{"{{"}}x7'),
+        ("{{{.Node.ID}}}", '{{"{{"}}{.Node.ID}}}'),
+        ('{{"{{"}}', '{{"{{"}}"{{"{{"}}"}}'),
+        ('{"a":{"b":1}}', '{"a":{"b":1}}'),
+    ],
+)
+def test_values_are_not_expanded_as_templates(text: str, template: str) -> None:
+    config = build_service_config(ServiceSpec(env=(("KEY", text),), tmpfs=(f"/{text.replace(':', '')}",)))
+    container = config["TaskTemplate"]["ContainerSpec"]
+    assert f"KEY={template}" in container["Env"]
+    assert container["Mounts"][0]["Target"] == f"/{template.replace(':', '')}"
+    assert get_service_env({"Spec": config})["KEY"] == text
 
 
 def test_volumes_become_mounts() -> None:
