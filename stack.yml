@@ -44,6 +44,7 @@ services:
       interval: 5s
       timeout: 30s
       retries: 6
+      start_period: 24h # ends with the first success, which may have to wait for a pull or a migration
     init: true # forwards SIGTERM even while the program is starting
     stop_grace_period: 60s
     # The same log limits as for replicas, so that an access log cannot fill the disk. Remove them to use Docker's default driver.
