@@ -17,13 +17,9 @@ from loadbalancer.fleet.model.job_streams import (
     KEEPALIVE_SECONDS,
     LEASE_SECONDS,
     STATE,
-    STDOUT,
     WINDOW_BYTES,
 )
 from loadbalancer.util.waiting import WakeupEvent, wait_for_first
-
-OUTPUT_POLL_SECONDS = 0.1
-"""Interval between checks for new lines of a job that has no streams."""
 
 
 class RunSession:
@@ -94,14 +90,5 @@ class RunSession:
         self._frames.put_nowait(FRAME_HEADER.pack(STATE, len(state)) + state)
 
     async def _read_output(self) -> AsyncIterator[tuple[int, bytes]]:
-        if self.streams is not None:
-            while (chunk := await self.streams.read()) is not None:
-                yield chunk
-            return
-        output, offset = self.job.output, 0
-        while offset < output.count or not self.job.finished.done():
-            lines = output.read(offset)
-            dropped, offset = output.count - offset - len(lines), output.count
-            if lines := [f"({dropped} lines dropped)", *lines] if dropped else lines:
-                yield STDOUT, "".join(f"{line}\n" for line in lines).encode(errors="replace")
-            await wait_for_first(self.job.finished, timeout=OUTPUT_POLL_SECONDS)
+        while self.streams is not None and (chunk := await self.streams.read()) is not None:
+            yield chunk

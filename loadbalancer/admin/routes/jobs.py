@@ -181,14 +181,14 @@ def _add_run_routes(app: Quart, identify_client: Callable[[], str]) -> None:
     async def run() -> Response:
         parsed = await _parse_body(_RunRequest)
         terminal = TerminalSize(**dict(parsed.terminal)) if parsed.terminal else None
-        attachment = Attachment(terminal, parsed.term) if current_service().fleet.jobs.can_attach else None
-        if attachment is None and (terminal or parsed.input):
+        if (terminal or parsed.input) and not current_service().fleet.jobs.can_attach:
             raise BadRequestError(
                 "a Swarm cannot connect standard input or a terminal to a task, which may run on another "
                 "node; pass --no-input to get the output and the exit status only, or use `docker exec` on "
                 "the node of a replica",
                 code=ErrorCode.UNSUPPORTED_BY_BACKEND,
             )
+        attachment = Attachment(terminal, parsed.term)
         job = _start(parsed, attachment, identify_client(), "terminal" if terminal else "attached")
         try:
             await _wait_until_started(job)
@@ -219,7 +219,7 @@ def _add_run_routes(app: Quart, identify_client: Callable[[], str]) -> None:
     async def control(id: str) -> Response:
         parsed, session = await _parse_body(_ControlRequest), find_session(id)
         session.acknowledge(parsed.received)
-        if session.streams is not None:
+        if session.streams is not None and current_service().fleet.jobs.can_attach:
             if parsed.terminal:
                 await session.streams.resize(TerminalSize(**dict(parsed.terminal)))
             if parsed.interrupt:

@@ -65,7 +65,7 @@ class Backend(Protocol):
     start the instance.
     """
     can_attach: bool = False
-    """Whether `start` can connect a job's standard streams to its `Instance.attachment`."""
+    """Whether the streams of an `Instance.attachment` have input, a terminal and signals, besides output."""
     can_adopt_jobs: bool = False
     """Whether `start` stores `Instance.job_label`, so that `find_jobs` can return the job."""
     log_folder: Path | None = None
