@@ -82,7 +82,7 @@ class MessageReader:
         """Read from the socket once, and return the messages that are now complete.
 
         Raises:
-            OSError: The connection has ended, or this process had no room for a descriptor.
+            OSError: The connection has ended, or this process has reached its limit on open files.
         """
         data, fds, flags, _ = socket.recv_fds(self._connection, READ_BYTES, MAX_FDS_PER_MESSAGE)
         for fd in fds:

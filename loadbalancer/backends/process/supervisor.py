@@ -63,7 +63,7 @@ class ProcessGroup:
         output: The read end of its output pipe.
         exited: Resolved with the exit status or the negated signal number, or with None if that is unknown.
         backlog: The output that the shim has collected while no load balancer was attached.
-        dropped_lines: The number of lines before `backlog` that the shim had no room for.
+        dropped_lines: The number of lines before `backlog` that the shim has discarded.
         note: What the previous load balancer passed to `ProcessSupervisor.detach`.
         is_stopping: Whether the previous load balancer had sent it the stop signal.
     """
