@@ -29,9 +29,9 @@ _CONNECTION_ERRORS = (
 
 
 def read_guide_config(title: str) -> str:
-    """Return the guide's configuration with this title, without the application."""
+    """Return the guide's configuration with this title, without the application, and with default timeouts."""
     (text,) = re.findall(rf"```toml\n# lb.toml, {title}\n(.*?)```", GUIDE, re.DOTALL)
-    return str(text).partition("[service.shop]")[0]
+    return re.sub(r"(?m)^(start|stop)-timeout = .*\n", "", text.partition("[service.shop]")[0])
 
 
 class Inserter:
@@ -44,6 +44,7 @@ class Inserter:
     def __init__(self, find_server: Callable[[], tuple[str, int]]) -> None:
         self._find_server = find_server
         self.acknowledged: list[int] = []
+        self.connections = 0
         self._number = 0
         self._is_done = False
         self._thread = threading.Thread(target=lambda: asyncio.run(self._run()))
@@ -70,6 +71,7 @@ class Inserter:
 
     async def _insert(self, url: str) -> None:
         connection = await asyncpg.connect(url, timeout=2, command_timeout=WAIT_TIMEOUT, ssl=False)
+        self.connections += 1
         try:
             await connection.execute("CREATE TABLE IF NOT EXISTS numbers (number integer PRIMARY KEY)")
             while not self._is_done:
@@ -97,12 +99,20 @@ def check_database(lb: LoadBalancer, service: str, inserter: Inserter, host: str
         run(lb, "deploy", "--env", "A=1", "--bake", "0")
         inserter.wait_for_more()
         assert lb.stop() == 0
+        mark = lb.mark()
         lb.start()
+        lb.wait_for(LogCode.REPLICA_UP, after=mark)
+        inserter.wait_for_more()
+        connections = inserter.connections
+        run(lb, "hot-restart")
+        inserter.wait_for_more()
+        assert inserter.connections == connections, "a hot restart leaves the database running"
+        run(lb, "restart", f"{service}.server")  # The new load balancer stops the server that it has adopted.
         inserter.wait_for_more()
     rows = query("SELECT number FROM numbers ORDER BY 1")
     assert {*inserter.acknowledged} <= {*map(int, rows)}
     output = "\n".join(run(lb, "logs", "--since", "1h"))
-    assert output.count("database system was shut down at") >= 4
+    assert output.count("database system was shut down at") >= 5
     assert "automatic recovery" not in output
     lb.assert_not_logged(LogCode.STOP_TIMEOUT_EXCEEDED, LogCode.REPLICA_DOWN)
 

@@ -45,10 +45,9 @@ def test_no_row_is_lost(folder: Path) -> None:
     single = [*AS_USER, f"{PROGRAMS}/postgres", "--single", "-D", f"{folder}/db", "postgres"]
     subprocess.run(single, input=b"CREATE DATABASE shop\n", check=True, capture_output=True, cwd="/")
     config = read_guide_config("without Docker").replace("/srv", str(folder))
-    config = config.replace("db.env", f"{folder}/db.env").replace(
-        '"postgres -D', f'"{shlex.join(AS_USER)} postgres -D'
-    )
-    (folder / "lb.toml").write_text(config)
-    env = {"PATH": f"{PROGRAMS}:{os.environ['PATH']}"}
+    (folder / "lb.toml").write_text(config.replace("db.env", f"{folder}/db.env"))
+    (folder / "postgres").write_text(f'#!/bin/sh\nexec {shlex.join(AS_USER)} {PROGRAMS}/postgres "$@"\n')
+    (folder / "postgres").chmod(0o755)
+    env = {"PATH": f"{folder}:{PROGRAMS}:{os.environ['PATH']}"}
     with LoadBalancer("--config", f"{folder}/lb.toml", replicas=None, env=env) as lb:
         check_database(lb, "db", Inserter(lambda: ("127.0.0.1", port)), "127.0.0.1", f"{folder}/dumps")

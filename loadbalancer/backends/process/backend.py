@@ -53,6 +53,11 @@ EARLIER_OUTPUT_NOTE = "(the load balancer was killed meanwhile; `loadbalancer lo
 
 NOT_INSTALLED_HINT = "; a new folder has only the upload and what --build-command or --before installs"
 
+PROGRAM_STOP_SIGNALS = {"postgres": signal.SIGINT}
+"""The default stop signals that an image would declare with STOPSIGNAL. On SIGTERM, PostgreSQL waits for all
+clients to disconnect, which a connection pool never does, so it would be killed and need crash recovery.
+"""
+
 
 class _ProcessLabel(BaseModel):
     """Describes a process to the load balancer that adopts it. Later releases must read this format."""
@@ -321,7 +326,7 @@ class ProcessBackend(Backend):
         """Write the state file, and schedule the removal of the version folders that are not named in
         `images`.
 
-        If the disk is full, those folders are removed first to make room. If the caller is cancelled, this
+        If the disk is full, those folders are removed first to free space. If the caller is cancelled, this
         still waits for the write to finish, so that writes stay in order.
         """
         if (file := self._state_file) is None:
@@ -405,7 +410,7 @@ class ProcessBackend(Backend):
             version=version,
             port=port,
             grace=instance.grace,
-            stop_signal=instance.stop_signal,
+            stop_signal=choose_stop_signal(instance, argv[0]),
             token=replica_env.get(TOKEN_ENV_VAR),
             job_label=instance.job_label,
             is_output_private=instance.is_output_private,
@@ -465,6 +470,13 @@ class ProcessBackend(Backend):
         if process.instance.spec.is_job:
             self._job_locks.remove(process.hostname)
         await self._host.remove(process.group)
+
+
+def choose_stop_signal(instance: Instance, program: str) -> signal.Signals:
+    """Return the signal that asks an instance's process to stop, given the name or path of its program."""
+    if instance.version.spec.stop_signal or instance.spec.is_job:
+        return instance.stop_signal
+    return PROGRAM_STOP_SIGNALS.get(os.path.basename(program), instance.stop_signal)
 
 
 def _describe_status(status: int | None) -> Reason:
