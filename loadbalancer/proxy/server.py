@@ -63,6 +63,7 @@ class ProxyServer(ProxyContext):
         self._acceptors: dict[socket.socket, Acceptor] = {}
         self.on_replaced: Subscribers[[]] = Subscribers()
         """Notified when the server starts to drain while another one serves the port."""
+        self.serves_http3 = False
         self._subscribed: list[SnapshotSource] = []
         self._deadline_task = tasks.SupervisedTask(self._run_ticks, "proxy deadlines")
         shortest = min(
@@ -175,6 +176,8 @@ class ProxyServer(ProxyContext):
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout(timeout):
+                    if is_replaced and self.serves_http3:
+                        await asyncio.sleep(LINGER_SECONDS)  # QUIC handshakes are not in `_connections` yet.
                     if self._admission.opening:
                         await asyncio.wait(self._admission.opening)
                     await asyncio.sleep(0)  # The last accepted connections reach their protocols.

@@ -24,6 +24,7 @@ def serve_http3(
     tag = bytes.fromhex(new_token(WORKER_TAG_BYTES))
     early_data = not settings.http3_no_early_data
     endpoint = Http3Endpoint(server, port, certificate, reset_key, tag, allows_early_data=early_data)
+    server.serves_http3 = True
     with closing(endpoint), ExitStack() as stack:
         receive = endpoint.receive
         if sys.platform == "linux":  # Other systems have neither workers nor a hot restart.

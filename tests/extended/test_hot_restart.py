@@ -47,6 +47,9 @@ def fail(*_):
 loadbalancer.app.run_renewal = fail
 """
 
+FIRST_GOAWAY = b"\x07\x08" + b"\xff" * 7 + b"\xfc"
+"""The HTTP/3 frame that announces a drain, but rejects no request."""
+
 
 def hot_restart(lb: LoadBalancer) -> int:
     """Restart by signal, and return the ID of the new process."""
@@ -69,7 +72,13 @@ def is_relay(pid: int) -> bool:
     return b"relay.py" in Path(f"/proc/{pid}/cmdline").read_bytes()
 
 
-@pytest.mark.parametrize("options", [("--fresh",), ("--workers", "2")], ids=" ".join)
+def is_udp_connected(port: int) -> bool:
+    """Return whether a UDP socket of the port is connected to itself, as after `UdpPort.stop_receiving`."""
+    rows = [line.split() for line in Path("/proc/net/udp").read_text().splitlines()]
+    return any(row[1] == row[2] == f"0100007F:{port:04X}" for row in rows)
+
+
+@pytest.mark.parametrize("options", [("--fresh",), ("--workers", "2"), ("--lane", "asgi")], ids=" ".join)
 def test_clients_replicas_and_jobs_notice_nothing(tmp_path: Path, options: tuple[str, ...]) -> None:
     with run_application(tmp_path, *options) as lb:
         if "--workers" in options:
@@ -248,14 +257,33 @@ async def test_https_and_http3(workers: str) -> None:
         with StrictLoad(lb.port, uses_tls=True) as load:
             async with connect_http3(lb.port) as client:
                 assert (await client.request("/home")).status == 200
-                control = client.control
                 slow = asyncio.create_task(client.request("/slow?seconds=15"))
                 await asyncio.to_thread(hot_restart, lb)
-                # An old worker accepts connections until it drains, and then rejects their first requests.
-                await asyncio.to_thread(eventually, lambda: client.control != control, "GOAWAY arrives")
                 for _ in range(8):  # The old process still has its socket, but takes no new connection.
                     async with connect_http3(lb.port) as other:
                         assert (await other.request("/home")).status == 200
                 assert (await slow).status == 200
         assert [*load.outcomes] == ["200"]
         assert request(plain_port, "GET", "/").status == 308
+
+
+@pytest.mark.parametrize("stage", ["connected", "in the handshake"])
+async def test_old_process_serves_the_first_request_of_an_http3_connection(stage: str) -> None:
+    timeouts = ("--drain-timeout", "600", "--head-timeout", "600", "--idle-timeout", "600")
+    lb = LoadBalancer("--tls-local", "--http3", *timeouts, replicas=1)
+    for module in ("loadbalancer.proxy.server", "loadbalancer.proxy.downstream.http3"):
+        lb.change(module, LINGER_SECONDS=600)
+    with lb:
+        async with connect_http3(lb.port, waits=stage == "connected") as client:
+            client.transmit()
+            client.quic.should_drop = lambda: stage == "in the handshake"
+            await asyncio.to_thread(eventually, lambda: bool(client.received_datagrams), "it has replied")
+            await asyncio.to_thread(hot_restart, lb)
+            await asyncio.to_thread(eventually, lambda: is_udp_connected(lb.port), "the old process drains")
+
+            client.quic.should_drop = lambda: False
+            for data in [*client.received_datagrams]:
+                client.datagram_received(data, client.server)
+            assert (await client.request("/home")).status == 200
+            await asyncio.to_thread(eventually, lambda: FIRST_GOAWAY in client.control, "GOAWAY arrives")
+        lb.kill()  # A shutdown would wait for the old process.

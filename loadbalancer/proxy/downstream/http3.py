@@ -24,6 +24,9 @@ from loadbalancer.proxy.message.trusted_proxies import normalize_ip
 from loadbalancer.proxy.transport.lingering_close import LINGER_SECONDS
 from loadbalancer.util.clock_and_random import precise_time
 
+MAX_REQUEST_STREAM_ID = 2**62 - 4
+"""A GOAWAY with this ID stops new requests, but rejects none that are in transit (RFC 9114, section 5.2)."""
+
 _StreamEvent = events.StreamDataReceived | events.StreamReset | events.StopSendingReceived
 
 
@@ -71,6 +74,7 @@ class Http3DownstreamConnection:
         """The stream ID that was sent in GOAWAY, or infinity if the connection is not draining. Requests with
         this or a higher ID are rejected.
         """
+        self._is_drain_announced = False
         self._last_received_at = self._last_active_at = self.context.now
         """The time at which the last datagram arrived, and the last time at which a request was in flight."""
         self._loop = asyncio.get_running_loop()
@@ -224,9 +228,8 @@ class Http3DownstreamConnection:
     def deadline(self) -> float:
         if any(not session.is_closed for session in self._streams.values()):
             return -math.inf  # Streams have their own deadlines.
-        return self._last_active_at + (
-            self.context.limits.idle_timeout if self._goaway_stream_id == math.inf else LINGER_SECONDS
-        )
+        is_draining = self._is_drain_announced or self._goaway_stream_id < math.inf
+        return self._last_active_at + (LINGER_SECONDS if is_draining else self.context.limits.idle_timeout)
 
     def handle_timeout(self) -> None:
         cutoff = self.context.previous_tick
@@ -246,6 +249,11 @@ class Http3DownstreamConnection:
     def drain(self) -> None:
         if self._control is None:
             self.abort()
+        elif self.context.is_replaced and not self._is_drain_announced and self._goaway_stream_id == math.inf:
+            self._is_drain_announced = True  # The server or the deadline calls this method again.
+            self._last_active_at = self.context.now
+            self._control.send_goaway(MAX_REQUEST_STREAM_ID)
+            self._flush_soon()
         elif self._goaway_stream_id == math.inf:
             self._goaway_stream_id, self._last_active_at = self.quic.next_stream_id, self.context.now
             self._control.send_goaway(self.quic.next_stream_id)

@@ -181,7 +181,8 @@ class Http3Endpoint:
             reason = f"too many HTTP/3 connections or handshakes ({len(self._ids)} connections are open)"
         if reason:
             self.context.rejection_log.log(reason=reason)
-        return bool(reason) or self.context.is_draining
+        # A replaced server still reads the datagrams that were queued before its drain began.
+        return bool(reason) or (self.context.is_draining and not self.context.is_replaced)
 
     def _connect(
         self, destination_id: bytes, address: str, original_id: bytes | None

@@ -21,6 +21,7 @@ from loadbalancer.proxy.http2.frames import (
     FRAME_HEADER_BYTES,
     HEADERS,
     MAX_FRAME_BYTES,
+    MAX_STREAM_ID,
     MAX_WINDOW,
     PADDED,
     PREFACE,
@@ -145,7 +146,7 @@ class Http2ConnectionState(ABC):
     def announce_drain(self) -> None:
         """Ask the peer to open no more streams, but still accept those in transit (RFC 9113, section 6.8)."""
         if self.state is not CLOSED and self.state is not DRAINING:
-            self.output.control_frames.append(encode_goaway(2**31 - 1, Http2ErrorCode.NO_ERROR))
+            self.output.control_frames.append(encode_goaway(MAX_STREAM_ID, Http2ErrorCode.NO_ERROR))
 
     def drain(self) -> None:
         """Send GOAWAY, and stop opening and accepting streams."""

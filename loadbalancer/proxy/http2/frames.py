@@ -15,6 +15,8 @@ Larger frames gain nothing, because copying the payload costs far more than the 
 MAX_WINDOW: Final = 2**31 - 1
 """Maximum size of a flow-control window (section 6.9.1)."""
 
+MAX_STREAM_ID: Final = 2**31 - 1
+
 FRAME_HEADER: Final = struct.Struct(">HBBBL")
 """Layout of a frame header: the payload length (split into 16 and 8 bits), the type, the flags and the stream
 ID.

@@ -166,11 +166,15 @@ class HypercornConnection(asyncio.StreamReaderProtocol):
 
     def mark_idle(self) -> None:
         """Start the idle timeout, because no request is in flight any more. If the server is draining or the
-        client has half-closed the connection, close the connection.
+        client has half-closed the connection, close the connection. In a hot restart, the next request may be
+        in transit, so it gets `LINGER_SECONDS`.
         """
+        context = self.context
         self._has_served = True
-        self._deadline = self.context.now + self.context.limits.idle_timeout
-        if self.context.is_draining or self._is_half_closed:
+        self._deadline = context.now + (
+            LINGER_SECONDS if context.is_replaced else context.limits.idle_timeout
+        )
+        if (context.is_draining and not context.is_replaced) or self._is_half_closed:
             self.close_gracefully()
 
     def write(self, data: bytes) -> None:

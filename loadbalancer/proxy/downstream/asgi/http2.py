@@ -18,7 +18,7 @@ from loadbalancer.proxy.downstream.asgi.stream import (
     build_protocol_args,
 )
 from loadbalancer.proxy.http2.flood_protection import FloodBudget, FloodKind
-from loadbalancer.proxy.http2.frames import Http2ConnectionError, Http2ErrorCode, encode_goaway
+from loadbalancer.proxy.http2.frames import MAX_STREAM_ID, Http2ConnectionError, Http2ErrorCode, encode_goaway
 from loadbalancer.proxy.http2.header_fields import MalformedFieldsError
 from loadbalancer.proxy.http2.request_decoder import Http2RequestDecoder
 from loadbalancer.proxy.message.rejected_request import RejectedRequest
@@ -59,6 +59,9 @@ class HypercornHttp2(H2Protocol):
         self.owner, self.proxy_context = owner, owner.context
         self._reader = Http2RequestDecoder(self.proxy_context.make_request_reader(owner.peer))
         self._flood_budget = FloodBudget()
+        self._has_sent_preface = False
+        self._last_stream_id: int | None = None
+        """The stream ID in the last GOAWAY that was sent, if any."""
 
     # Interface for the connection
 
@@ -73,10 +76,19 @@ class HypercornHttp2(H2Protocol):
         await super().initiate()
         self.connection.increment_flow_control_window(CONNECTION_WINDOW_BYTES)
         self.flush_soon()
+        self._has_sent_preface = True
+        if self.proxy_context.is_draining:
+            self.drain()
 
     def drain(self) -> None:
-        """Send GOAWAY, so that the client opens no more streams (RFC 9113, section 6.8)."""
-        self.owner.write(encode_goaway(self.connection.highest_inbound_stream_id, Http2ErrorCode.NO_ERROR))
+        """Send GOAWAY, so that the client opens no more streams (RFC 9113, section 6.8). In a hot restart,
+        the first GOAWAY still admits the streams in transit, and the server calls this method again.
+        """
+        if not self._has_sent_preface or self._last_stream_id not in (None, MAX_STREAM_ID):
+            return
+        is_announcement = self.proxy_context.is_replaced and self._last_stream_id is None
+        self._last_stream_id = MAX_STREAM_ID if is_announcement else self.connection.highest_inbound_stream_id
+        self.owner.write(encode_goaway(self._last_stream_id, Http2ErrorCode.NO_ERROR))
 
     # Hypercorn overrides
 
@@ -114,7 +126,7 @@ class HypercornHttp2(H2Protocol):
 
     async def _create_stream(self, event: h2.events.RequestReceived) -> None:
         stream_id = event.stream_id
-        if self.proxy_context.is_draining:
+        if self._last_stream_id is not None and stream_id > self._last_stream_id:
             self.connection.reset_stream(stream_id, ErrorCodes.REFUSED_STREAM)  # The client may safely retry.
             return
         self.streams[stream_id] = stream = _Http2StreamSession(self, stream_id)
