@@ -29,7 +29,7 @@ _CONNECTION_ERRORS = (
 
 
 def read_guide_config(title: str) -> str:
-    """Return the guide's configuration with this title, without the application, and with default timeouts."""
+    """Return the guide's configuration with this title, without the application and the timeouts."""
     (text,) = re.findall(rf"```toml\n# lb.toml, {title}\n(.*?)```", GUIDE, re.DOTALL)
     return re.sub(r"(?m)^(start|stop)-timeout = .*\n", "", text.partition("[service.shop]")[0])
 
