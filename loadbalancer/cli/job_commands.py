@@ -1,13 +1,16 @@
 """The commands `run` and `jobs`."""
 
 import json
+import os
 import sys
+from contextlib import suppress
 from typing import Any
 
 import click
 
 from loadbalancer.cli import admin_client, job_output
 from loadbalancer.cli.connection_options import add_service_options
+from loadbalancer.config.command_line import find_shell_operator, is_assignment, mask_program
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.fleet.model.names import cli_hint
 
@@ -34,6 +37,13 @@ class _NotExecutableError(admin_client.CommandError):
     default=None,
     help="Give the command a terminal; default: if the input and the output are one.",
 )
+@click.option(
+    "--env",
+    "-e",
+    multiple=True,
+    metavar="NAME=VALUE",
+    help="Set a variable for this command only. NAME alone copies the value from this shell. Repeatable.",
+)
 @click.option("--no-input", "-n", is_flag=True, help="Do not pass on standard input. A Swarm requires this.")
 @click.option(
     "--timeout",
@@ -46,6 +56,7 @@ def run_command(
     command: tuple[str, ...],
     detach: bool,
     tty: bool | None,
+    env: tuple[str, ...],
     no_input: bool,
     timeout: float | None,
     url: str,
@@ -59,20 +70,59 @@ def run_command(
     loadbalancer run -- python manage.py createsuperuser
     """
     body: dict[str, Any] = {"command": command, "timeout": timeout}
+    if env:  # An earlier release rejects the field.
+        body["env"] = _resolve_variables(env)
     if detach and tty:
         raise click.UsageError("--tty cannot be combined with --detach")
     try:
         if not detach:
-            return _run_attached(url, token, body, tty, no_input)
+            status = _run_attached(url, token, body, tty, no_input)
+            # A container starts even if its program is missing.
+            if status == NOT_FOUND_STATUS and (hint := _explain_missing_program(command[0], url, token)):
+                print(hint, file=sys.stderr)
+            return status
         id = admin_client.call(url, "POST", "/lb/jobs", token, body)["id"]
     except admin_client.CommandError as error:
         if error.code is ErrorCode.COMMAND_NOT_EXECUTABLE:
-            raise _NotExecutableError(error.message, code=error.code) from None
+            lines = (error.message, _explain_missing_program(command[0], url, token))
+            raise _NotExecutableError("\n".join(filter(None, lines)), code=error.code) from None
         raise
     print(id)
     hint = cli_hint(f"jobs logs --follow {id}", admin_client.parse_service_name(url))
     print(f"to see its output, run: {hint}", file=sys.stderr)
     return 0
+
+
+def _resolve_variables(assignments: tuple[str, ...]) -> dict[str, str]:
+    variables = {}
+    for assignment in assignments:
+        name, equals, value = assignment.partition("=")
+        if not equals and name not in os.environ:
+            raise click.UsageError(
+                f"--env: {mask_program(name)} is not set in this shell; export it, or write NAME=VALUE"
+            )
+        variables[name] = value if equals else os.environ[name]
+    return variables
+
+
+def _explain_missing_program(program: str, url: str, token: str | None) -> str:
+    """Return a hint if `program` is really a whole command line or a process type, or else ""."""
+    service = admin_client.parse_service_name(url)
+    shell = cli_hint("run", service) + " -- sh -c 'COMMAND'"
+    if is_assignment(program):
+        return "to set a variable for one command, pass --env NAME=VALUE"
+    if len(program.split()) > 1 or find_shell_operator(program):
+        return (
+            f"no shell runs the command, so all of its first argument was taken for a program; run: {shell}"
+        )
+    with suppress(admin_client.CommandError):  # The command has failed regardless.
+        processes = admin_client.call(url, "GET", "/lb/processes", token)["processes"]
+        if any(process["name"] == program for process in processes):
+            return (
+                f"{program} is a process type, not a program; take its command from the Procfile or the "
+                f"configuration, and run: {shell}"
+            )
+    return ""
 
 
 def _run_attached(url: str, token: str | None, body: dict[str, Any], tty: bool | None, no_input: bool) -> int:

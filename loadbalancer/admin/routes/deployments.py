@@ -36,9 +36,9 @@ MAX_BAKE_SECONDS = 86_400.0
 """Upper limit of a deployment's `bake` time, during which the canary replicas are monitored: one day."""
 
 
-def _parse_env(value: Any) -> Any:
-    """Validate the `env` field of a deployment request, and return it as a dict. A list of NAME=VALUE strings
-    is converted.
+def parse_env(value: Any) -> Any:
+    """Validate the `env` field of a request, and return it as a dict. A list of NAME=VALUE strings is
+    converted.
 
     Error messages omit the values of the variables, because they may be secret.
     """
@@ -118,7 +118,7 @@ class DeployRequest(BaseModel):
     command: Annotated[str, AfterValidator(_check_command)] | None = Field(
         None, strict=True, description="command of the replicas"
     )
-    env: Annotated[dict[str, str | None], BeforeValidator(_parse_env)] = Field(
+    env: Annotated[dict[str, str | None], BeforeValidator(parse_env)] = Field(
         default_factory=dict,
         repr=False,
         description="environment variables to set, or with null to remove; also a list of NAME=VALUE",

@@ -14,7 +14,7 @@ from dataclasses import asdict, dataclass
 from typing import Annotated, Literal, TypeVar
 
 import structlog
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import BaseModel, BeforeValidator, ConfigDict, Field
 from quart import Quart, Response, request
 from quart_schema import document_querystring, document_request, document_response, hide
 
@@ -24,6 +24,7 @@ from loadbalancer.admin.common.response_schemas import FailureResponse
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.run_session import RunSession
 from loadbalancer.admin.common.service_context import current_service
+from loadbalancer.admin.routes.deployments import parse_env
 from loadbalancer.config.validators import is_valid_text
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError, UnknownJobError
@@ -53,6 +54,9 @@ class StartJobRequest(_StrictModel):
     command: list[str] = Field(min_length=1, repr=False, description="the program and its arguments")
     timeout: float | None = Field(
         None, gt=0, le=MAX_TIMEOUT_SECONDS, description="seconds after which the command is stopped"
+    )
+    env: Annotated[dict[str, str], BeforeValidator(parse_env)] = Field(
+        default_factory=dict, repr=False, description="variables that add to and override the version's"
     )
 
 
@@ -239,7 +243,7 @@ def _start(parsed: StartJobRequest, attachment: Attachment | None, client: str, 
     # Arguments may be secrets. So may a first word that is really an assignment or a whole command line.
     program = os.path.basename(argv[0]) if re.fullmatch(r"[\w./+-]{1,200}", argv[0]) else ""
     job = current_service().fleet.start_job(
-        JobRequest(JobKind.RUN, shlex.join(argv), parsed.timeout, attachment=attachment)
+        JobRequest(JobKind.RUN, shlex.join(argv), parsed.timeout, attachment=attachment), parsed.env
     )
     log.info(
         "command requested", code=LogCode.RUN_REQUESTED, job=job.id, client=client, program=program, mode=mode
