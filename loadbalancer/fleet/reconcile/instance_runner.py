@@ -519,4 +519,7 @@ def _explain_not_ready(
         code = ReasonCode.WRONG_PORT if addresses else ReasonCode.NOT_LISTENING
     else:
         code = None if instance.host in (LOOPBACK, LOOPBACK_V6) else ReasonCode.PORT_UNREACHABLE
-    return Reason.from_source(last_miss.reason).wrap(suffix=f"; {last_miss.hint}{suffix}", code=code)
+    hint = last_miss.hint
+    if last_miss.refused and not (addresses or instance.origin):  # Nothing shows that the address is wrong.
+        hint = f"it may still be starting; otherwise {hint}"
+    return Reason.from_source(last_miss.reason).wrap(suffix=f"; {hint}{suffix}", code=code)
