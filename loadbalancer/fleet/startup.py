@@ -148,6 +148,8 @@ def explain_missing_version(error: LoadBalancerError, spec: ServiceSpec, service
         return None
     deploy = cli_hint(f"deploy {'--build' if spec.image else '--folder'} FOLDER", service)
     command = "loadbalancer up" if spec.code else deploy
+    if service and not spec.code:
+        command += f"; or set {'build' if spec.image else 'folder'} in its table, and run: loadbalancer up"
     reason = Reason.from_source(error).wrap(
         "waiting for its first version (", f"); to upload one, run: {command}"
     )

@@ -115,6 +115,7 @@ class DiagnosisInputs:
         workers_up: The number of healthy workers.
         has_static_files: Whether the load balancer serves files of the service itself.
         is_external: Whether the servers run elsewhere, so that `logs` and `add` do not apply.
+        blocker_output: The last output of a failed first deployment, which `blocker` describes.
     """
 
     service: str = ""
@@ -132,6 +133,7 @@ class DiagnosisInputs:
     workers_up: int = 0
     has_static_files: bool = False
     is_external: bool = False
+    blocker_output: str = ""
 
     def format_command(self, arguments: str) -> str:
         """Return the `loadbalancer` command line that runs `arguments` on this service, in backticks for use
@@ -152,7 +154,7 @@ class _Hint(NamedTuple):
 
 _HINTS = (
     _Hint(
-        "deploy the first version, or correct the configuration and apply it again",
+        "correct the code or the configuration, and run `loadbalancer up`, `deploy` or `apply` again",
         (ReasonCode.AWAITING_DEPLOYMENT,),
     ),
     _Hint(
@@ -279,7 +281,8 @@ def _diagnose_no_replicas(inputs: DiagnosisInputs) -> Diagnosis:
             "wait for the image pull and the pre-deploy commands to finish",
         )
     if inputs.blocker:
-        return Diagnosis(ServiceStatus.DOWN, prefix + inputs.blocker, _choose_hint(inputs, inputs.blocker))
+        hint = _choose_hint(inputs, inputs.blocker)
+        return Diagnosis(ServiceStatus.DOWN, prefix + inputs.blocker, hint, output=inputs.blocker_output)
     if problem := _find_worst_problem(inputs):
         return _diagnose_replica(ServiceStatus.DOWN, prefix, problem, inputs)
     if inputs.desired:

@@ -7,6 +7,7 @@ from dataclasses import replace
 import structlog
 
 from loadbalancer.fleet.fleet import Fleet
+from loadbalancer.fleet.model.reason_codes import Reason
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.log_codes import LogCode
@@ -172,6 +173,9 @@ class StatusMonitor:
             up=len(snapshot.upstreams),
             wait_reason=next((state for state, applies in wait_reasons.items() if applies), None),
             blocker=problem if (problem := fleet.problem) and problem != fleet.replica_set.problem else "",
+            blocker_output=""
+            if fleet.deployer.version.number
+            else Reason.from_source(fleet.version_problem).output,
             replica_problems=[
                 self._build_problem(replica, reason)
                 for replica in members
