@@ -135,6 +135,14 @@ class FolderManager:
             self._mark_pending(name)
         return name
 
+    async def matches(self, name: str, folder: Path) -> bool:
+        """Return whether `copy` would give the files of the version folder `name` again. May raise
+        `LoadBalancerError`.
+        """
+        return await run_disk_io(
+            self.root, lambda: self._store.matches(name, file_selection.build_manifest(folder))
+        )
+
     def check_exists(self, name: str) -> None:
         """Raise `BackendError` if the named version folder is missing or incomplete."""
         if not self._store.has(name):

@@ -53,6 +53,11 @@ class FolderStore:
         }
         return [index for content, index in indices.items() if not os.path.exists(content)]
 
+    def matches(self, name: str, entries: Sequence[ManifestEntry]) -> bool:
+        """Return whether a version folder was created with the same files as `entries` list."""
+        stored = {(entry.path, entry.kind, entry.digest) for entry in self._read_entries(name)}
+        return stored == {(entry.path, entry.kind, entry.digest) for entry in entries if entry.is_file}
+
     def find_content(self, sha256: str) -> str | None:
         """Return the path of the stored file with this hexadecimal digest, or None. It is never written."""
         paths = (f"{self._contents}/{sha256}.{kind}" for kind in ("file", "program"))

@@ -35,15 +35,14 @@ def apply(file: Path, check: bool, force: bool, url: str, token: str | None) -> 
         table = read_toml(file)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
-    query = urlencode({name: "true" for name, is_set in (("check", check), ("force", force)) if is_set})
-    path = f"/lb/services?{query}" if query else "/lb/services"
+    query = {name: "true" for name, is_set in (("check", check), ("force", force)) if is_set}
     printers = {
         name: job_output.PreDeployPrinter(admin_client.build_service_url(url, name), token)
         for name in (() if check else job_output.list_services_with_commands(table))
     }
     try:
         with job_output.print_in_background(printers.values()):
-            applied = admin_client.call_across_restart(url, "PUT", path, token, table)
+            applied = _send(file, table, query, url, token)
     except admin_client.NotRunningError:
         if not check:
             raise
@@ -59,6 +58,24 @@ def apply(file: Path, check: bool, force: bool, url: str, token: str | None) -> 
     print_drift(applied.get("drift", {}))
     if failures:
         raise admin_client.CommandError("\n".join(failures))
+
+
+def _send(file: Path, table: dict[str, Any], query: dict[str, str], url: str, token: str | None) -> Any:
+    """Send the file. If it names a directory, say from where, so that the server does not use its own."""
+    from loadbalancer.config.published_directories import identify_directory, names_directory
+
+    def put(parameters: dict[str, str]) -> Any:
+        path = f"/lb/services?{urlencode(parameters)}" if parameters else "/lb/services"
+        return admin_client.call_across_restart(url, "PUT", path, token, table)
+
+    if names_directory(table):
+        try:
+            return put(query | {"directories": ",".join(map(identify_directory, (file.parent, Path())))})
+        except admin_client.CommandError as error:
+            # An earlier release rejects the parameter. An unknown key of the file just fails once more.
+            if error.code is not ErrorCode.UNKNOWN_OPTION:
+                raise
+    return put(query)
 
 
 def _check_offline(file: Path, table: dict[str, Any]) -> None:

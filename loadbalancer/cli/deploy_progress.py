@@ -8,7 +8,7 @@ from typing import Any
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TaskID, TextColumn, TimeElapsedColumn
 
-from loadbalancer.fleet.model.names import MOVED_TAG, cli_hint
+from loadbalancer.fleet.model.drift_advice import advise_on_drift
 from loadbalancer.util.printable import make_printable
 
 POLL_INTERVAL_SECONDS = 0.25
@@ -198,30 +198,10 @@ def describe_failure(state: DeploymentJson, *, is_rollback: bool) -> str:
 
 
 def describe_drift(service: str, fields: Sequence[str], *, is_project: bool = False) -> list[str]:
-    """Return lines that tell the user how a service's running version differs from its configuration, and how
-    to reconcile the two.
-
-    Args:
-        service: The name of the service, or an empty string if there is only one.
-        fields: The names of the fields that differ. `MOVED_TAG` means that the image tag now points to
-            another build.
-        is_project: Whether `up` has configured the service.
-    """
-    prefix, lines = f"{service}: " if service else "", []
-    if differing := [field for field in fields if field != MOVED_TAG]:
-        advice = "to match the configuration, run: loadbalancer apply --force FILE"
-        if is_project or "code" in differing:
-            advice = "to match the project's directory, run there: loadbalancer up"
-        elif any(field.startswith("env.") for field in differing):
-            # `apply --force` would delete the variables that only `deploy` has set, which are often secrets.
-            advice = f"to see where each variable came from, run: {cli_hint('env', service)}"
-        lines.append(
-            f"{prefix}the running version differs from the configuration in {', '.join(differing)}; {advice}"
-        )
-    if MOVED_TAG in fields:
-        deploy = cli_hint("deploy", service)
-        lines.append(f"{prefix}the image tag now points to another build; to deploy it, run: {deploy}")
-    return lines
+    """Return the sentences of `advise_on_drift` as lines for a terminal."""
+    prefix = f"{service}: " if service else ""
+    sentences = advise_on_drift(service, fields, is_project=is_project)
+    return [prefix + sentence.replace("`", "") for sentence in sentences]
 
 
 def _format_version(version: dict[str, Any] | None) -> str:

@@ -4,16 +4,20 @@ Each computes a new list of wanted services, stores it, and reports on the chang
 """
 
 import asyncio
+import os
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import structlog
 
-from loadbalancer.admin.routes.apply import ApplyResult, ChangeState
+from loadbalancer.admin.routes.apply import ApplyQuery, ApplyResult, ChangeState
 from loadbalancer.admin.routes.projects import ProjectResult
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
 from loadbalancer.config.loader.sources import EMPTY_CONFIG_MESSAGE, check_services
+from loadbalancer.config.published_directories import identify_directory, is_in_working_directory
+from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings, list_restart_options
 from loadbalancer.control import projects
 from loadbalancer.control.desired_state import DesiredServices, LoadedConfig, ServiceEntry, index_by_name
@@ -61,23 +65,22 @@ class ConfigCommands:
     def _desired(self) -> DesiredServices:
         return self._manager.store.desired
 
-    async def apply(self, table: Mapping[str, Any], check: bool, force: bool) -> ApplyResult:
+    async def apply(self, table: Mapping[str, Any], query: ApplyQuery) -> ApplyResult:
         """Apply the parsed configuration file in `table`, and return the changes and any failures.
-
-        Args:
-            check: Only report what would change.
-            force: Also deploy the options that `deploy` or `rollback` have overridden.
 
         Raises:
             LoadBalancerError: The configuration is invalid, or conflicts with a project. Nothing was changed.
         """
         node = self._node
+        force = query.force
         async with self.lock:
             configuration = await reload_configuration(node.configuration, table)
             configuration.reject_warnings()
             loaded = await to_loaded_config(configuration)
             if not loaded.services and any(not entry.project for entry in self._desired.wanted):
                 raise BadRequestError(EMPTY_CONFIG_MESSAGE, code=ErrorCode.EMPTY_CONFIG_FILE)
+            if query.directories and identify_directory(Path()) not in query.directories.split(","):
+                await self._check_published_directories(configuration.services, loaded)
             wanted = projects.replace_own_services(self._desired, loaded.services)
             if len(wanted) > len(loaded.services):
                 await self._check_together(wanted)
@@ -93,7 +96,7 @@ class ConfigCommands:
             restart_options = list_restart_options(node.configuration.settings, configuration.settings)
             unusable = manual_certificates.find_certificate_errors(configuration.settings)
             result = ApplyResult(changes, restart_options, unusable, drift=drift)
-            if check:
+            if query.check:
                 return result
             await yield_if_needed()
             log.info(
@@ -253,6 +256,38 @@ class ConfigCommands:
                 if deployment is not None and not deployment.is_manual_rollback:
                     result.deploying.append(name)
                     result.deployments[name] = deployment.id
+
+    async def _check_published_directories(
+        self, services: Sequence[ServiceSettings], loaded: LoadedConfig
+    ) -> None:
+        """Raise `BadRequestError` if the file of a client in another directory would newly publish one of the
+        server's by a relative path. The server's own configuration file may do that.
+        """
+        found = next(filter(None, map(self._find_published_directory, services)), "")
+        if found and not await self._is_config_file(loaded):
+            raise BadRequestError(
+                f"{found}, because `apply` uploads nothing; to upload your files, run `loadbalancer up`; to "
+                "use that directory of the server, set `folder` to its absolute path",
+                code=ErrorCode.INVALID_OPTION,
+            )
+
+    def _find_published_directory(self, service: ServiceSettings) -> str:
+        """Describe the first relative path that would make a service use a new directory of the server."""
+        spec = service.settings.service_spec()
+        controller = self._manager.controllers.get(service.name)
+        running = controller.fleet.deployer.version.spec if controller else ServiceSpec()
+        if spec.folder:
+            key = "folder"
+            paths = [service.settings.folder] if spec.folder != running.folder else []
+        elif spec.image or (running.files and not (running.folder or running.code)):
+            return ""  # `static` names a directory of the image, or of the folder that `deploy` has uploaded.
+        else:
+            key = "static"
+            served = () if running.files else dict(running.static).values()
+            paths = [path for _, path in spec.static if path not in served]
+        if (path := next(filter(is_in_working_directory, paths), None)) is None:
+            return ""
+        return f"{key} of the service {service.name}: '{path}' would be {os.path.abspath(path)} on the server"
 
     async def _is_config_file(self, loaded: LoadedConfig) -> bool:
         node = self._node

@@ -96,7 +96,7 @@ class ControlPlane:
         context = AdminContext(
             auth,
             self._manager.controllers,
-            lambda table, check, force: self._run_to_completion(self._config.apply(table, check, force)),
+            lambda table, query: self._run_to_completion(self._config.apply(table, query)),
             lambda name: self._run_to_completion(self._manager.forget(name)),
             registry.collect_metrics,
             node.certificates,

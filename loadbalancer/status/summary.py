@@ -101,6 +101,8 @@ class ServiceSummary:
     """The Git commit of `version`, if it is known."""
     project: str | None = None
     """The project whose `up` has configured the service."""
+    drift_advice: tuple[str, ...] = ()
+    """Sentences that explain `drift` and say what to do, with commands in backticks."""
 
 
 def summarize_middleware(

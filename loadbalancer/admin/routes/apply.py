@@ -68,12 +68,6 @@ class ChangeQuery(BaseModel):
     id: QueryInt | None = Field(None, description="id of the change; one that was replaced has failed")
 
 
-ApplyFunction = Callable[[Mapping[str, Any], bool, bool], Awaitable[ApplyResult]]
-"""A function that applies a parsed configuration file. Its two boolean arguments are `ApplyQuery.check` and
-`ApplyQuery.force`.
-"""
-
-
 class ApplyQuery(BaseModel):
     """Query parameters of `PUT /lb/services`."""
 
@@ -81,6 +75,15 @@ class ApplyQuery(BaseModel):
 
     check: bool = Field(False, description="dry run: only report what would change")
     force: bool = Field(False, description="also undo what `deploy` and `rollback` changed")
+    directories: str = Field(
+        "",
+        description="comma-separated IDs of the directories to which the client's relative paths may refer; "
+        "default: they refer to the server's",
+    )
+
+
+ApplyFunction = Callable[[Mapping[str, Any], ApplyQuery], Awaitable[ApplyResult]]
+"""A function that applies a parsed configuration file."""
 
 
 _ERROR_MESSAGES = {
@@ -101,7 +104,7 @@ def add_apply_route(app: Quart, apply: ApplyFunction, forget: Callable[[str], Aw
         """Apply a configuration file, sent as JSON. Responds once new services are up."""
         query = parse_query(ApplyQuery, _ERROR_MESSAGES)
         table = parse_json_object(await request.body, example='{"service": {"api": {"image": "api:7"}}}')
-        return success_response(asdict(await apply(table, query.check, query.force)))
+        return success_response(asdict(await apply(table, query)))
 
     @app.delete("/lb/retired/<name>")
     @document_response(MessageResponse)

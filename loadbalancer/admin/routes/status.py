@@ -20,6 +20,7 @@ from loadbalancer.admin.routes.services import has_service_prefix
 from loadbalancer.config.service_spec import WEB
 from loadbalancer.config.services import ConfigWarning, ServiceSettings
 from loadbalancer.fleet.fleet import Fleet
+from loadbalancer.fleet.model.drift_advice import advise_on_drift
 from loadbalancer.fleet.resource_usage import ResourceUsage
 from loadbalancer.status import summary
 from loadbalancer.status.cron_problems import list_cron_problems
@@ -36,6 +37,9 @@ TAG_CACHE_SECONDS = 10.0
 """How long `/lb/status` caches which image a tag points to. The dashboard polls every second, so each request
 would otherwise repeat the lookup.
 """
+
+FOLDER_CACHE_SECONDS = 60.0
+"""How long `/lb/status` caches whether a `folder` has been edited."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,10 +115,8 @@ def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None
             _summarize_service(service, sampler, diagnosis, inputs.certificates)
             for (service, sampler), diagnosis in diagnosed
         )
-        drifts = await asyncio.gather(
-            *(start_task(sampler.fleet.find_drift(TAG_CACHE_SECONDS)) for _, sampler in inputs.services)
-        )
-        rows = [replace(row, drift=tuple(drift)) for row, drift in zip(rows, drifts, strict=True)]
+        fleets = [sampler.fleet for _, sampler in inputs.services]
+        rows = await asyncio.gather(*map(start_task, map(_add_drift, rows, fleets)))
         unmatched = [
             request for request in inputs.unmatched_requests if wall_time() - request.at < SAMPLES_PER_MINUTE
         ]
@@ -130,6 +132,13 @@ def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None
         return success_response(
             StatusReport(level, verdict, problems, rows, [*inputs.certificates], name, _get_replica_traffic())
         )
+
+
+async def _add_drift(row: ServiceSummary, fleet: Fleet) -> ServiceSummary:
+    drift = await fleet.find_drift(TAG_CACHE_SECONDS)
+    drift += await fleet.history.find_folder_drift(fleet.store.desired.current_version, FOLDER_CACHE_SECONDS)
+    advice = advise_on_drift(fleet.name, drift, is_project=bool(row.project))
+    return replace(row, drift=tuple(drift), drift_advice=tuple(advice))
 
 
 def _get_replica_traffic() -> dict[str, TrafficStats]:

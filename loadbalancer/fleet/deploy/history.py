@@ -5,11 +5,13 @@ import math
 from collections import Counter
 from contextlib import suppress
 from itertools import zip_longest
+from pathlib import Path
 
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.errors import BackendError
+from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.api_views import MOVED_TAG, KnownVersion, format_timestamp
 from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.fleet.model.drift_advice import EDITED_FOLDER
 from loadbalancer.fleet.state import config_merge
 from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.fleet.state.store import StateStore
@@ -28,6 +30,9 @@ class VersionHistory:
         self._backend = backend
         self._store = store
         self._last_lookup: tuple[ServiceVersion | None, float, bool] = None, -math.inf, False
+        self._compared_files = ""
+        self._compared_at = -math.inf
+        self._is_folder_edited = False
 
     def list_versions(self) -> list[KnownVersion]:
         """Return every version that can be rolled back to or that a replica currently runs, newest first."""
@@ -66,7 +71,30 @@ class VersionHistory:
         """
         applied, base = self._store.desired.baseline
         planned = config_merge.plan_version(applied, base, options, force=force)
-        return await self.find_drift(planned or base, options)
+        drift = await self.find_drift(planned or base, options)
+        return drift + await self.find_folder_drift(planned or base)
+
+    async def find_folder_drift(self, version: ServiceVersion, max_age: float = 0.0) -> list[str]:
+        """Return `[EDITED_FOLDER]` if `version` runs a copy of `folder` and the original has changed since.
+
+        Args:
+            max_age: The seconds for which an earlier result may be reused. The comparison reads every file.
+        """
+        spec = version.spec
+        if not (spec.folder and spec.files):
+            return []
+        sharing = [other for other in self._store.desired.versions if other.spec.files == spec.files]
+        if min(sharing, key=lambda other: other.number, default=version).cause == "deploy":
+            return []  # An upload has replaced the copy.
+        now = asyncio.get_running_loop().time()
+        if self._compared_files != spec.files or now - self._compared_at >= max_age:
+            is_edited = False
+            with suppress(LoadBalancerError):  # A version does not need the original.
+                is_edited = not await self._backend.folders().matches(spec.files, Path(spec.folder))
+            self._compared_files = spec.files
+            self._compared_at = now
+            self._is_folder_edited = is_edited
+        return [EDITED_FOLDER] if self._is_folder_edited else []
 
     async def find_drift(
         self,

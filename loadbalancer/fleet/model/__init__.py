@@ -17,6 +17,7 @@ The modules, in reading order:
 - `process_plan`: which process types run, and which workers to add and remove.
 - `lock`: the FIFO read/write lock that guards the replica set.
 - `names`: generated hostnames, ring numbers and CLI hints.
+- `drift_advice`: what to do when a version differs from the configuration.
 - `api_views`: read-only views for the admin API.
 - `reason_codes`: failure reasons with stable codes.
 - `exit_reasons`: messages that explain why an instance exited.
