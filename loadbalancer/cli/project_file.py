@@ -126,15 +126,20 @@ def read_services(file: Path, names: Sequence[str]) -> tuple[list[ServiceTable],
     secrets = [path for table in tables.values() for path in _list_secret_files(table)]
     services = [table for name, table in tables.items() if not names or name in names]
     for service in services:
-        _resolve_variables(service)
-        for key, resolve in PATH_RESOLVERS.items():
-            if key in service.options:
-                with service.reading(key):
-                    resolve(service)
+        resolve_paths(service)
         if key := project_code.find_code_key(service.options):
             with service.reading(key):
                 service.code = project_code.read_code(key, service.options, service.resolve, file, secrets)
     return services, [*tables]
+
+
+def resolve_paths(service: ServiceTable) -> None:
+    """Replace each option that names a file, other than the code, by what the file contains."""
+    _resolve_variables(service)
+    for key, resolve in PATH_RESOLVERS.items():
+        if key in service.options:
+            with service.reading(key):
+                resolve(service)
 
 
 def _list_tables(service: ServiceTable) -> Iterator[tuple[str, Table]]:

@@ -1,0 +1,181 @@
+"""The Compose services that `up` adds to a project: the load balancer, the templates and the gate. No I/O."""
+
+import hashlib
+import json
+import math
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any
+
+from loadbalancer.cli.compose import limits
+from loadbalancer.cli.compose import model as queries
+from loadbalancer.cli.compose.connection import ADMIN_LISTEN, SERVICE_LABEL
+from loadbalancer.cli.compose.model import Model, ProjectRefusedError, Service
+from loadbalancer.cli.compose.plan import Plan, WebPlan
+from loadbalancer.cli.compose.settings import EXTENSION
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.net.hostnames import is_loopback
+
+DOCKER_SOCKET = "/var/run/docker.sock"
+STATE_DIRECTORY = "/var/lib/loadbalancer"
+
+DIGEST_LABEL = "loadbalancer.compose.digest"
+"""The label with a hash of the load balancer's definition. Its container stays while this is unchanged."""
+
+GATE_SERVICE = "loadbalancer-gate"
+TEMPLATE_SUFFIX = "-loadbalancer-template"
+
+PRIVATE_NETWORKS = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7")
+"""Docker takes the addresses of containers from these networks."""
+
+MIN_STOP_GRACE_SECONDS = 600
+"""The load balancer stops its replicas before it exits. A generous minimum keeps its definition the same when
+their timeouts change.
+"""
+
+_ADDRESS_KEYS = ("ports", "expose", "labels", "container_name", "hostname")
+"""The keys that belong to the web service's address, and therefore move to the load balancer."""
+
+
+def build_own_model(plan: Plan, web: WebPlan, image: str) -> Model:
+    """Return the project with the load balancer in place of the web service.
+
+    It has no `depends_on`, because Compose 2.26 recreates a service together with its migration.
+    """
+    name = web.web.service
+    original = plan.model["services"][name]
+    volume = get_state_volume(name)
+    service = {key: original[key] for key in (*_ADDRESS_KEYS, "networks") if key in original}
+    if web.settings.uses_https:
+        service["ports"] = list_https_ports(web)
+    service |= {
+        "image": image,
+        "pull_policy": "never",
+        "environment": {
+            variable: value.replace("$", "$$") for variable, value in build_environment(plan, web).items()
+        },
+        "volumes": [f"{DOCKER_SOCKET}:{DOCKER_SOCKET}", f"{volume}:{STATE_DIRECTORY}"],
+        "restart": "always" if original.get("restart") == "always" else "unless-stopped",
+        "stop_grace_period": f"{compute_stop_grace(web)}s",
+        "sysctls": {"net.ipv4.ip_unprivileged_port_start": "0"},
+        "logging": {"driver": "json-file", "options": {"max-size": "10m", "max-file": "3"}},
+    }
+    networks = [plan.model["networks"][network] for network in sorted(original.get("networks", ()))]
+    digest = hashlib.sha256(json.dumps([service, networks], sort_keys=True).encode()).hexdigest()
+    service["labels"] = {**original.get("labels", {}), SERVICE_LABEL: web.web.name, DIGEST_LABEL: digest}
+    return {
+        **_with_services(plan.model, {name: service}),
+        "volumes": {**plan.model.get("volumes", {}), volume: {}},
+    }
+
+
+def get_state_volume(web: str) -> str:
+    """Return the name in Compose of the volume with a load balancer's certificates and logs."""
+    return f"loadbalancer-{web}"
+
+
+def build_environment(plan: Plan, web: WebPlan) -> dict[str, str]:
+    """Return the variables of the load balancer's container."""
+    options: dict[str, Any] = {
+        "empty": True,
+        "fleet": web.fleet,
+        "port": web.port or 80,
+        "admin_listen": ADMIN_LISTEN,
+        "admin_paths": "none",
+    }
+    if web.settings.uses_https:
+        options |= {"port": 443, "http_port": 80}
+    elif "port" in web.settings.own:
+        raise ProjectRefusedError(
+            f"{EXTENSION}.port: applies only to HTTPS; publish the port in the Compose service",
+            code=ErrorCode.CONFLICTING_OPTIONS,
+        )
+    if is_behind_proxy(plan, web):
+        options["trusted_proxies"] = PRIVATE_NETWORKS
+    options |= web.settings.own
+    return {
+        f"LB_{name.upper()}": _format_value(value) for name, value in options.items() if value is not None
+    }
+
+
+def _format_value(value: object) -> str:
+    if isinstance(value, list | tuple):
+        return "\n".join(map(str, value))
+    return str(value).lower() if isinstance(value, bool) else str(value)
+
+
+def is_behind_proxy(plan: Plan, web: WebPlan) -> bool:
+    """Return whether the project has a proxy, or other machines can reach the service only through one."""
+    ports = plan.model["services"][web.web.service].get("ports", ())
+    is_local = all(is_loopback(port.get("host_ip", "0.0.0.0")) for port in ports)  # noqa: S104
+    return not web.settings.uses_https and (bool(plan.proxies) or is_local)
+
+
+def list_https_ports(web: WebPlan) -> list[str]:
+    """Return what a load balancer with HTTPS publishes instead of the web service's ports."""
+    https, http = web.settings.own.get("port", 443), web.settings.own.get("http_port", 80)
+    return [
+        f"{https}:{https}",
+        *([f"{https}:{https}/udp"] if web.settings.is_on("http3") else []),
+        *([f"{http}:{http}"] if str(http) != "0" else []),
+    ]
+
+
+def check_https_ports(plan: Plan, web: WebPlan) -> None:
+    """Refuse HTTPS if another service has one of its ports, before the web service stops for nothing."""
+    needed = {port.partition(":")[0] for port in list_https_ports(web)} if web.settings.uses_https else set()
+    for name, service in plan.model["services"].items():
+        taken = needed & {str(port.get("published")) for port in service.get("ports", ())}
+        if taken and name != web.web.service:
+            raise limits.make_refusal(
+                name, "ports", f"has {min(taken)}, which HTTPS in {EXTENSION} needs; remove one of the two"
+            )
+
+
+def compute_stop_grace(web: WebPlan) -> int:
+    """Return the seconds that the load balancer may need to drain and stop its replicas."""
+    timeouts = [one.options["stop_timeout"] for one in web.processes]
+    needed = 30
+    for timeout in (*timeouts, web.web.options.get("drain_timeout", 10)):
+        with suppress(TypeError, ValueError, OverflowError):  # The validation of the options reports this.
+            needed += math.ceil(float(timeout))
+    return max(MIN_STOP_GRACE_SECONDS, needed)
+
+
+def build_template_model(plan: Plan, web: WebPlan) -> Model:
+    """Return the project with a copy of the web service and of each worker, under `TEMPLATE_SUFFIX`."""
+    templates = {}
+    for process in web.processes:
+        original = plan.model["services"][process.service]
+        moved = _ADDRESS_KEYS if process is web.web else ("container_name",)
+        dropped = (*moved, "depends_on", "build", "scale")
+        template = {key: value for key, value in original.items() if key not in dropped}
+        template["image"] = queries.get_image(plan.model, process.service)
+        template["pull_policy"] = "never"
+        template["deploy"] = {**(original.get("deploy") or {}), "replicas": 1}
+        # A name resolves without a link, and whether Compose adds one depends on what runs at the moment.
+        template["links"] = [*_select_aliasing_links(original.get("links", ()))]
+        templates[process.service + TEMPLATE_SUFFIX] = template
+    return _with_services(plan.model, templates)
+
+
+def _select_aliasing_links(links: Iterable[str]) -> Iterable[str]:
+    return (link for link in links if len({*link.split(":")}) > 1)
+
+
+def build_gate_model(plan: Plan, image: str) -> Model:
+    """Return the project with a service that does nothing, but has the dependencies of the deployment. To run
+    it, Compose starts them, waits for their health checks and runs the migrations.
+    """
+    gate = {
+        "image": image,
+        "pull_policy": "never",
+        "entrypoint": ["true"],
+        "network_mode": "none",
+        "depends_on": plan.needs,
+    }
+    return _with_services(plan.model, {GATE_SERVICE: gate})
+
+
+def _with_services(model: Model, services: dict[str, Service]) -> Model:
+    return {**model, "services": {**model["services"], **services}}

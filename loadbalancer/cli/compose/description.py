@@ -1,0 +1,113 @@
+"""Puts a plan into words. It shows names and paths, but no value of a variable or a setting. No I/O."""
+
+from collections.abc import Iterator, Mapping
+from enum import Enum
+from pathlib import PurePath
+
+from loadbalancer.cli.compose import definitions
+from loadbalancer.cli.compose import model as queries
+from loadbalancer.cli.compose.model import Service
+from loadbalancer.cli.compose.plan import Plan, ProcessPlan, WebPlan
+from loadbalancer.cli.compose.selection import suggest_workers
+from loadbalancer.cli.compose.settings import EXTENSION
+
+_SOURCE_DIRECTORIES = ("app", "lib", "src")
+
+
+class ContainerChange(Enum):
+    """What happens to the container that has the web service's name."""
+
+    CREATE = "a load balancer takes the service's place"
+    TAKE_OVER = (
+        "a load balancer replaces the running container, which interrupts requests once, until the first "
+        "replica is ready"
+    )
+    RECREATE = (
+        "the load balancer is recreated, because its own settings or its version changed; this interrupts "
+        "requests briefly"
+    )
+    KEEP = "the load balancer stays"
+
+
+def describe_plan(plan: Plan, changes: Mapping[str, ContainerChange]) -> Iterator[str]:
+    """Yield the steps of a plan, given the change of each web service's container."""
+    if plan.before:
+        yield f"Compose starts first: {', '.join(plan.before)}"
+    for web in plan.webs:
+        change = changes[web.web.service]
+        yield f"{web.web.service}: {change.value}"
+        yield from (f"  {line}" for line in _describe_web(plan, web, change))
+    if plan.after:
+        yield f"Compose starts afterwards: {', '.join(plan.after)}"
+
+
+def _describe_web(plan: Plan, web: WebPlan, change: ContainerChange) -> Iterator[str]:
+    name = web.web.service
+    port = f"port {web.port}" if web.port else "the port that the image exposes"
+    yield _describe_process(web.web, f"{web.web.name} on {port}")
+    for worker in web.workers:
+        yield _describe_process(worker, f"worker {web.web.name}.{worker.name}")
+    if change is ContainerChange.KEEP:
+        return
+    if web.settings.uses_https:
+        ports = ", ".join(port.partition(":")[2] for port in definitions.list_https_ports(web))
+        yield f"it serves HTTPS, and publishes {ports} instead of the service's port"
+    if definitions.is_behind_proxy(plan, web) and "trusted_proxies" not in web.settings.own:
+        yield "it trusts the forwarding headers of proxies at private addresses"
+    if plan.proxies:
+        yield f"{', '.join(plan.proxies)} stays in front, and is restarted to look {name} up again"
+    yield "the Docker socket is mounted into the load balancer, which gives it root access to the machine"
+    yield f"`docker compose exec {name}` will enter the load balancer; use `loadbalancer run` instead"
+
+
+def _describe_process(process: ProcessPlan, title: str) -> str:
+    count = process.options["replicas"]
+    line = f"{title}: {count} replica{'' if str(count) == '1' else 's'}, {process.options['update_order']}"
+    return f"{line}, because {process.reason}" if process.reason else line
+
+
+def list_warnings(plan: Plan, managed: set[str]) -> Iterator[str]:
+    """Yield what may surprise the user.
+
+    Args:
+        managed: The web services and the workers of the whole project.
+    """
+    services = plan.model["services"]
+    for web in plan.webs:
+        name = web.web.service
+        if suggested := suggest_workers(plan.model, name, managed):
+            workers = [*(worker.service for worker in web.workers), *suggested]
+            yield (
+                f"{', '.join(suggested)}: has the image of {name}, but will not roll back with it; for a "
+                f"worker, run: loadbalancer up {name} --worker {' --worker '.join(workers)}"
+            )
+        for process in web.processes:
+            for source in _list_source_mounts(services[process.service]):
+                yield f"{process.service}: mounts source code from {source}, which a rollback cannot restore"
+            if process.anonymous_volumes:
+                yield (
+                    f"{process.service}: after `down` or a plain `docker compose up`, the anonymous volume "
+                    f"at {', '.join(process.anonymous_volumes)} may be replaced by an empty one; give data "
+                    "that matters a named volume"
+                )
+        if "fpm" in queries.get_image(plan.model, name) and web.port in (None, 9000):
+            yield f"{name}: seems to speak FastCGI, and the deployment fails unless it speaks plain HTTP"
+        if "VIRTUAL_HOST" in services[name].get("environment", {}):
+            yield f"{name}: nginx-proxy follows VIRTUAL_HOST to the replicas, and bypasses the load balancer"
+        if "host" in web.settings.options and not (web.settings.uses_https or plan.proxies):
+            yield f"{name}: serves plain HTTP; for HTTPS, add acme-email to {EXTENSION}"
+    if len(plan.webs) > 1:
+        yield "each web service has its own load balancer, so they do not roll back together"
+
+
+def _list_source_mounts(service: Service) -> Iterator[str]:
+    """Yield the bind mounts that seem to hide the code that the service's build puts into its image."""
+    if "build" not in service:
+        return
+    context = PurePath(service["build"].get("context", ""))
+    for volume in service.get("volumes", ()):
+        if volume["type"] == "bind":
+            source = PurePath(volume["source"])
+            is_part = source.is_relative_to(context) and source.name in _SOURCE_DIRECTORIES
+            if is_part or context.is_relative_to(source):
+                yield str(source)

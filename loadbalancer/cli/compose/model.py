@@ -1,0 +1,107 @@
+"""Queries on the model of a project, which is the output of `docker compose config --format json`. No I/O.
+
+The model writes each `$` as `$$`, so that Compose can read it again.
+"""
+
+import re
+from collections.abc import Iterable
+from posixpath import basename
+from typing import Any
+
+from loadbalancer.cli.admin_client import CommandError
+from loadbalancer.error_codes import ErrorCode
+
+Model = dict[str, Any]
+Service = dict[str, Any]
+
+PROXIES = frozenset({"caddy", "envoy", "haproxy", "httpd", "nginx", "openresty", "proxy", "swag", "traefik"})
+
+DATA_STORES = frozenset(
+    {
+        *("cassandra", "clickhouse", "cockroach", "couchdb", "database", "db", "influxdb", "mariadb"),
+        *("mongo", "mongodb", "mssql", "mysql", "neo4j", "pgbouncer", "pgvector", "postgis", "postgres"),
+        *("postgresql", "timescaledb", "dragonfly", "etcd", "keydb", "memcached", "redis", "valkey"),
+        *("kafka", "mosquitto", "nats", "rabbitmq", "zookeeper", "elasticsearch", "meilisearch", "minio"),
+        *("opensearch", "qdrant", "solr", "typesense", "adminer", "pgadmin4", "phpmyadmin"),
+        *("mailcatcher", "mailhog", "mailpit"),
+    }
+)
+"""Databases, caches, brokers and mail sinks, and the consoles for them."""
+
+_SECONDS_BY_UNIT = {"h": 3600, "m": 60, "s": 1, "ms": 0.001}
+
+
+class ProjectRefusedError(CommandError):
+    """The project cannot be deployed as it is described. Nothing was changed, and the exit status is 2."""
+
+    code = ErrorCode.USAGE_ERROR
+    exit_code = 2
+
+
+def get_image(model: Model, name: str) -> str:
+    """Return the name of a service's image. Compose makes one up for a build that has none."""
+    return str(model["services"][name].get("image") or f"{model['name']}-{name}")
+
+
+def is_proxy(name: str, service: Service) -> bool:
+    return not PROXIES.isdisjoint(_list_keywords(name, service))
+
+
+def is_data_store(name: str, service: Service) -> bool:
+    return not DATA_STORES.isdisjoint(_list_keywords(name, service))
+
+
+def _list_keywords(name: str, service: Service) -> list[str]:
+    """Return the words that tell which program a service runs, such as `redis` for `redis-stack:7`."""
+    image = basename(service.get("image", "").partition("@")[0]).partition(":")[0]
+    image_words = re.split("[-_]", image)
+    return [re.split("[-_]", name.lower())[-1], image_words[0], image_words[-1]]
+
+
+def list_one_shot_services(model: Model) -> set[str]:
+    """Return the services whose completion another one waits for, such as migrations."""
+    return {
+        name
+        for service in model["services"].values()
+        for name, dependency in service.get("depends_on", {}).items()
+        if dependency["condition"] == "service_completed_successfully"
+    }
+
+
+def collect_dependencies(model: Model, names: Iterable[str]) -> set[str]:
+    """Return the services on which those in `names` depend, directly or through others."""
+    found: set[str] = set()
+    pending = [*names]
+    while pending:
+        new = model["services"][pending.pop()].get("depends_on", {}).keys() - found
+        found |= new
+        pending += new
+    return found
+
+
+def drop_inactive_dependencies(model: Model) -> Model:
+    """Return a model that Compose accepts again. Its output omits the services of inactive profiles, but
+    keeps the optional dependencies on them.
+    """
+    services = {name: {**service} for name, service in (model.get("services") or {}).items()}
+    for service in services.values():
+        if "depends_on" in service:
+            service["depends_on"] = {
+                name: dependency for name, dependency in service["depends_on"].items() if name in services
+            }
+    return {**model, "services": services}
+
+
+def parse_duration(text: str) -> float:
+    """Return the seconds of a duration as Compose prints it, such as `1m30s`."""
+    parts = re.findall(r"([\d.]+)(ms|h|m|s)", text)
+    return sum(float(number) * _SECONDS_BY_UNIT[unit] for number, unit in parts)
+
+
+def unescape(value: Any) -> Any:
+    """Return a copy of a part of the model, with each `$$` replaced by the `$` that it stands for."""
+    if isinstance(value, dict):
+        return {unescape(key): unescape(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return [*map(unescape, value)]
+    return value.replace("$$", "$") if isinstance(value, str) else value

@@ -1,0 +1,270 @@
+"""Decides what `up` does with a Compose project. No I/O."""
+
+import hashlib
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from posixpath import normpath
+from typing import Any
+
+from loadbalancer.cli.compose import limits
+from loadbalancer.cli.compose import model as queries
+from loadbalancer.cli.compose.model import Model, ProjectRefusedError, Service
+from loadbalancer.cli.compose.selection import Webs
+from loadbalancer.cli.compose.settings import EXTENSION, Table, WebSettings, read_settings
+from loadbalancer.config.option_types import split_lines
+from loadbalancer.error_codes import ErrorCode
+
+START_TIMEOUT_SECONDS = 300
+"""Many images run their migrations when they start. A queued request waits just as long."""
+
+_WEB_DEFAULTS = {
+    "start_timeout": START_TIMEOUT_SECONDS,
+    "wake_timeout": START_TIMEOUT_SECONDS,
+    "queue_timeout": START_TIMEOUT_SECONDS,
+    "heartbeat_interval": 5,
+    "heartbeat_timeout": 30,
+}
+
+_TRAEFIK_PORT_LABEL = re.compile(r"traefik\.http\.services\.[^.]+\.loadbalancer\.server\.port")
+
+
+@dataclass(frozen=True)
+class ImageDefaults:
+    """What an image declares with `EXPOSE` and `VOLUME`."""
+
+    ports: tuple[str, ...] = ()
+    volumes: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
+class ProcessPlan:
+    """How a Compose service runs as the web process or as a process type.
+
+    Args:
+        service: The name in Compose.
+        name: The name in the load balancer.
+        options: The table, without the container template.
+        reason: Why the update order is `stop-first`, if the user has not chosen it.
+        anonymous_volumes: Their mount points.
+    """
+
+    service: str
+    name: str
+    options: Table = field(repr=False)
+    reason: str
+    anonymous_volumes: tuple[str, ...]
+
+
+@dataclass(frozen=True)
+class WebPlan:
+    """One load balancer, and what it runs.
+
+    Args:
+        port: The port on which the web service listens, or None until its image is there to tell.
+    """
+
+    fleet: str
+    web: ProcessPlan
+    workers: tuple[ProcessPlan, ...]
+    port: int | None
+    settings: WebSettings
+
+    @property
+    def processes(self) -> tuple[ProcessPlan, ...]:
+        return (self.web, *self.workers)
+
+
+@dataclass(frozen=True)
+class Plan:
+    """What `up` does, in the order of the fields.
+
+    Args:
+        needs: The `depends_on` that must be satisfied before the deployment.
+        before: The services that Compose starts to satisfy it.
+        after: The other services that stay with Compose.
+        proxies: The services that stay with Compose and may send requests to a web service.
+    """
+
+    model: Model = field(repr=False)
+    needs: dict[str, Any]
+    before: tuple[str, ...]
+    webs: tuple[WebPlan, ...]
+    after: tuple[str, ...]
+    proxies: tuple[str, ...]
+
+
+def build_plan(model: Model, webs: Webs, stored: Webs, images: Mapping[str, ImageDefaults]) -> Plan:
+    """Return the plan for deploying `webs`.
+
+    Args:
+        stored: The project's web services from earlier runs. Those that are not in `webs` are left alone.
+        images: The image of each service, if it has been built or pulled.
+
+    Raises:
+        ProjectRefusedError: The project cannot run this way. The message names the key.
+    """
+    services = model["services"]
+    managed = {name for web, workers in {**stored, **webs}.items() for name in (web, *workers)}
+    limits.check_keys(model, managed)
+    others = sorted(services.keys() - managed)
+    plans = tuple(_plan_web(model, web, workers, images) for web, workers in webs.items())
+    prefixes = [plan.web.name for plan in plans]
+    prefixes += [f"{plan.web.name}-{worker.name}" for plan in plans for worker in plan.workers]
+    limits.check_replica_names(model, prefixes)
+    needs = _collect_needs(model, [one.service for plan in plans for one in plan.processes], managed)
+    before = needs.keys() | queries.collect_dependencies(model, needs)
+    return Plan(
+        model,
+        needs,
+        tuple(sorted(before)),
+        plans,
+        tuple(name for name in others if name not in before),
+        tuple(name for name in others if queries.is_proxy(name, services[name])),
+    )
+
+
+def _collect_needs(model: Model, deployed: list[str], managed: set[str]) -> dict[str, Any]:
+    """Return the dependencies of the `deployed` services. One that itself depends on a managed service cannot
+    start first, so its own dependencies take its place.
+    """
+    late = {
+        name
+        for name in queries.collect_dependencies(model, deployed) - managed
+        if managed & queries.collect_dependencies(model, [name])
+    }
+    needs: dict[str, Any] = {}
+    for dependent in (*deployed, *sorted(late)):
+        for name, dependency in model["services"][dependent].get("depends_on", {}).items():
+            is_stronger = name not in needs or needs[name]["condition"] == "service_started"
+            if name not in managed | late and is_stronger:
+                needs[name] = dependency
+    return needs
+
+
+def to_valid_name(name: str, max_length: int) -> str:
+    """Return a name of lowercase letters, digits and hyphens. A hash keeps a shortened name unique."""
+    valid = re.sub("[^a-z0-9]+", "-", name.lower()).strip("-")
+    if 0 < len(valid) <= max_length:
+        return valid
+    return valid[: max_length - 6] + hashlib.sha256(name.encode()).hexdigest()[:6]
+
+
+def get_fleet(project: str, web: str) -> str:
+    """Return the fleet name of a web service's load balancer. A dot would separate the name of a service."""
+    name = f"{project}-{web}"
+    return name if len(name) <= 63 and "." not in name else to_valid_name(name, 63)
+
+
+def _plan_web(
+    model: Model, web: str, workers: tuple[str, ...], images: Mapping[str, ImageDefaults]
+) -> WebPlan:
+    settings = read_settings(model, web)
+    port = _choose_port(web, model["services"][web], settings, images.get(web))
+    defaults: Table = {**_WEB_DEFAULTS, **({"replica_port": port} if port else {})}
+    if host := _get_first_host(settings):  # Django logs a traceback for each request with another host.
+        defaults["heartbeat_host"] = host
+    name = to_valid_name(web, 32)
+    name = "web" if name == "default" else name
+    web_plan = _plan_process(model, web, name, defaults | settings.options, images, is_worker=False)
+    worker_plans: dict[str, ProcessPlan] = {}
+    for worker in workers:
+        process = to_valid_name(worker, min(40, 42 - len(name)))
+        while process in ("web", "release") or process in worker_plans:
+            process += "-worker"
+        options = settings.processes.get(worker, {})
+        worker_plans[process] = _plan_process(model, worker, process, options, images, is_worker=True)
+    return WebPlan(get_fleet(model["name"], web), web_plan, (*worker_plans.values(),), port, settings)
+
+
+def _get_first_host(settings: WebSettings) -> str:
+    hosts = split_lines(settings.options.get("host", ()))
+    names = hosts if isinstance(hosts, list | tuple) else ()
+    return next((name for name in names if isinstance(name, str) and not name.startswith("*")), "")
+
+
+def _plan_process(
+    model: Model,
+    service_name: str,
+    name: str,
+    given: Table,
+    images: Mapping[str, ImageDefaults],
+    *,
+    is_worker: bool,
+) -> ProcessPlan:
+    service = model["services"][service_name]
+    deploy = service.get("deploy") or {}
+    options = {
+        "replicas": deploy.get("replicas", service.get("scale", 1)),
+        "stop_timeout": queries.parse_duration(service.get("stop_grace_period", "10s")),
+        **given,
+    }
+    anonymous = _list_anonymous_volumes(service, images.get(service_name, ImageDefaults()))
+    order = options.get("update_order") or deploy.get("update_config", {}).get("order")
+    reason = ""
+    if not order and str(options["replicas"]) in ("0", "1"):
+        if is_worker:
+            reason = "a single worker may be a scheduler"
+        elif volume := _find_writable_volume(service) or next(iter(anonymous), ""):
+            reason = f"two versions could corrupt the volume {volume}"
+    options["update_order"] = order or ("stop-first" if reason else "start-first")
+    return ProcessPlan(service_name, name, options, reason, anonymous)
+
+
+def _find_writable_volume(service: Service) -> str:
+    for volume in service.get("volumes", ()):
+        if volume["type"] in ("bind", "volume") and not volume.get("read_only"):
+            return str(volume.get("source") or volume["target"])
+    return next((f"of {entry}" for entry in service.get("volumes_from", ()) if not entry.endswith(":ro")), "")
+
+
+def _list_anonymous_volumes(service: Service, image: ImageDefaults) -> tuple[str, ...]:
+    targets = {*map(normpath, image.volumes)}
+    for volume in service.get("volumes", ()):
+        if volume["type"] == "volume" and not volume.get("source"):
+            targets.add(normpath(volume["target"]))
+        else:
+            targets.discard(normpath(volume["target"]))
+    targets -= {normpath(mount.partition(":")[0]) for mount in service.get("tmpfs", ())}
+    return tuple(sorted(targets))
+
+
+def _choose_port(
+    name: str, service: Service, settings: WebSettings, image: ImageDefaults | None
+) -> int | None:
+    """Return the web service's one port, or None if only its missing image can tell."""
+    published = [f"{port['target']}/{port.get('protocol', 'tcp')}" for port in service.get("ports", ())]
+    exposed = [str(port) if "/" in str(port) else f"{port}/tcp" for port in service.get("expose", ())]
+    if (given := settings.options.get("replica_port")) is not None:
+        if not str(given).isdecimal():
+            raise ProjectRefusedError(
+                f"{EXTENSION}.replica-port: must be a number", code=ErrorCode.INVALID_OPTION
+            )
+        return _check_single_port(name, "ports", [f"{given}/tcp", *published])
+    if published:
+        _check_single_port(name, "ports", published)
+    if published or exposed:
+        return _check_single_port(name, "expose", [*published, *exposed])
+    labels = service.get("labels", {})
+    routed = {port for label, port in labels.items() if _TRAEFIK_PORT_LABEL.fullmatch(label)}
+    if len(routed) == 1 and (port := str(*routed)).isdecimal():
+        return int(port)
+    if image is None:
+        return None
+    if len(image.ports) != 1:
+        declared = " and ".join(image.ports) or "none"
+        raise limits.make_refusal(
+            name, "expose", f"is missing, and the image exposes {declared}; add the HTTP port there"
+        )
+    return _check_single_port(name, "expose", [*image.ports])
+
+
+def _check_single_port(name: str, key: str, ports: list[str]) -> int:
+    first, *further = dict.fromkeys(ports)
+    number, _, protocol = first.partition("/")
+    if further or protocol != "tcp" or not number.isdecimal():
+        found = ", ".join([first, *further][:5])
+        raise limits.make_refusal(
+            name, key, f"has {found}, but the load balancer forwards only one TCP port; keep the HTTP port"
+        )
+    return int(number)

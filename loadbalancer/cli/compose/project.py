@@ -1,0 +1,133 @@
+"""Finds a Compose project, and runs Docker Compose on it."""
+
+import json
+import os
+import subprocess
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from loadbalancer.backends.docker import compose_labels
+from loadbalancer.cli.admin_client import CommandError
+from loadbalancer.cli.compose.choices import Choices, ComposeOptions, read_choices
+from loadbalancer.cli.compose.connection import read_remembered_projects, run_docker
+from loadbalancer.cli.compose.model import Model, ProjectRefusedError, drop_inactive_dependencies
+from loadbalancer.error_codes import ErrorCode
+
+STDERR_FD = 2
+
+Container = dict[str, Any]
+"""The output of `docker inspect` for one container."""
+
+_ENVIRONMENT = {
+    # The templates are orphans while they exist, and so are the services of inactive profiles.
+    "COMPOSE_IGNORE_ORPHANS": "1",
+    "COMPOSE_REMOVE_ORPHANS": "0",
+    # An attestation has a timestamp, so even a cached build would give a new image and a new version.
+    "BUILDX_NO_DEFAULT_ATTESTATIONS": "1",
+}
+
+
+@dataclass(frozen=True)
+class ComposeProject:
+    """A project, with the options that select it and the choices of its previous `up`."""
+
+    options: ComposeOptions
+    model: Model = field(repr=False)
+    stored: Choices
+
+    @property
+    def name(self) -> str:
+        return str(self.model["name"])
+
+    @property
+    def directory(self) -> str:
+        """The directory to which the paths in the project's files are relative."""
+        files = self.options.files or os.environ.get("COMPOSE_FILE", "").split(os.pathsep)
+        return os.path.abspath(os.path.dirname(files[0]))
+
+    def run(self, *arguments: str, failure: str) -> None:
+        """Run a command of Compose on the user's files. `failure` is the message if it fails."""
+        _run_compose([*self.options.to_arguments(), *arguments], failure)
+
+    def run_model(self, model: Model, *arguments: str, failure: str) -> None:
+        """Run a command of Compose on a changed model. The model has secrets, so it goes through a pipe."""
+        profiles = {name for service in model["services"].values() for name in service.get("profiles", ())}
+        options = ComposeOptions(
+            project_name=self.name,
+            files=("-",),
+            env_files=self.options.env_files,
+            profiles=tuple(sorted(profiles)),
+        )
+        argv = [*options.to_arguments(), f"--project-directory={self.directory}", *arguments]
+        _run_compose(argv, failure, json.dumps(model))
+
+    def inspect_services(self, names: Sequence[str]) -> dict[str, list[Container]]:
+        """Return the containers that Compose has for each of the services, including stopped ones."""
+        listing = run_docker(
+            *("ps", "--all", f"--filter=label={compose_labels.LABEL_PROJECT}={self.name}"),
+            "--filter=label=com.docker.compose.oneoff=False",
+            f'--format={{{{.ID}}}} {{{{.Label "{compose_labels.LABEL_SERVICE}"}}}}',
+        )
+        ids = [id for id, _, name in (line.partition(" ") for line in listing.splitlines()) if name in names]
+        found: dict[str, list[Container]] = {name: [] for name in names}
+        containers = json.loads(run_docker("container", "inspect", *ids)) if ids else []
+        for container in sorted(containers, key=lambda container: container["Name"]):
+            found[container["Config"]["Labels"][compose_labels.LABEL_SERVICE]].append(container)
+        return found
+
+
+def load_project(given: ComposeOptions) -> ComposeProject:
+    """Return the project that the options select. Missing options are those of its previous `up`.
+
+    Raises:
+        ProjectRefusedError: Compose rejects the files, or several projects run from this directory.
+    """
+    if "-" in given.files:
+        raise ProjectRefusedError("--file: standard input cannot be read again; name a file")
+    named = given.project_name or os.environ.get("COMPOSE_PROJECT_NAME")
+    candidates = [named] if named else read_remembered_projects()
+    if len(candidates) > 1:
+        raise ProjectRefusedError(
+            f"several projects run from this directory: {', '.join(candidates)}; pass --project-name"
+        )
+    stored = read_choices(candidates[0]) if candidates else Choices()
+    options = given.with_defaults(stored.options)
+    model = _read_model(options)
+    if [model["name"]] != candidates:
+        stored = read_choices(model["name"])
+        if (its_options := given.with_defaults(stored.options)) != options:
+            options = its_options
+            model = _read_model(options)
+    return ComposeProject(options, model, stored)
+
+
+def _read_model(options: ComposeOptions) -> Model:
+    argv = [*options.to_arguments(), "config", "--format=json"]
+    result = _call_compose(argv, None, subprocess.PIPE)
+    if result.returncode:
+        used = "".join(f" {argument}" for argument in options.to_arguments())
+        raise ProjectRefusedError(
+            f"`docker compose{used} config` failed; see its message above", code=ErrorCode.INVALID_CONFIG_FILE
+        )
+    return drop_inactive_dependencies(json.loads(result.stdout))
+
+
+def _run_compose(arguments: Sequence[str], failure: str, text: str | None = None) -> None:
+    if _call_compose(arguments, text, STDERR_FD).returncode:
+        raise CommandError(failure, code=ErrorCode.DOCKER_ERROR)
+
+
+def _call_compose(
+    arguments: Sequence[str], text: str | None, stdout: int
+) -> subprocess.CompletedProcess[str]:
+    argv = ["docker", "compose", *arguments]
+    try:
+        return subprocess.run(
+            argv, input=text, stdout=stdout, encoding="utf-8", env=os.environ | _ENVIRONMENT
+        )
+    except OSError as error:
+        raise CommandError(
+            f"cannot run docker, which a Compose project needs: {error.strerror}",
+            code=ErrorCode.COMMAND_NOT_FOUND,
+        ) from None

@@ -1,0 +1,76 @@
+"""The steps of `down` for a Compose project."""
+
+from collections.abc import Sequence
+
+from loadbalancer.backends.docker import compose_labels
+from loadbalancer.backends.docker.container_config import LABEL_FLEET
+from loadbalancer.backends.docker.state_store import LABEL_DOCUMENT
+from loadbalancer.cli.compose import definitions
+from loadbalancer.cli.compose.choices import ComposeOptions, write_choices
+from loadbalancer.cli.compose.connection import list_load_balancers, run_docker
+from loadbalancer.cli.compose.image import ensure_image
+from loadbalancer.cli.compose.model import ProjectRefusedError
+from loadbalancer.cli.compose.plan import get_fleet
+from loadbalancer.cli.compose.project import load_project
+from loadbalancer.error_codes import ErrorCode
+
+
+def take_down(given: ComposeOptions, names: Sequence[str], prebuilt: str | None) -> None:
+    """Remove a project's containers, or only those of the named web services, which are then forgotten.
+
+    The volumes of the project stay.
+    """
+    project = load_project(given)
+    containers = {one.web_service: one.name for one in list_load_balancers(project.name)}
+    known = [*dict.fromkeys((*project.stored.webs, *containers))]
+    for name in names:
+        if name not in known:
+            raise ProjectRefusedError(
+                f"{name} has no load balancer; to remove another service, run: docker compose down {name}",
+                code=ErrorCode.UNKNOWN_SERVICE,
+            )
+    for web in names or reversed(known):
+        image = None
+        if container := containers.get(web):
+            image = run_docker("container", "inspect", "--format={{.Image}}", container)
+            run_docker("stop", container)  # The load balancer drains and removes its replicas.
+            run_docker("rm", container)
+        if has_remains(fleet := get_fleet(project.name, web)):
+            destroy_fleet(project.name, web, fleet, image or ensure_image(prebuilt))
+        print(f"{web}: removed, with its workers and its versions", flush=True)
+    if names:
+        webs = {web: workers for web, workers in project.stored.webs.items() if web not in names}
+        write_choices(project.name, project.stored.model_copy(update={"webs": webs}))
+    else:
+        project.run("down", failure="Compose could not remove the other services; see its message above")
+
+
+def list_replicas(fleet: str) -> list[str]:
+    """Return the IDs of the containers of a fleet's services, each of which has the fleet `FLEET.SERVICE`."""
+    template = f'{{{{.ID}}}} {{{{.Label "{LABEL_FLEET}"}}}}'
+    rows = run_docker("ps", "--all", f"--filter=label={LABEL_FLEET}", "--format", template).splitlines()
+    return [id for id, _, name in (row.partition(" ") for row in rows) if name.partition(".")[0] == fleet]
+
+
+def has_remains(fleet: str) -> bool:
+    """Return whether a fleet has containers or a saved state."""
+    template = f'{{{{.Label "{LABEL_DOCUMENT}"}}}}'
+    saved = run_docker("volume", "ls", f"--filter=label={LABEL_DOCUMENT}", "--format", template).split()
+    return any(name.partition(".")[0] == fleet for name in saved) or bool(list_replicas(fleet))
+
+
+def destroy_fleet(project: str, web: str, fleet: str, image: str) -> None:
+    """Remove the replicas, versions and logs of a load balancer that no longer runs.
+
+    Its next start would otherwise run the last version first, whatever has happened to the data since.
+    `destroy` runs in a container, because the engine may be on another machine.
+    """
+    socket = definitions.DOCKER_SOCKET
+    filters = (
+        f"--filter=label={compose_labels.LABEL_PROJECT}={project}",
+        f"--filter=label={compose_labels.LABEL_VOLUME}={definitions.get_state_volume(web)}",
+    )
+    volumes = run_docker("volume", "ls", "--quiet", *filters).split()
+    mounts = [f"{socket}:{socket}", *(f"{volume}:{definitions.STATE_DIRECTORY}" for volume in volumes[:1])]
+    options = ("--rm", "--network=none", *(f"--volume={mount}" for mount in mounts))
+    run_docker("run", *options, image, "destroy", "--yes", fleet)

@@ -1,0 +1,61 @@
+"""Turns a plan into the table of a service, as `up` reads it from an `lb.toml`."""
+
+import asyncio
+import copy
+from collections.abc import Mapping
+from pathlib import Path
+
+from loadbalancer.cli import project_file
+from loadbalancer.cli.admin_client import CommandError
+from loadbalancer.cli.compose import definitions
+from loadbalancer.cli.compose.model import ProjectRefusedError
+from loadbalancer.cli.compose.plan import Plan, WebPlan
+from loadbalancer.cli.compose.project import Container
+from loadbalancer.cli.compose.settings import EXTENSION, refusing
+from loadbalancer.cli.project_file import ServiceTable
+from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
+from loadbalancer.config.loader.sources import load_settings
+from loadbalancer.util.time_slicing import run_in_steps
+
+_PLACEHOLDER: Container = {
+    "Id": "0",
+    "Image": f"sha256:{'0' * 64}",
+    "Config": {"Image": "placeholder"},
+    "HostConfig": {},
+}
+"""Stands in for a template until Compose has created it."""
+
+
+def read_table(plan: Plan, web: WebPlan, directory: str) -> ServiceTable:
+    """Return the table of a web service, with the files that it names, and with placeholders as templates.
+
+    The options are validated here as the load balancer will, so that a mistake shows before the first `up`
+    stops the running service.
+
+    Raises:
+        ProjectRefusedError: An option is invalid, or a file is missing.
+    """
+    workers = {worker.service for worker in web.workers}
+    processes = {name: table for name, table in web.settings.processes.items() if name not in workers}
+    processes |= {worker.name: worker.options for worker in web.workers}
+    options = copy.deepcopy({**web.web.options, **({"process": processes} if processes else {})})
+    table = ServiceTable(web.web.name, Path(directory, EXTENSION), options)
+    try:
+        project_file.resolve_paths(table)
+    except CommandError as error:
+        raise ProjectRefusedError(str(error), code=error.code) from None
+    set_templates(table, web, {process.service: _PLACEHOLDER for process in web.processes})
+    definitions.check_https_ports(plan, web)
+    with refusing(f"{EXTENSION}: "):
+        settings = load_settings({"backend": "docker"}, None, definitions.build_environment(plan, web))
+    request = ProjectRequest.model_validate({"file": EXTENSION, "services": {table.name: table.to_request()}})
+    with refusing():
+        asyncio.run(run_in_steps(load_project(request, settings)))
+    return table
+
+
+def set_templates(table: ServiceTable, web: WebPlan, templates: Mapping[str, Container]) -> None:
+    """Give the web process and each worker the template of its Compose service."""
+    table.options["container_template"] = templates[web.web.service]
+    for worker in web.workers:
+        table.options["process"][worker.name]["container_template"] = templates[worker.service]
