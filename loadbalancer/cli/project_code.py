@@ -9,9 +9,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, TypeVar
 
-from pydantic import BaseModel, BeforeValidator, ConfigDict
+from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError
 
 from loadbalancer.artifacts import file_selection
 from loadbalancer.artifacts.dockerignore import is_in_build_context
@@ -29,22 +29,28 @@ _UNKNOWN_DIGEST = "0"
 
 _Patterns = Annotated[tuple[str, ...], BeforeValidator(split_lines)]
 
+_Table = TypeVar("_Table", bound=BaseModel)
+
 
 class _BuildTable(BaseModel):
+    """The table form of `build`. An error message says that a key must be its `description`."""
+
     model_config = ConfigDict(extra="forbid")
 
-    context: str = "."
-    dockerfile: str | None = None
-    target: str | None = None
-    args: dict[str, str] = {}
+    context: str = Field(".", description="a path")
+    dockerfile: str | None = Field(None, description="a path")
+    target: str | None = Field(None, description="the name of a stage")
+    args: dict[str, str] = Field({}, description='a table of strings, such as { VERSION = "3" }')
 
 
 class _FolderTable(BaseModel):
+    """The table form of `folder`, with descriptions as in `_BuildTable`."""
+
     model_config = ConfigDict(extra="forbid")
 
-    path: str = "."
-    include: _Patterns = ()
-    exclude: _Patterns = ()
+    path: str = Field(".", description="a path")
+    include: _Patterns = Field((), description="a pattern or a list of patterns")
+    exclude: _Patterns = Field((), description="a pattern or a list of patterns")
 
 
 class Code(ABC):
@@ -74,11 +80,13 @@ class Code(ABC):
 
 
 class FolderCode(Code):
-    """The files for process replicas, or static files. `build` is the service's `build-command`."""
+    """The files for process replicas, or static files."""
 
-    def __init__(self, key: str, directory: Path, entries: Sequence[ManifestEntry], build: object) -> None:
+    def __init__(
+        self, key: str, directory: Path, entries: Sequence[ManifestEntry], build_command: object
+    ) -> None:
         # The build command runs once in each folder, so another one needs a new folder.
-        digest = hashlib.sha256(json.dumps(build, default=str).encode())
+        digest = hashlib.sha256(json.dumps(build_command, default=str).encode())
         # The owner's umask differs between a laptop and CI, and does not make other code.
         digest.update(b"".join(encode_manifest(replace(entry, private=False) for entry in entries)))
         super().__init__(key, directory, digest.hexdigest())
@@ -167,10 +175,13 @@ def _read_folder(options: dict[str, Any], resolve: Resolve, withheld: Sequence[P
             path = resolve(directory)
         if not path.is_relative_to(folder):
             raise ValueError(f"does not contain the static directory {path}; choose a folder that does")
-        mounts[prefix] = name = path.relative_to(folder).as_posix()
-        if "build_command" not in options:  # Otherwise the server makes the files.
-            _check_directory(path)
-            include += [glob.escape(name)] if path != folder else []  # Git often ignores a build's output.
+        mounts[prefix] = path.relative_to(folder).as_posix()
+        if "build_command" in options:
+            continue  # The server makes the files.
+        if not path.is_dir():
+            raise ValueError(f"has no directory {path} for static; create it, or set build-command")
+        if path != folder:
+            include.append(glob.escape(mounts[prefix]))  # Git often ignores a build's output.
     _set_mounts(options, mounts)
     entries = upload.select_files(folder, include, [*table.exclude, *_format_exclusions(folder, withheld)])
     return FolderCode("folder", folder, entries, options.get("build_command"))
@@ -196,10 +207,14 @@ def _read_static_directories(
     return FolderCode("static", root, [entries[path] for path in sorted(entries)], None)
 
 
-def _validate(model: type[BaseModel], value: object) -> Any:
+def _validate(model: type[_Table], value: object) -> _Table:
     if not isinstance(value, dict) or value.keys() - model.model_fields.keys():
         raise ValueError(f"must be a path, or a table with the keys {', '.join(model.model_fields)}")
-    return model.model_validate(value)
+    try:
+        return model.model_validate(value)
+    except ValidationError as error:
+        key = str(error.errors()[0]["loc"][0])
+        raise ValueError(f"{key} must be {model.model_fields[key].description}") from None
 
 
 def _check_directory(path: Path) -> Path:

@@ -1,0 +1,68 @@
+"""Which files `up` selects as a service's code, and how it reports a mistake in the keys that name them."""
+
+from collections.abc import Sequence
+from pathlib import Path
+
+import pytest
+
+from loadbalancer.artifacts.manifest import ManifestEntry
+from loadbalancer.cli import upload
+from loadbalancer.cli.admin_client import CommandError
+from loadbalancer.cli.project_file import read_services
+from loadbalancer.error_codes import ErrorCode
+from tests.error_assertions import assert_mentions
+from tests.unit.artifacts.test_folders import write_files
+
+FILES = {"app.py": "", "public/index.html": "", "public/[a] b*": "KEY=secret", "Dockerfile": "FROM scratch"}
+
+
+def write_project(directory: Path, options: str) -> Path:
+    return write_files(directory, {**FILES, "lb.toml": f"[service.shop]\n{options}"}) / "lb.toml"
+
+
+@pytest.mark.parametrize(
+    ("options", "mentioned"),
+    [
+        ("folder = { include = 3 }", "include"),
+        ("build = { args = { TOKEN = 31337 } }", "args"),
+        ('build = { args = ["TOKEN=31337"] }', "args"),
+        ('folder = "."\nstatic = "dist"', "static"),
+        ('build = "."\nenv-file = "public/[a] b*"', ".dockerignore"),
+    ],
+)
+def test_error_names_the_key_but_not_its_value(tmp_path: Path, options: str, mentioned: str) -> None:
+    with pytest.raises(CommandError) as raised:
+        read_services(write_project(tmp_path, options), ())
+    assert raised.value.code is ErrorCode.INVALID_OPTION
+    message = raised.value.message.replace(str(tmp_path), "")
+    assert_mentions(message, mentioned)
+    assert "31337" not in message
+
+
+def list_uploaded_files(file: Path, monkeypatch: pytest.MonkeyPatch) -> set[str]:
+    paths: set[str] = set()
+
+    def record(url: str, token: str | None, folder: Path, entries: Sequence[ManifestEntry]) -> dict[str, str]:
+        paths.update(entry.path for entry in entries)
+        return {}
+
+    monkeypatch.setattr(upload, "send_folder", record)
+    (service,), _ = read_services(file, ())
+    assert service.code is not None
+    service.code.upload("", None)
+    return paths
+
+
+@pytest.mark.parametrize(
+    "code", ['folder = "."', 'folder = { include = "**" }', 'static = "public"', 'static = "."']
+)
+@pytest.mark.parametrize("env_file", ["public/[a] b*", "link"])
+def test_env_file_is_not_uploaded(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: str, env_file: str
+) -> None:
+    file = write_project(tmp_path, f'{code}\nenv-file = "{env_file}"')
+    if env_file == "link":
+        (tmp_path / "link").symlink_to("public/[a] b*")
+    paths = list_uploaded_files(file, monkeypatch)
+    assert "public/index.html" in paths
+    assert paths.isdisjoint({"public/[a] b*", "link", "lb.toml"})
