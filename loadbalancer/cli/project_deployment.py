@@ -2,7 +2,7 @@
 
 import sys
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 from urllib.parse import quote
 
@@ -10,14 +10,18 @@ from loadbalancer.cli import admin_client, job_output
 from loadbalancer.cli.admin_client import CommandError
 from loadbalancer.cli.change_progress import follow_changes, format_change
 from loadbalancer.cli.deploy_progress import POLL_INTERVAL_SECONDS
-from loadbalancer.cli.project_code import ImageCode
+from loadbalancer.cli.project_code import Code, ImageCode
 from loadbalancer.cli.project_file import ServiceTable
 from loadbalancer.cli.resumable_transfer import MAX_UPLOAD_ATTEMPTS
 from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import BadRequestError
 from loadbalancer.util.clock_and_random import precise_time
 
 START_TIMEOUT_SECONDS = 120.0
 """How long `up` waits for replicas that are starting although no deployment runs, as after a reboot."""
+
+_SUSPENDED_STATES = {"paused": "is paused", "maintenance": "is in maintenance", "stopped": "is scaled to 0"}
+"""States that an operator has chosen. They are no failure, because a script may run `up` while they last."""
 
 
 class ProjectDeployment:
@@ -47,7 +51,9 @@ class ProjectDeployment:
         has changed.
         """
         plan = self._send(check=True)
-        images = {one.name: one.code for one in self._services if isinstance(one.code, ImageCode)}
+        images = {
+            service.name: service.code for service in self._services if isinstance(service.code, ImageCode)
+        }
         if builds and images:
             for service in self._services:
                 if service.name in images:
@@ -74,7 +80,8 @@ class ProjectDeployment:
             CommandError: A service does not serve as its table describes it.
         """
         printers = {
-            one.name: job_output.PreDeployPrinter(self._get_url(one), self._token) for one in self._services
+            service.name: job_output.PreDeployPrinter(self._get_url(service), self._token)
+            for service in self._services
         }
         # The server asks again if a rollback has meanwhile replaced code that it had.
         for _ in range(MAX_UPLOAD_ATTEMPTS + 1):
@@ -84,12 +91,16 @@ class ProjectDeployment:
                 break
             for service in self._services:
                 if service.code is not None and service.name in applied["uploads"]:
-                    print(f"{service.name}: uploading the code", file=sys.stderr, flush=True)
-                    service.code.upload(self._get_url(service), self._token)
+                    self._upload(service, service.code)
         else:
             raise CommandError("the server keeps losing the uploaded code; check its log")
         failures = follow_changes(applied, self._url, self._token, printers)
-        if failures := failures or [*filter(None, map(self._check_serving, self._services))]:
+        if not failures:
+            changed = {change.partition(":")[0] for change in applied["changes"]}
+            for service in self._services:
+                if reason := self._check_serving(service, is_changed=service.name in changed):
+                    failures.append(f"{service.name}: does not serve: {reason}")
+        if failures:
             raise CommandError("\n".join(failures), code=ErrorCode.DEPLOYMENT_FAILED)
 
     def _get_url(self, service: ServiceTable) -> str:
@@ -101,27 +112,54 @@ class ProjectDeployment:
             "services": {service.name: service.to_request() for service in self._services},
             "names": self._names,
         }
-        return call_project(self._url, "PUT", self._path + "?check=true" * check, self._token, request)
+        path = f"{self._path}?check=true" if check else self._path
+        return call_project(self._url, "PUT", path, self._token, request)
 
-    def _check_serving(self, service: ServiceTable) -> str:
+    def _upload(self, service: ServiceTable, code: Code) -> None:
+        print(f"{service.name}: uploading the code", file=sys.stderr, flush=True)
+        try:
+            code.upload(self._get_url(service), self._token)
+        except (BadRequestError, CommandError) as error:
+            message = f"{service.name}: the upload failed, and nothing was deployed: {error}"
+            raise CommandError(message, code=error.code) from None
+
+    def _check_serving(self, service: ServiceTable, *, is_changed: bool) -> str:
         """Print how a service serves, or return why it does not. Its change may be done long since."""
         deadline = precise_time() + START_TIMEOUT_SECONDS
         while True:
-            status = admin_client.call(self._get_url(service), "GET", "/lb/status", self._token)
-            row = next(row for row in status["services"] if row["service"] == service.name)
-            problems = [one["trouble"] for one in status["problems"] if service.name in one["services"]]
-            idle = [worker["name"] for worker in row["workers"] if worker["desired"] and not worker["up"]]
-            is_starting = row["state"] == "starting" or (idle and not problems)
+            status = admin_client.call_across_restart(self._url, "GET", "/lb/status", self._token)
+            row = next((row for row in status["services"] if row["service"] == service.name), None)
+            if row is None:
+                return "another command has removed it"
+            problems = [
+                problem["trouble"] for problem in status["problems"] if service.name in problem["services"]
+            ]
+            lacks_workers = any(worker["desired"] and not worker["up"] for worker in row["workers"])
+            is_starting = row["state"] == "starting" or (lacks_workers and not problems)
             if not is_starting or precise_time() > deadline:
                 break
             time.sleep(POLL_INTERVAL_SECONDS)
-        if row["state"] in ("down", "starting") or idle:
-            return f"{service.name}: does not serve: {problems[0] if problems else 'it is still starting'}"
-        state = f"is serving at {', '.join(row['addresses'])}" if row["addresses"] else "is running"
-        print(f"{service.name}: version {row['version']} {state}")
+        if lacks_workers or _is_outage(row, is_changed=is_changed):
+            return problems[0] if problems else "it is still starting"
+        print(f"{service.name}: version {row['version']} {_describe_state(row)}", flush=True)
         for problem in problems:
             print(f"warning: {service.name}: {problem}", file=sys.stderr)
         return ""
+
+
+def _is_outage(row: Mapping[str, Any], *, is_changed: bool) -> bool:
+    """Return whether a service's row of `/lb/status` says that its clients get no good responses."""
+    if row["state"] != "failing":
+        return row["state"] in ("down", "starting")
+    is_untrusted = row["certificate"] is not None and row["certificate"]["state"] in ("expired", "missing")
+    # The failed requests are those of the last minute, so they may be what the change has just fixed.
+    return is_untrusted or not is_changed
+
+
+def _describe_state(row: Mapping[str, Any]) -> str:
+    if row["state"] in _SUSPENDED_STATES:
+        return _SUSPENDED_STATES[row["state"]]
+    return f"is serving at {', '.join(row['addresses'])}" if row["addresses"] else "is running"
 
 
 def call_project(url: str, method: str, path: str, token: str | None, request: Any = None) -> Any:
@@ -135,7 +173,12 @@ def call_project(url: str, method: str, path: str, token: str | None, request: A
     except admin_client.AdminUnavailableError:
         raise
     except CommandError as error:
-        raise CommandError(f"the server has refused, and nothing changed: {error}", code=error.code) from None
+        if error.code in (ErrorCode.INTERNAL_ERROR, ErrorCode.UNEXPECTED_RESPONSE):
+            raise  # The request may have taken effect.
+        reason = error.message.removeprefix("<Error> ")
+        raise CommandError(
+            f"the server has refused, and nothing changed: {reason}", code=error.code
+        ) from None
 
 
 def print_dropped(names: Iterable[str]) -> None:

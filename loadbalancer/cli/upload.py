@@ -1,4 +1,4 @@
-"""Uploads an image or a folder to the load balancer, for `deploy --push`, `--build` and `--folder`.
+"""Uploads an image or a folder to the load balancer, for `up` and `deploy`.
 
 Images are read with the `docker` CLI, which knows the user's contexts, builders and credentials.
 """
@@ -260,13 +260,21 @@ def _upload_folder(url: str, token: str | None, folder: Path, options: ArtifactO
     _check_upload_support(url, token, "/lb/folders")
     entries = _select_files(folder, options)  # Once, so that a later attempt never sends later edits.
 
-    return Artifact(lambda: send_folder(url, token, folder, entries))
+    def send() -> DeployFields:
+        with _translate_folder_errors():
+            return send_folder(url, token, folder, entries)
+
+    return Artifact(send)
 
 
 def send_folder(url: str, token: str | None, folder: Path, entries: Sequence[ManifestEntry]) -> DeployFields:
-    """Upload those of a folder's `entries` that the server lacks, and have it create a version folder."""
-    with _translate_folder_errors():
-        return _run_transfer(url, token, lambda transfer: _transfer_folder(transfer, folder, entries))
+    """Upload those of a folder's `entries` that the server lacks, and have it create a version folder.
+
+    Raises:
+        BadRequestError: A file cannot be read.
+        CommandError: The upload failed.
+    """
+    return _run_transfer(url, token, lambda transfer: _transfer_folder(transfer, folder, entries))
 
 
 def _select_files(folder: Path, options: ArtifactOptions) -> list[ManifestEntry]:
