@@ -1,5 +1,6 @@
 """The steps of the Django tutorial in docs/guides/run-your-application.md that both backends share."""
 
+import json
 import os
 import re
 import subprocess
@@ -15,23 +16,40 @@ PAGE = (Path(__file__).parent.parent / "docs/guides/run-your-application.md").re
 SECTION = PAGE.partition("\n## A Django application\n")[2].partition("\n## ")[0]
 
 
+def find_blocks(beginning: str) -> list[str]:
+    """Return the tutorial's code blocks that start with `beginning`."""
+    blocks: list[str] = re.findall(r"^```\w*\n(.*?)^```", SECTION, re.DOTALL | re.MULTILINE)
+    return [block for block in blocks if block.startswith(beginning)]
+
+
 def find_block(beginning: str) -> str:
     """Return the tutorial's only code block that starts with `beginning`."""
-    blocks: list[str] = re.findall(r"^```\w*\n(.*?)^```", SECTION, re.DOTALL | re.MULTILINE)
-    (block,) = [block for block in blocks if block.startswith(beginning)]
+    (block,) = find_blocks(beginning)
     return block
+
+
+def make_project_file(*, with_docker: bool) -> str:
+    """Return the `lb.toml` of step 3."""
+    lines = find_block("# lb.toml").splitlines(keepends=True)
+    if with_docker:
+        lines[2:5] = [find_block("build = ")]
+    return "".join(lines)
 
 
 class TutorialProject:
     """The project's directory, and the shell in which the reader types the tutorial's commands.
 
     Args:
+        parent: Receives the directories of the project and of the server.
         port: The load balancer's port, which replaces the tutorial's 5000.
-        variant: "with Docker" or "without Docker", as the tutorial marks its alternatives.
     """
 
-    def __init__(self, folder: Path, port: int, variant: str) -> None:
-        self.folder, self.port, self._variant = folder, port, variant
+    def __init__(self, parent: Path, port: int) -> None:
+        self.folder = parent / "shop"
+        self.server_folder = parent / "server"
+        self.folder.mkdir()
+        self.server_folder.mkdir()
+        self.port = port
         self.env = {
             **os.environ,
             "PATH": os.pathsep.join([os.environ["PATH"], str(Path(sys.executable).parent)]),
@@ -42,7 +60,7 @@ class TutorialProject:
         """Write a file of the project."""
         (self.folder / name).write_text(text)
 
-    def run(self, script: str, status: int = 0) -> str:
+    def run(self, script: str) -> str:
         """Run commands in a shell, check the exit status, and return the standard output."""
         script = script.replace("http://127.0.0.1:5000", self.env["LB_URL"])
         done = subprocess.run(
@@ -54,7 +72,7 @@ class TutorialProject:
             text=True,
             timeout=600,
         )
-        assert done.returncode == status, f"{script}\n{done.stdout}{done.stderr}"
+        assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
         return done.stdout
 
     def fetch(self, path: str = "/") -> str:
@@ -73,15 +91,15 @@ class TutorialProject:
         secrets = self.run(find_block("export LB_ADMIN_TOKEN") + "echo $LB_ADMIN_TOKEN $DATABASE_PASSWORD")
         self.env["LB_ADMIN_TOKEN"], self.env["DATABASE_PASSWORD"] = secrets.split()
 
-    def deploy_and_roll_back(self) -> None:
+    def deploy_and_roll_back(self, *, with_docker: bool) -> None:
         """Write `lb.toml`, and follow steps 4 and 5."""
-        self.write("lb.toml", find_block(f"# lb.toml, {self._variant}"))
+        self.write("lb.toml", make_project_file(with_docker=with_docker))
         eventually(self._is_load_balancer_up, "the load balancer serves", 120)
-        apply, deploy = self._list_commands("loadbalancer apply")
-        self.run(apply, status=1)
-        self.run(deploy)
+        first_up, next_steps = find_blocks("loadbalancer up")
+        self.run(first_up)
+        self._assert_no_warning()
 
-        home, order, cron, logs, create_user = self._list_commands("curl")
+        home, order, cron, logs, create_user = find_block("curl").splitlines()
         assert self.run(home) == "Version 1\n"
         self.run(f"{order}\n{cron}")
         logs = logs.replace("--follow", "")
@@ -91,21 +109,25 @@ class TutorialProject:
         assert style_sheet
         assert "body" in self.fetch(style_sheet[0])
 
+        self.run(first_up)
+        assert self._list_versions() == ["1"] * 4
+
         self.write("shop/urls.py", find_block("# shop/urls.py").replace("Version 1", "Version 2"))
-        deploy, rollback, scale = self._list_commands("loadbalancer deploy --build")
+        up, rollback, scale = next_steps.splitlines()
         with PollingClient(self) as visitor:
-            self.run(deploy)
+            self.run(up)
             assert (self.fetch(), self._list_versions()) == ("Version 2\n", ["2"] * 4)
+            self._assert_no_warning()
             self.run(rollback)
             assert (self.fetch(), self._list_versions()) == ("Version 1\n", ["1"] * 4)
         assert visitor.seen == {"Version 1\n", "Version 2\n"}
         self.run(scale)
         assert self._list_versions() == ["1"] * 7
 
-    def _list_commands(self, beginning: str) -> list[str]:
-        """Return the lines of a block, without those for the other variant."""
-        lines = find_block(beginning).splitlines()
-        return [line for line in lines if not line.endswith(" Docker") or line.endswith(self._variant)]
+    def _assert_no_warning(self) -> None:
+        status = json.loads(self.run("loadbalancer status --json"))["status"]
+        assert status["problems"] == []
+        assert [(row["service"], row["drift"]) for row in status["services"]] == [("shop", [])]
 
     def _list_versions(self) -> list[str]:
         """Return the version of each web replica and worker."""

@@ -40,11 +40,11 @@ def shop(images: None, tmp_path: Path) -> Iterator[TutorialProject]:
         if not docker("images", "--quiet", image):
             pytest.skip(f"no image {image}")
     name = f"lbtest{uuid.uuid4().hex[:8]}"
-    project = TutorialProject(tmp_path, free_port(), "with Docker")
+    project = TutorialProject(tmp_path, free_port())
     project.env["COMPOSE_PROJECT_NAME"] = name
     yield project
-    if (tmp_path / "compose.yaml").exists():
-        project.run("docker compose down --volumes --remove-orphans")
+    if (project.server_folder / "compose.yaml").exists():
+        project.run("cd ../server && docker compose down --volumes --remove-orphans")
     for fleet in (name, f"{name}.shop"):
         if left := list_containers(fleet):
             docker("rm", "--force", *left)
@@ -59,17 +59,20 @@ def shop(images: None, tmp_path: Path) -> Iterator[TutorialProject]:
 @pytest.mark.skipif(not INSTALLED, reason=SKIP_REASON)
 def test_django_tutorial_with_docker(shop: TutorialProject) -> None:
     shop.create()
-    shop.write("compose.yaml", find_block("# compose.yaml").replace(":5000:", f":{shop.port}:"))
+    shop.write(
+        "../server/compose.yaml", find_block("# ../server/compose.yaml").replace(":5000:", f":{shop.port}:")
+    )
     commands = find_block("docker build --tag").splitlines()
-    shop.run("\n".join(line for line in commands if not line.endswith(" URL")))  # `images` has built them.
+    shop.run("\n".join(line for line in commands if not line.endswith(" URL")))  # `images` has built it.
     shop.write("Dockerfile", find_block("# Dockerfile"))
-    shop.deploy_and_roll_back()
+    shop.run(find_block("printf"))
+    shop.deploy_and_roll_back(with_docker=True)
 
     https_port = free_port()
     ports = f'"127.0.0.1:{free_port()}:5000", "127.0.0.1:{https_port}:5443"'
-    shop.write(
-        "compose.override.yaml", find_block("# compose.override").replace('"80:5000", "443:5443"', ports)
-    )
+    shop.folder = shop.server_folder  # The remaining steps concern the server.
+    override = find_block("# ../server/compose.override.yaml")
+    shop.write("compose.override.yaml", override.replace('"80:5000", "443:5443"', ports))
     folder = shop.folder / "authority"
     folder.mkdir()
     authority = trustme.CA()

@@ -23,9 +23,7 @@ DATABASE_URL = os.environ.get("TEST_DATABASE_URL", "")
     reason="needs uv, psql, redis-server and TEST_DATABASE_URL",
 )
 def test_django_tutorial_without_docker(tmp_path: Path) -> None:
-    for name in ("project", "server"):
-        (tmp_path / name).mkdir()
-    shop = TutorialProject(tmp_path / "project", free_port(), "without Docker")
+    shop = TutorialProject(tmp_path, free_port())
     shop.env["XDG_STATE_HOME"] = str(tmp_path / "state")
     shop.create()
 
@@ -37,7 +35,7 @@ def test_django_tutorial_without_docker(tmp_path: Path) -> None:
 
         def start(command: str) -> None:
             process = subprocess.Popen(
-                ["bash", "-c", f"exec {command}"], cwd=tmp_path / "server", env=shop.env
+                ["bash", "-c", f"exec {command}"], cwd=shop.server_folder, env=shop.env
             )
             stack.enter_context(process)
             stack.callback(process.terminate)
@@ -48,4 +46,4 @@ def test_django_tutorial_without_docker(tmp_path: Path) -> None:
         shop.run(script.replace("127.0.0.1:5432", urlsplit(DATABASE_URL).netloc.rpartition("@")[2]))
         start(f"redis-server --bind 127.0.0.1 --port {redis_port}")
         start(f"{serve.partition(' >')[0]} --port {shop.port}")
-        shop.deploy_and_roll_back()
+        shop.deploy_and_roll_back(with_docker=False)

@@ -1,22 +1,29 @@
-"""The Django tutorial's `lb.toml` files are valid. The tests that follow the whole tutorial are `long`."""
+"""The Django tutorial's `lb.toml` is valid. The tests that follow the whole tutorial are `long`."""
 
 from pathlib import Path
 
 import pytest
 
-from loadbalancer.config.loader.sources import load_configuration
-from tests.django_tutorial import find_block
+from loadbalancer.cli.project_file import read_services
+from loadbalancer.config.global_options import GlobalOptions
+from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
+from loadbalancer.util.time_slicing import run_in_steps
+from tests.django_tutorial import find_block, make_project_file
 
 
-@pytest.mark.parametrize(("variant", "backend"), [("with Docker", "docker"), ("without Docker", "process")])
-def test_file_describes_the_whole_application(tmp_path: Path, variant: str, backend: str) -> None:
-    text = find_block(f"# lb.toml, {variant}")
+@pytest.mark.parametrize("backend", ["docker", "process"])
+async def test_file_describes_the_whole_application(tmp_path: Path, backend: str) -> None:
+    text = make_project_file(with_docker=backend == "docker")
     (tmp_path / "lb.toml").write_text(text)
-    notes: list[str] = []
-    configuration = load_configuration({}, tmp_path / "lb.toml", {"LB_BACKEND": backend}, notes)
-    (spec,) = [service.settings.service_spec() for service in configuration.services if service.has_replicas]
+    (tmp_path / ".env").write_text("SECRET_KEY=secret")
+    (tmp_path / ".dockerignore").write_text(".env")
+    (tmp_path / "Dockerfile").write_text(find_block("# Dockerfile"))
+    (table,), _ = read_services(tmp_path / "lb.toml", ())
+    request = ProjectRequest.model_validate({"services": {table.name: table.to_request()}})
+    project = await run_in_steps(load_project(request, GlobalOptions.model_validate({"backend": backend})))
+    (spec,) = [service.settings.service_spec() for service in project.services]
     assert [process.name for process in spec.processes] == ["worker"]
     assert [job.name for job in spec.cron] == ["nightly"]
-    assert not notes
+    assert not project.notices
     assert spec.static
     assert len(text.splitlines()) <= 25

@@ -1,0 +1,81 @@
+"""What `up` reports about a service that does not simply serve, and the steps of Getting started."""
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from loadbalancer.error_codes import ErrorCode
+from tests.extended.test_shipping import assert_succeeds, url_of
+from tests.harness import PYTHON, CommandResult, LoadBalancer, eventually, loadbalancer
+from tests.unit.artifacts.test_folders import write_files
+
+ROOT = Path(__file__).parent.parent.parent
+
+APP = """
+import os
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+class Handler(BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(STATUS if self.path == "/" else 200)
+        self.end_headers()
+
+HTTPServer(("127.0.0.1", int(os.environ["PORT"])), Handler).serve_forever()
+"""
+
+TABLE = f"""
+[service.shop]
+folder = "."
+command = "{PYTHON} -S app.py"
+replicas = 1
+skew-window = 0
+"""
+
+
+@pytest.fixture
+def lb() -> Iterator[LoadBalancer]:
+    with LoadBalancer("--backend", "process", "--empty", replicas=None) as lb:
+        yield lb
+
+
+def run_up(lb: LoadBalancer, project: Path) -> CommandResult:
+    return loadbalancer("up", "--config", str(project / "lb.toml"), "--url", url_of(lb))
+
+
+def write_shop(directory: Path, status: int) -> Path:
+    return write_files(directory / "shop", {"app.py": APP.replace("STATUS", str(status)), "lb.toml": TABLE})
+
+
+def test_up_fails_for_a_failing_service_unless_it_changes_it(lb: LoadBalancer, tmp_path: Path) -> None:
+    shop = write_shop(tmp_path, 500)
+    assert_succeeds(run_up(lb, shop))
+    assert {lb.call("GET", "/").status for _ in range(20)} == {500}
+    eventually(
+        lambda: lb.call("GET", "/lb/status").json["message"]["services"][0]["state"] == "failing",
+        "the status counts the failed requests",
+    )
+    assert run_up(lb, shop).error_code is ErrorCode.DEPLOYMENT_FAILED
+
+    assert_succeeds(run_up(lb, write_shop(tmp_path, 200)))
+    assert lb.call("GET", "/").status == 200
+
+
+@pytest.mark.wording
+def test_up_does_not_say_that_a_service_in_maintenance_serves(lb: LoadBalancer, tmp_path: Path) -> None:
+    shop = write_shop(tmp_path, 200)
+    assert "is serving" in run_up(lb, shop).stdout
+    assert_succeeds(loadbalancer("pause", "--maintenance", "--url", url_of(lb)))
+    result = run_up(lb, shop)
+    assert_succeeds(result)
+    assert "is in maintenance" in result.stdout
+
+
+@pytest.mark.parametrize("page", ["README.md", "docs/getting-started.md"])
+def test_first_project_of_the_manual(lb: LoadBalancer, tmp_path: Path, page: str) -> None:
+    (table,) = re.findall(r"^```toml\n(.*?)^```", (ROOT / page).read_text(), re.DOTALL | re.MULTILINE)
+    project = write_files(tmp_path / "hello", {"lb.toml": table, "index.html": "Hello"})
+    assert_succeeds(run_up(lb, project))
+    assert lb.call("GET", "/").body == b"Hello"
+    assert lb.call("GET", "/lb.toml").status == 404
