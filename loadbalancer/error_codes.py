@@ -141,6 +141,7 @@ class ErrorCode(StrEnum):
     RESOURCES_EXHAUSTED = "resources_exhausted"
     SERVICE_IN_USE = "service_in_use"
     SERVICE_NOT_STARTED = "service_not_started"
+    SERVICE_REQUIRED = "service_required"
     SERVICE_UNAVAILABLE = "service_unavailable"
     SHUTTING_DOWN = "shutting_down"
     START_TIMEOUT = "start_timeout"

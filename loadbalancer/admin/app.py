@@ -58,6 +58,7 @@ from loadbalancer.admin.routes.ring import add_ring_routes
 from loadbalancer.admin.routes.services import (
     SERVICE_PATH_PREFIX,
     add_owner_hint,
+    add_service_check,
     add_service_routes,
     has_service_prefix,
 )
@@ -144,6 +145,7 @@ def create_admin_app(context: AdminContext, role: str = "", *, needs_token: bool
         security=[{"token": []}] if needs_token else None,
     )
     add_auth(app, context.auth)
+    add_service_check(app, context.services)
     add_idempotency(app)
     add_error_handlers(app, context.services)
     add_health_route(

@@ -22,6 +22,7 @@ from loadbalancer.config.services import (
     ServiceSettings,
     expand_routes,
     find_route_conflict,
+    is_sample,
 )
 from loadbalancer.config.settings import GLOBAL_OPTIONS, Settings, to_option_name
 from loadbalancer.error_codes import ErrorCode
@@ -74,6 +75,11 @@ class ServiceEntry(BaseModel):
     def routes(self) -> list[RouteKey]:
         """The (host, path) pairs that are routed to this service."""
         return expand_routes(self.hosts, self.paths, self.without)
+
+    @property
+    def is_sample(self) -> bool:
+        """Whether the options name nothing to serve, so that the sample program would run."""
+        return is_sample(Settings.model_validate(self.options).service_spec())
 
     def compute_fingerprint(self) -> str:
         """Return a hash of the routes and options, by which a service recognizes an unchanged entry."""
@@ -191,20 +197,32 @@ class DesiredServices(StoredState):
         wanted: The services as they should be once the latest configuration change is complete.
         services: The services that exist now, with their active options and routes. See `route_cutover`.
         retired: The names of removed services whose versions are still stored.
+        retired_projects: The project of each retired service that had one. Its versions hold that project's
+            secrets.
     """
 
     given: LoadedConfig = LoadedConfig()
     wanted: tuple[ServiceEntry, ...] = ()
     services: tuple[ServiceEntry, ...] = ()
     retired: tuple[str, ...] = ()
+    retired_projects: dict[str, str] = {}  # noqa: RUF012 (pydantic copies it)
+
+    @property
+    def projects(self) -> dict[str, str]:
+        """The project of each service that is wanted, is being removed or is retired, by service name."""
+        return self.retired_projects | {entry.name: entry.project for entry in (*self.services, *self.wanted)}
 
     def with_services(self, services: Sequence[ServiceEntry], given: LoadedConfig) -> Self:
         """Return a copy of this state that wants `services`, with `given` as the last merged configuration.
         None of these services counts as retired any longer.
         """
         names = index_by_name(services)
-        retired = tuple(name for name in self.retired if name not in names)
-        return self.model_copy(update={"given": given, "wanted": tuple(services), "retired": retired})
+        state = self._with_retired([name for name in self.retired if name not in names])
+        return state.model_copy(update={"given": given, "wanted": tuple(services)})
+
+    def _with_retired(self, names: Sequence[str]) -> Self:
+        projects = {name: project for name, project in self.projects.items() if project and name in names}
+        return self.model_copy(update={"retired": tuple(names), "retired_projects": projects})
 
     def with_accepted(self, accepted: Mapping[str, ServiceEntry]) -> Self:
         """Return a copy of this state in which each named service has the options of the given entry, which
@@ -241,7 +259,7 @@ class DesiredServices(StoredState):
         for name, entry in after.items():
             if name in before and name in desired:
                 desired[name] = desired[name].with_changes(before[name], entry)
-            elif has_projects and name == DEFAULT_SERVICE and not entry.options:
+            elif has_projects and name == DEFAULT_SERVICE and entry.is_sample:
                 continue
             elif name not in before or before[name].diff(entry):
                 desired[name] = entry
@@ -265,7 +283,7 @@ class DesiredServices(StoredState):
         removed = keep_versions.keys() - index_by_name(self.wanted)
         services = tuple(entry for entry in self.services if entry.name not in removed)
         retired = {*self.retired} - removed | {name for name in removed if keep_versions[name]}
-        return self.model_copy(update={"services": services, "retired": tuple(sorted(retired))})
+        return self._with_retired(sorted(retired)).model_copy(update={"services": services})
 
     def check_retired(self, name: str) -> None:
         """Check that the named service has been removed and still has stored versions that can be deleted.

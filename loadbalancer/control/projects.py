@@ -40,13 +40,15 @@ def update_project(
         ConflictError: A name belongs to another project, or a route to another service.
     """
     wanted = index_by_name(state.wanted)
+    owners = state.projects
     for entry in services:
-        if (owner := wanted.get(entry.name, entry).project) not in ("", entry.project):
-            raise ConflictError(
-                f"the service {entry.name} belongs to the project {owner}; rename the service, or if this is "
-                f"that project, pass --project-name {owner}",
-                code=ErrorCode.SERVICE_IN_USE,
-            )
+        if (owner := owners.get(entry.name, "")) not in ("", entry.project):
+            problem = f"the service {entry.name} belongs to the project {owner}"
+            remedy = f"rename the service, or if this is that project, pass --project-name {owner}"
+            if entry.name in state.retired:
+                problem += ", which has removed it but keeps its versions"
+                remedy += f"; to delete the versions, run: loadbalancer forget {entry.name}"
+            raise ConflictError(f"{problem}; {remedy}", code=ErrorCode.SERVICE_IN_USE)
     routes = {route for entry in services for route in entry.routes}
     sample = wanted.get(DEFAULT_SERVICE) if runs_sample else None
     if sample is not None and not (sample.options and routes.isdisjoint(sample.routes)):

@@ -74,6 +74,28 @@ def add_owner_hint(error: UnknownReplicaError, services: Mapping[str, ManagedSer
     return error
 
 
+def add_service_check(app: Quart, services: Mapping[str, ManagedService]) -> None:
+    """Refuse a change that names no service, if projects share the server. The service that would be used may
+    be somebody else's.
+    """
+
+    @app.before_request
+    async def require_service() -> None:
+        is_shared = len(services) > 1 and any(managed.project for managed in services.values())
+        # `/add` and `/rm` have no way to name a service.
+        if is_shared and request.path.startswith("/lb/") and _is_implicit_change():
+            raise BadRequestError(
+                f"this server has several services; name one with --service: {', '.join(services)}",
+                code=ErrorCode.SERVICE_REQUIRED,
+            )
+
+
+def _is_implicit_change() -> bool:
+    """Return whether the current request changes one service without naming it."""
+    is_global = request.path.startswith(GLOBAL_PATH_PREFIXES)
+    return is_mutating(request.method, request.path) and not is_global and not has_service_prefix()
+
+
 def add_service_routes(
     app: Quart,
     services: Mapping[str, ManagedService],
@@ -88,9 +110,8 @@ def add_service_routes(
         request selected none.
         """
         name = get_current_service_name()
-        is_implicit = len(services) > 1 and name != DEFAULT_SERVICE and not has_service_prefix()
-        is_mutation = response.status_code < 300 and is_mutating(request.method, request.path)
-        if is_implicit and is_mutation and not request.path.startswith(GLOBAL_PATH_PREFIXES):
+        is_ambiguous = len(services) > 1 and name != DEFAULT_SERVICE
+        if is_ambiguous and response.status_code < 300 and _is_implicit_change():
             response.headers["X-Service"] = name
         return response
 

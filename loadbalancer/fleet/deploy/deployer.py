@@ -33,6 +33,7 @@ from loadbalancer.fleet.model.process_plan import choose_versions
 from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet
 from loadbalancer.fleet.state import config_merge, reconfiguration
 from loadbalancer.fleet.state.desired import (
+    NO_VERSION,
     Deployment,
     DeploymentStage,
     DesiredFleet,
@@ -112,13 +113,23 @@ class Deployer:
         return run.new if run.state_machine.is_new_version_trusted or not run.old.number else run.old
 
     @property
+    def active_version(self) -> ServiceVersion:
+        """The version whose processes and cron jobs should run.
+
+        A service that `up` brings back after `down` still has its last version. Nothing of it may start while
+        the new code is being uploaded, because the upload may never finish.
+        """
+        is_waiting = self._replica_set.options.service.awaits_upload and self._runner.run is None
+        return NO_VERSION if is_waiting else self.version
+
+    @property
     def process_versions(self) -> dict[str, ServiceVersion]:
         """The process types that should run now, each with the version that its new replicas get.
 
         A type that a deployment adds starts with the canaries, and one that it removes runs until they pass.
         """
         if (run := self._runner.run) is None or not run.state_machine.is_rolling_forward:
-            return choose_versions(self.version)
+            return choose_versions(self.active_version)
         return choose_versions(self.version, run.new)
 
     @property
