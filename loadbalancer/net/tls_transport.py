@@ -33,6 +33,7 @@ class TlsTransport:
         protocol: Receives the connection after the handshake.
         shutdown_timeout: Maximum seconds from `close` until the peer has confirmed the shutdown.
         server_name: On the client side, the name for SNI and verification. It is empty on the server side.
+        session: On the client side, a session of the same context to resume.
     """
 
     __slots__ = (
@@ -56,7 +57,12 @@ class TlsTransport:
     )
 
     def __init__(
-        self, context: ssl.SSLContext, protocol: Any, shutdown_timeout: float, server_name: str = ""
+        self,
+        context: ssl.SSLContext,
+        protocol: Any,
+        shutdown_timeout: float,
+        server_name: str = "",
+        session: ssl.SSLSession | None = None,
     ) -> None:
         self.handshake_ended: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
         """Resolves to None after the handshake, or to the error if the connection is lost first."""
@@ -66,7 +72,11 @@ class TlsTransport:
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(
-            self._incoming, self._outgoing, server_side=not server_name, server_hostname=server_name or None
+            self._incoming,
+            self._outgoing,
+            server_side=not server_name,
+            server_hostname=server_name or None,
+            session=session,
         )
         # The methods of `SSLObject` only forward to this object, in Python.
         native: Any = getattr(self._tls, "_sslobj", self._tls)

@@ -19,12 +19,21 @@ class NoRouteToServerError(ConnectionRefusedError):
     """This machine cannot reach an address at all, for example because it has no IPv6."""
 
 
-async def connect(protocol: Any, host: str, port: int, origin: Origin | None, *, http2: bool = False) -> Any:
+async def connect(
+    protocol: Any,
+    host: str,
+    port: int,
+    origin: Origin | None,
+    *,
+    http2: bool = False,
+    previous: ssl.SSLObject | None = None,
+) -> Any:
     """Connect an asyncio protocol to a server, and return its transport. The caller sets the timeout.
 
     Args:
         origin: The TLS settings of an external server, or None for a replica of our own.
         http2: Whether TLS negotiates HTTP/2 instead of HTTP/1.1.
+        previous: An earlier TLS connection to the same server, whose session is resumed if the server agrees.
 
     Raises:
         OSError: The connection failed. A failed handshake raises the subclass `ssl.SSLError`.
@@ -32,7 +41,9 @@ async def connect(protocol: Any, host: str, port: int, origin: Origin | None, *,
     if origin is None or not origin.tls_name:
         return await _connect_tcp(protocol, host, port)
     context = _get_context(origin.ca, http2)
-    tls: Any = TlsTransport(context, protocol, SHUTDOWN_TIMEOUT_SECONDS, origin.tls_name)
+    # The session is read only now, because TLS 1.3 sends its tickets after the handshake.
+    session = previous.session if previous is not None and previous.context is context else None
+    tls: Any = TlsTransport(context, protocol, SHUTDOWN_TIMEOUT_SECONDS, origin.tls_name, session)
     await _connect_tcp(tls, host, port)
     try:
         error = await tls.handshake_ended

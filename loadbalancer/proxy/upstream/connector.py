@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import socket
+import ssl
 from abc import ABC, abstractmethod
 from collections import Counter
 from typing import Any, Final, Generic, TypeVar
@@ -11,6 +12,7 @@ from mypy_extensions import mypyc_attr
 
 from loadbalancer.errors import LoadBalancerError, UpstreamConnectTimeoutError, UpstreamRemovedError
 from loadbalancer.net.fd_limit import FdBudget, peek_next_fd
+from loadbalancer.net.tls_transport import TlsTransport
 from loadbalancer.net.upstream_tls import connect
 from loadbalancer.proxy.message.limits import ProxyLimits
 from loadbalancer.proxy.transport.acceptor import UPSTREAM_KEEPALIVE, enable_tcp_keepalive
@@ -58,6 +60,10 @@ class UpstreamConnector(ABC, Generic[ConnectionT, ChannelT]):
         self._limits = limits
         self._host = host
         self._port = port
+        self._latest_tls: ssl.SSLObject | None = None
+        """The newest TLS connection, whose session the next one resumes. Heartbeats resume none, so they
+        notice a certificate that has expired.
+        """
         self._fd_budget = FdBudget.from_rlimit()
         self._acquire_timeouts: dict[asyncio.Timeout, LoadBalancerError | None] = {}
         """Maps the timeout of each pending `acquire` call to the error to raise when it expires, or to None
@@ -68,6 +74,8 @@ class UpstreamConnector(ABC, Generic[ConnectionT, ChannelT]):
         """Count a new connection and enable TCP keepalive on it."""
         self._connected.add(connection)
         self.open_counts["replica"] += 1
+        if isinstance(transport, TlsTransport):
+            self._latest_tls = transport.get_extra_info("ssl_object")
         sock = transport.get_extra_info("socket")
         if sock is not None and sock.family != socket.AF_UNIX:
             enable_tcp_keepalive(sock, UPSTREAM_KEEPALIVE)
@@ -139,7 +147,14 @@ class UpstreamConnector(ABC, Generic[ConnectionT, ChannelT]):
         protocol: Any = connection  # It implements `asyncio.Protocol` without inheriting from it.
         try:
             if self._port:
-                await connect(protocol, self._host, self._port, self.origin, http2=self.is_http2)
+                await connect(
+                    protocol,
+                    self._host,
+                    self._port,
+                    self.origin,
+                    http2=self.is_http2,
+                    previous=self._latest_tls,
+                )
             else:
                 await asyncio.get_running_loop().create_unix_connection(lambda: protocol, self._host)
         except asyncio.CancelledError:

@@ -30,6 +30,14 @@ MAX_CONCURRENT_ADMIN_CONNECTS: Final = 2
 application takes a second file descriptor for each connection, one event loop iteration later.
 """
 
+EXTERNAL_IDLE_CONNECTIONS: Final = 32
+"""How many idle connections to an external server outlast the pool's idle timeout. A new one costs several
+round trips. The number is limited, so that a burst does not keep its file descriptors.
+"""
+
+EXTERNAL_IDLE_SECONDS: Final = 600.0
+"""How long those connections stay open if the server does not close them."""
+
 _CLOSED: Final = Http1ClientPhase.CLOSED
 
 
@@ -140,7 +148,9 @@ class Http1Pool(UpstreamConnector[Http1UpstreamConnection, Http1UpstreamConnecti
     def close_idle(self, now: float) -> None:
         """Close the connections that have exceeded the idle timeout at time `now`."""
         idle = self._idle
-        while idle and (idle[0].parser.state is _CLOSED or now - idle[0].idle_since > self._idle_timeout):
+        while idle and (
+            idle[0].parser.state is _CLOSED or now - idle[0].idle_since > self._get_idle_timeout()
+        ):
             connection = idle.popleft()
             connection.parser.state = _CLOSED  # This close says nothing about the replica.
             connection.transport.close()
@@ -170,6 +180,11 @@ class Http1Pool(UpstreamConnector[Http1UpstreamConnection, Http1UpstreamConnecti
 
     def _keep_unclaimed(self, connection: Http1UpstreamConnection) -> None:
         self.release(connection)
+
+    def _get_idle_timeout(self) -> float:
+        """Return the idle timeout of the least recently used connection."""
+        is_kept = self.origin is not None and len(self._idle) <= EXTERNAL_IDLE_CONNECTIONS
+        return EXTERNAL_IDLE_SECONDS if is_kept else self._idle_timeout
 
     def _get_wait_timeout(self) -> float:
         """Return how many seconds a request may wait because no connection can be opened."""

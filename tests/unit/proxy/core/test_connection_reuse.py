@@ -5,7 +5,9 @@ from unittest import mock
 
 import pytest
 
+from loadbalancer.proxy.upstream.http1_pool import EXTERNAL_IDLE_CONNECTIONS, EXTERNAL_IDLE_SECONDS
 from loadbalancer.proxy.upstream.idle_timeout import CLOSE_MEMORY_SECONDS, FRESH_SECONDS, IdleTimeoutEstimate
+from loadbalancer.routing.origin import Origin
 from tests.raw import GET, parse_statuses
 from tests.unit.fleet.fakes import advance_time, make_snapshot, run, scenario
 from tests.unit.proxy.rig import FakeTransport, ProxyRig, proxy_rig
@@ -117,6 +119,22 @@ async def test_post_skips_a_connection_whose_close_only_the_kernel_has_seen() ->
         with ours, mock.patch.object(idle, "get_extra_info", return_value=ours):
             assert await post(lane) is not idle
         assert idle.closed
+
+
+@scenario
+async def test_external_server_keeps_a_limited_number_of_connections_after_a_burst() -> None:
+    async with proxy_rig() as lane:
+        (pool,) = lane.server.pools.values()
+        pool.origin = Origin("http://example.test", "example.test", 80, "example.test")
+        for _ in range(EXTERNAL_IDLE_CONNECTIONS + 8):
+            lane.connect_client().send(GET)
+        await advance_time(0.1)
+        for transport in lane.upstream_transports:
+            transport.send(OK)
+        await advance_time(10)
+        assert sum(not one.closed for one in lane.upstream_transports) == EXTERNAL_IDLE_CONNECTIONS
+        await advance_time(EXTERNAL_IDLE_SECONDS)
+        assert all(one.closed for one in lane.upstream_transports)
 
 
 def test_an_early_close_is_forgotten() -> None:
