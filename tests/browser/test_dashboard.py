@@ -156,6 +156,7 @@ async def test_deploy_and_roll_back(page: Page, lb: LoadBalancer) -> None:
     await expect(page.locator("#drift")).to_contain_text("env.COLOUR")
     await expect(page.locator("#drift")).to_be_visible()
     await expect(page.locator("#drift")).not_to_contain_text("blue")
+    await expect(page.locator("#drift")).not_to_contain_text("--force")  # That would delete the variable.
     await run_action(page, "roll-back")
     await expect_success(page, "rolling-back")
     await expect(page.locator("#deployment-text")).to_contain_text("rolled-back")

@@ -6,9 +6,6 @@ import { element, number, toSentence, setChildren, setText, shortCommit } from "
 /** The interval between polls. */
 const POLL_INTERVAL_MS = 2000;
 
-/** The entry of `drift` that means that the image tag has moved. */
-const MOVED_TAG = "image-id";
-
 const COLUMNS = {
   Service: (entry) => element("a", { href: `/lb/services/${entry.service}/`, text: entry.service }),
   State: (entry) => element("span", { class: "badge", "data-level": entry.level, text: entry.state }),
@@ -59,18 +56,13 @@ function showService(current, hasSeveral) {
   setText(find("[data-value=failed]"), number(current.traffic.errors));
   setChildren(find("#rules"), current.front.map(rule));
   find("#front").hidden = !current.front.length;
-  showDrift(current.drift ?? []);
+  showDrift(current.drift_advice ?? []);
 }
 
-/** Name the fields in which the running version differs from the configuration. */
-function showDrift(drift) {
-  const fields = drift.filter((field) => field !== MOVED_TAG);
-  const sentences = [
-    fields.length && `The running version differs from the configuration in ${fields.join(", ")}. To match the configuration, run \`loadbalancer apply --force FILE\`.`,
-    drift.includes(MOVED_TAG) && "The image tag now points to another build. To roll it out, deploy without changes.",
-  ];
-  setChildren(find("#drift"), [element("span", {}, ...withCode(sentences.filter(Boolean).join(" ")))]);
-  find("#drift").hidden = !drift.length;
+/** Say how the running version differs from the configuration, and what to do about it. */
+function showDrift(advice) {
+  setChildren(find("#drift"), [element("span", {}, ...withCode(advice.map(toSentence).join(" ")))]);
+  find("#drift").hidden = !advice.length;
 }
 
 function rule({ rule: name, value, refused }) {
