@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from posixpath import normpath
 from typing import Any
 
-from loadbalancer.config.container_template import ContainerTemplate
+from loadbalancer.config.container_template import COMPOSE_LABEL_PREFIX, ContainerTemplate
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import ReplicaIdentity
@@ -45,6 +45,10 @@ def clone_template(
         config.pop("MacAddress", None)
         config.pop("Hostname", None)
     config.setdefault("Hostname", spec.hostname)
+    # The engine adds the labels of the image, which name the service if Compose has built it. Traefik would
+    # then pool the clones with the load balancer. A label cannot be removed, but an empty one is ignored.
+    inherited = image_config.get("Labels") or ()
+    config["Labels"].update({name: "" for name in inherited if name.startswith(COMPOSE_LABEL_PREFIX)})
     if not config.get("Entrypoint") and image_config.get("Entrypoint"):
         config["Entrypoint"] = []  # With null, the engine would restore what the original has removed.
     has_own_check = is_own and config.get("Healthcheck") != image_config.get("Healthcheck")

@@ -33,3 +33,13 @@ def test_joins_the_parts_of_a_line_however_the_stream_is_split(size: int) -> Non
         (4, ""),
         (5, "end"),
     ]
+
+
+@pytest.mark.parametrize("size", [1, 7, 1000])
+def test_reads_the_log_of_a_terminal_which_has_no_frames(size: int) -> None:
+    data = b"1970-01-01T00:00:01.000000001Z caf\xc3\xa9\r\n1970-01-01T00:00:01.000000002Z end"
+    decoder = LogDecoder()
+    lines = [
+        line for start in range(0, len(data), size) for line in decoder.feed(data[start : start + size], 0)
+    ]
+    assert [(time - 10**9, text) for time, text in (*lines, *decoder.finish())] == [(1, "café"), (2, "end")]
