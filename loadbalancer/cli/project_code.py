@@ -183,7 +183,7 @@ def _read_folder(options: dict[str, Any], resolve: Resolve, withheld: Sequence[P
         if path != folder:
             include.append(glob.escape(mounts[prefix]))  # Git often ignores a build's output.
     _set_mounts(options, mounts)
-    entries = upload.select_files(folder, include, [*table.exclude, *_format_exclusions(folder, withheld)])
+    entries = _select_files(folder, include, table.exclude, withheld)
     return FolderCode("folder", folder, entries, options.get("build_command"))
 
 
@@ -200,7 +200,7 @@ def _read_static_directories(
     for directory in directories.values():
         # What Git ignores in the project's own directory is private. Further down, it is a build's output.
         include = [] if project.is_relative_to(directory) else ["."]
-        for entry in upload.select_files(directory, include, _format_exclusions(directory, withheld)):
+        for entry in _select_files(directory, include, (), withheld):
             path = (directory / entry.path).relative_to(root).as_posix()
             entries[path] = replace(entry, path=path)
     _set_mounts(options, {prefix: path.relative_to(root).as_posix() for prefix, path in directories.items()})
@@ -241,5 +241,19 @@ def _list_names_in(directory: Path, paths: Iterable[Path]) -> list[str]:
     return sorted(path.relative_to(top).as_posix() for path in spellings if path.is_relative_to(top))
 
 
-def _format_exclusions(directory: Path, paths: Iterable[Path]) -> list[str]:
-    return ["/" + re.sub(r"([\\*?\[\] ])", r"\\\1", name) for name in _list_names_in(directory, paths)]
+def _select_files(
+    directory: Path, include: Sequence[str], exclude: Sequence[str], withheld: Sequence[Path]
+) -> list[ManifestEntry]:
+    """Return the files to upload, without the `withheld` ones under any of their names."""
+    # Excluding the names keeps the scan from warning about these files, or rejecting them as links.
+    patterns = ["/" + re.sub(r"([\\*?\[\] ])", r"\\\1", name) for name in _list_names_in(directory, withheld)]
+    entries = upload.select_files(directory, include, [*exclude, *patterns])
+    # A file has further names through a linked directory, a hard link, or a file system that ignores case.
+    for path in filter(os.path.isfile, withheld):
+        size = path.stat().st_size
+        entries = [
+            entry
+            for entry in entries
+            if not (entry.is_file and entry.size == size and path.samefile(directory / entry.path))
+        ]
+    return entries

@@ -66,3 +66,24 @@ def test_env_file_is_not_uploaded(
     paths = list_uploaded_files(file, monkeypatch)
     assert "public/index.html" in paths
     assert paths.isdisjoint({"public/[a] b*", "link", "lb.toml"})
+
+
+@pytest.mark.parametrize("code", ['folder = "."', 'static = "public"'])
+def test_hard_link_to_an_env_file_is_not_uploaded(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: str
+) -> None:
+    file = write_project(tmp_path, f'{code}\nenv-file = "secrets"')
+    (tmp_path / "secrets").hardlink_to(tmp_path / "public/[a] b*")
+    (tmp_path / "public/same-size").write_text("KEY=public")
+    paths = list_uploaded_files(file, monkeypatch)
+    assert {path for path in paths if path.startswith("public/")} == {"public/index.html", "public/same-size"}
+
+
+def test_env_file_is_not_uploaded_through_a_linked_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = write_project(tmp_path, 'folder = { include = "site/*" }\nenv-file = "public/[a] b*"')
+    (tmp_path / "site").symlink_to("public")
+    (tmp_path / ".gitignore").write_text("site")
+    paths = list_uploaded_files(file, monkeypatch)
+    assert {path for path in paths if path.startswith("site/")} == {"site/index.html"}
