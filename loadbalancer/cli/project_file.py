@@ -174,7 +174,8 @@ def _resolve_variables(service: ServiceTable) -> None:
         with service.reading("env_file", process):
             for path in _to_list(table.pop("env_file", ())):
                 options = ReplicaOptions.model_validate({"env_file": [str(service.resolve(path))]})
-                for variable in options.read_environment(os.environ, service.warnings):
+                assignments = options.read_environment(os.environ, service.warnings, warn_about_quotes=False)
+                for variable in assignments:
                     name = variable.partition("=")[0]
                     variables[name] = variable
                     sources[prefix + name] = path

@@ -48,6 +48,8 @@ class ParsedEnvFile:
     Args:
         values: The variables, in file order.
         changed: Variables whose parsed value differs from the text in the file.
+        only_unquoted: Those of `changed` that have lost nothing but their enclosing quotes.
+        unset_lines: The numbers of the lines that have only the name of an unset variable.
         reserved: Variables that were ignored because the load balancer sets them.
         unset_braced: Variables whose value refers to an unset `${NAME}`, which was replaced with an empty
             string.
@@ -58,20 +60,22 @@ class ParsedEnvFile:
 
     values: dict[str, str] = field(default_factory=dict)
     changed: list[str] = field(default_factory=list)
+    only_unquoted: list[str] = field(default_factory=list)
+    unset_lines: list[int] = field(default_factory=list)
     reserved: list[str] = field(default_factory=list)
     unset_braced: list[str] = field(default_factory=list)
     unset_bare: list[str] = field(default_factory=list)
     enclosing: list[str] = field(default_factory=list)
     errors: list[str] = field(default_factory=list)
 
-    def list_warnings(self, file: str) -> list[str]:
+    def list_warnings(self, file: str, *, warn_about_quotes: bool = True) -> list[str]:
         """Return warnings about values that parsing changed, references to unset variables, and reserved
         names. Each warning starts with `file`.
         """
         warnings = []
-        if self.changed:
+        if changed := [name for name in self.changed if warn_about_quotes or name not in self.only_unquoted]:
             warnings.append(
-                f"{file}: {', '.join(self.changed)}: comments (#), references ($), escapes (\\) and quotes "
+                f"{file}: {', '.join(changed)}: comments (#), references ($), escapes (\\) and quotes "
                 "are interpreted as in Docker Compose; use single quotes for a literal value"
             )
         # The references are not quoted, because they may be part of a password.
@@ -86,6 +90,12 @@ class ParsedEnvFile:
                 "text, whereas Docker Compose removes it; write $$ for a literal $, or ${NAME:-} for a "
                 "variable that may be unset"
             )
+        # The name is not quoted either, because it may be the rest of a secret that lacks its quotes.
+        warnings += (
+            f"{file}: line {line}: ignored, because it names a variable that is not set; set the variable, "
+            "or write NAME=VALUE"
+            for line in self.unset_lines
+        )
         if self.enclosing:
             warnings.append(
                 f"{file}: {', '.join(self.enclosing)}: the value includes a line of the form NAME=VALUE; "
@@ -149,12 +159,16 @@ def parse_env_file(text: str, environ: Mapping[str, str]) -> ParsedEnvFile:
             parsed.values[name] = value
             if value != raw:
                 parsed.changed.append(name)
+            if raw in (f'"{value}"', f"'{value}'"):
+                parsed.only_unquoted.append(name)
             if scope.has_unset_braced:
                 parsed.unset_braced.append(name)
             if scope.has_unset_bare:
                 parsed.unset_bare.append(name)
         elif name in environ:
             parsed.values[name] = environ[name]
+        elif name not in parsed.values:
+            parsed.unset_lines.append(line)
         position = _skip(_IGNORED, text, position)
     return parsed
 

@@ -39,6 +39,15 @@ def test_error_names_the_key_but_not_its_value(tmp_path: Path, options: str, men
     assert "31337" not in message
 
 
+def test_quotes_alone_cause_no_warning(tmp_path: Path) -> None:
+    file = write_project(tmp_path, 'folder = "."\nenv-file = ".env"')
+    (tmp_path / ".env").write_text('A="two words"\nB=\'pa$$word\'\nC="pa$$word"')
+    (service,), _ = read_services(file, ())
+    assert service.options["env"] == ["A=two words", "B=pa$$word", "C=pa$word"]
+    (warning,) = service.warnings
+    assert warning.startswith(f"{tmp_path / '.env'}: C: ")
+
+
 def list_uploaded_files(file: Path, monkeypatch: pytest.MonkeyPatch) -> set[str]:
     paths: set[str] = set()
 

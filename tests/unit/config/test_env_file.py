@@ -88,6 +88,13 @@ def test_an_unset_braced_reference_is_empty_and_is_reported() -> None:
     assert any(note.startswith("file: X, Y: ") for note in found.list_warnings("file"))
 
 
+def test_warns_about_the_name_of_an_unset_variable(tmp_path: Path) -> None:
+    values, (warning,) = load_env_file(tmp_path / "env", "OURS\nA=first\nsecret\nA")
+    assert values == {"OURS": "from outside", "A": "first"}
+    assert_mentions(warning, "line 3")
+    assert "secret" not in warning
+
+
 def test_ignores_reserved_variables_with_warning(tmp_path: Path) -> None:
     values, (note,) = load_env_file(tmp_path / "env", "PORT=8080\nHOSTNAME\nA=1")
     assert values == {"A": "1"}
