@@ -45,6 +45,11 @@ DISCOVERY_DELAY_SECONDS, DISCOVERY_INTERVAL_SECONDS = 2.0, 0.5
 how often it then does so.
 """
 
+FIRST_SYNC_TIMEOUT_SECONDS = 3.0
+"""How long a new standby waits for the list of replicas before it accepts connections. This is enough for
+the fallback discovery. Meanwhile, clients wait in the listen backlog.
+"""
+
 LOCAL_ADMIN_PATHS = ("/lb/health", "/lb/metrics")
 """The admin paths that a standby handles itself."""
 
@@ -211,6 +216,10 @@ class FailoverManager:
             await self._become_leader(serving)
         for task in self._tasks:
             task.start()
+        if self._election.role is ElectionRole.STANDBY:
+            await wait_for_first(
+                work=self._leader_client.knows_replicas.wait(), timeout=FIRST_SYNC_TIMEOUT_SECONDS
+            )
 
     async def begin_shutdown(self, leader_server: LeaderServer) -> None:
         """Stop the workers and jobs, unless a standby is going to take them over. From now on, this load

@@ -41,6 +41,9 @@ from loadbalancer.workers.rotation_follower import FollowerGroup
 CONNECT_TIMEOUT_SECONDS = 1.0
 """Timeout for connecting to the leader."""
 
+STALL_PROBE_SECONDS = 0.1
+"""The interval of the timer that detects a stall of this process. A smaller delay of the timer is ignored."""
+
 LeaderSocket = aiohttp.ClientWebSocketResponse[bool]
 """The WebSocket connection to the leader."""
 
@@ -64,6 +67,37 @@ class _InFlightMetrics:
     def waiting(self) -> int:
         """The number of in-flight requests that are waiting for a replica."""
         return self._metrics.waiting
+
+
+class _Stopwatch:
+    """Measures the time during which the event loop is responsive. A load balancer that starts on a busy
+    machine stalls for seconds, and must not count those as the leader's silence.
+    """
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._started_at = self._loop.time()
+        self._stalled_seconds = 0.0
+        self._seconds: float | None = None
+        self._due_at = self._started_at + STALL_PROBE_SECONDS
+        self._timer = self._loop.call_later(STALL_PROBE_SECONDS, self._probe)
+
+    def stop(self) -> float:
+        """Return the seconds between the start and the first call, without the stalls."""
+        if self._seconds is None:
+            self._timer.cancel()
+            self._record_delay()
+            self._seconds = self._loop.time() - self._started_at - self._stalled_seconds
+        return self._seconds
+
+    def _probe(self) -> None:
+        self._record_delay()
+        self._due_at = self._loop.time() + STALL_PROBE_SECONDS
+        self._timer = self._loop.call_later(STALL_PROBE_SECONDS, self._probe)
+
+    def _record_delay(self) -> None:
+        if (delay := self._loop.time() - self._due_at) > STALL_PROBE_SECONDS:
+            self._stalled_seconds += delay
 
 
 class LeaderClient:
@@ -98,12 +132,16 @@ class LeaderClient:
         """The `FollowerGroup` that publishes the replicas found by fallback discovery."""
         self.is_connected = False
         """Whether the connection to the leader is open."""
+        self._known_services: set[str] = set()
+        self.knows_replicas = asyncio.Event()
+        """Set once the replicas of every service have been published."""
 
     async def follow(self, holder: LockHolder) -> str:
         """Connect to the leader and apply its updates until the connection closes or fails. Return a
         description of why the connection ended, for the log.
         """
-        started_at = self._clock()
+        stopwatch = _Stopwatch()
+        is_unanswered = False
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT_SECONDS)
         try:
             async with aiohttp.ClientSession(timeout=timeout) as session, AsyncExitStack() as stack:
@@ -114,17 +152,23 @@ class LeaderClient:
                         url, headers={KEY_HEADER: holder.key}, max_msg_size=MAX_MESSAGE_BYTES
                     )
                     socket = await stack.enter_async_context(connecting)
+                stopwatch.stop()
                 return await self._run_session(holder, socket)
         except aiohttp.WSServerHandshakeError as error:
             return f"the leader responded with status {error.status}, so it is no longer or not yet active"
         except aiohttp.ConnectionTimeoutError:
             reason = f"connecting to {holder.address} timed out"
         except TimeoutError:
-            self._election.record_connection()  # The kernel accepted, but the process is not responding.
+            is_unanswered = True
             reason = "the leader accepted the connection but did not respond"
         except (aiohttp.ClientError, OSError) as error:
             reason = str(error) or type(error).__name__
-        self._election.record_silence(min(self._clock() - started_at, 2 * CONNECT_TIMEOUT_SECONDS))
+        finally:
+            seconds = stopwatch.stop()
+        # The kernel has accepted the connection, unless a stall kept the connect timeout from firing.
+        if is_unanswered and seconds > CONNECT_TIMEOUT_SECONDS:
+            self._election.record_connection()
+        self._election.record_silence(min(seconds, 2 * CONNECT_TIMEOUT_SECONDS))
         return reason
 
     def publish_fallback(self, rotation: RotationUpdate) -> None:
@@ -156,6 +200,15 @@ class LeaderClient:
             self._followers = [*self._followers[-1:], followers]
         for previous in self._followers[:-1]:
             previous.retire(rotation.service)
+        self._known_services.add(rotation.service)
+        self._check_replicas_known()
+
+    def _check_replicas_known(self) -> None:
+        services = self._registry.services.items()
+        if not self.knows_replicas.is_set() and all(
+            name in self._known_services for name, registered in services if registered.service.has_replicas
+        ):
+            self.knows_replicas.set()
 
     async def _run_session(self, holder: LockHolder, socket: LeaderSocket) -> str:
         outbox: asyncio.Queue[ControlMessage] = asyncio.Queue()
@@ -206,6 +259,7 @@ class LeaderClient:
             if update.rotation is not None:
                 rotation = static_files.localize(update.rotation)
                 self._publish(followers, shift_pause_deadline(rotation, self._clock()))
+            self._check_replicas_known()
 
     async def _send_messages(self, socket: LeaderSocket, outbox: asyncio.Queue[ControlMessage]) -> None:
         while True:
