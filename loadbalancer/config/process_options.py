@@ -9,10 +9,11 @@ from loadbalancer.config import validators
 from loadbalancer.config.container_template import TemplateOption
 from loadbalancer.config.option_traits import (
     NEEDS_CONTAINERS,
+    NEEDS_SWARM,
     NeedsOption,
 )
 from loadbalancer.config.option_types import Entrypoint, Seconds, SecondsOrZero, StopSignal, StrictCommandLine
-from loadbalancer.config.replica_options import EnvFiles, EnvVariables
+from loadbalancer.config.replica_options import EnvFiles, EnvVariables, Placements
 from loadbalancer.config.service_spec import ProcessSpec, UpdateOrder
 
 
@@ -37,6 +38,7 @@ class ProcessOptions(BaseModel):
     stop_signal: StopSignal | None = None
     entrypoint: Annotated[Entrypoint | None, NEEDS_CONTAINERS] = None
     init: Annotated[bool | None, NEEDS_CONTAINERS] = None
+    placement: Annotated[Placements | None, NEEDS_SWARM] = None
     container_template: TemplateOption = None
 
     def as_spec(self, name: str) -> ProcessSpec:

@@ -68,6 +68,7 @@ class ProcessSpec(BaseModel):
     stop_signal: str | None = None
     entrypoint: str | None = None
     init: bool | None = None
+    placement: tuple[str, ...] | None = None
     container_template: ContainerTemplate | None = None
     """Replaces the service's template, and with it the image."""
 
