@@ -30,6 +30,8 @@ from loadbalancer.backends.process.state_location import claim_state
 from loadbalancer.backends.process.supervisor import ProcessSupervisor
 from loadbalancer.backends.swarm.backend import SwarmBackend
 from loadbalancer.backends.swarm.config_leader_lock import open_config_lock
+from loadbalancer.backends.swarm.poller import SwarmPoller
+from loadbalancer.backends.swarm.scheduler import SwarmScheduler
 from loadbalancer.config.global_options import GlobalOptions
 from loadbalancer.config.option_types import format_listen_url, parse_listen
 from loadbalancer.config.service_options import ServiceOptions
@@ -549,6 +551,8 @@ def _create_control_plane(
         in_container: Whether this load balancer runs in a container on the same Docker Engine as the
             replicas.
     """
+    poller = SwarmPoller()
+    scheduler = SwarmScheduler()
 
     def make_backend(service: ServiceSettings) -> Backend:
         settings, name = service.settings, "" if service.name == DEFAULT_SERVICE else service.name
@@ -559,6 +563,8 @@ def _create_control_plane(
                 in_container=in_container,
                 grace=settings.stop_timeout,
                 fence=fence,
+                poller=poller,
+                scheduler=scheduler,
             )
         return DockerBackend(
             fleet=settings.fleet,

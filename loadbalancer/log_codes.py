@@ -100,6 +100,7 @@ class LogCode(StrEnum):
     HTTP3_UNAVAILABLE = "http3_unavailable"
     IMAGE_CLEANUP_FAILED = "image_cleanup_failed"
     IMAGE_LOADED = "image_loaded"
+    IMAGE_CHECK_FAILED = "image_check_failed"
     IMAGE_PULLED = "image_pulled"
     IMAGE_PULLING = "image_pulling"
     INTERNAL_ERROR = "internal_error"

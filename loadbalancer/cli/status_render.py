@@ -234,6 +234,7 @@ def _render_service(
         (
             *_build_cells(replica, rates.get(replica["hostname"]), has_mixed_versions),
             *_build_usage_cells(usage.get(replica["hostname"])),
+            replica.get("node") or "",
         )
         for replica in replicas
     ]
@@ -252,6 +253,7 @@ def _render_service(
                 "p99",
                 "memory",
                 "CPU",
+                "node",
             ),
             rows,
             NUMERIC_COLUMNS,
@@ -259,9 +261,14 @@ def _render_service(
         yield make_text("open: requests in flight. Counts and latencies cover the last minute.", "dim")
         yield ""
     if workers:
-        headings: Sequence[str] = ("worker", "process", "state", "ver.", "restarts", "memory", "CPU")
+        headings: Sequence[str] = ("worker", "process", "state", "ver.", "restarts", "memory", "CPU", "node")
         rows = [
-            (*_build_worker_cells(one), *_build_usage_cells(usage.get(one["hostname"]))) for one in workers
+            (
+                *_build_worker_cells(one),
+                *_build_usage_cells(usage.get(one["hostname"])),
+                one.get("node") or "",
+            )
+            for one in workers
         ]
         yield make_table(headings, rows, NUMERIC_COLUMNS)
         yield ""

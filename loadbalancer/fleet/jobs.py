@@ -435,6 +435,9 @@ class JobRunner:
             if reason.code is ReasonCode.COMPLETED:
                 return JobResult(JobStatus.SUCCEEDED, reason, 0)
             status = JobStatus.FAILED
+            if reason.code is ReasonCode.NODE_DOWN:  # A node that is only cut off keeps running the command.
+                status = JobStatus.UNKNOWN
+                reason = reason.wrap("has an unknown outcome and may still be running, because ")
         elif job.cancelled.done():
             return JobResult(JobStatus.CANCELLED, Reason("was cancelled"))
         else:

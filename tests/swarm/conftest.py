@@ -2,7 +2,7 @@
 
 `TEST_SWARM` names a script that makes them on this machine. Its commands: `sockets` prints a line for each
 node (name, role, address, socket), the first a manager; `crash NAME` ends a node like a power cut; `boot
-NAME` starts it again.
+NAME` starts it again; `cut NAME` disconnects it from the others, and `plug NAME` reconnects it.
 """
 
 import os

@@ -1,6 +1,7 @@
 """Several Docker Engines on one machine that are one Swarm, and a load balancer on their overlay network."""
 
 import ctypes
+import json
 import os
 import subprocess
 import threading
@@ -91,6 +92,9 @@ class SwarmCluster:
             places[name] = tasks
         return places
 
+    def node_labels(self, node: str) -> dict[str, str]:
+        return json.loads(self.docker("node", "inspect", node, "--format", "{{json .Spec.Labels}}")) or {}
+
     def state(self, node: str) -> str:
         """Return what the manager says of a node: `ready` or `down`."""
         return self.docker("node", "inspect", node, "--format", "{{.Status.State}}")
@@ -134,6 +138,10 @@ class OverlayNetwork:
         if configs or documents:
             docker("config", "rm", *{*configs, *documents})
         docker("rm", "--force", self.name)
+        for node in self.engines.nodes:
+            for label in self.engines.node_labels(node):
+                if self.name in label:
+                    docker("node", "update", "--label-rm", label, node)
         if tags := docker(
             "images", "--format", "{{.Repository}}:{{.Tag}}", f"loadbalancer-kept:{self.name}*"
         ):

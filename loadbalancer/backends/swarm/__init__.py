@@ -5,9 +5,13 @@ The modules, in reading order:
 - `backend`: starts, stops and adopts instances.
 - `service_spec`: service configuration and labels.
 - `services`: creates, updates and removes services.
-- `placement`: chooses a node for each replica.
+- `scheduler`: assigns the instances of all services to nodes.
+- `placement`: ranks the nodes for a replica.
+- `volume_claims` and `local_volumes`: keep a replica on the node that has its data.
+- `overlaps`: finds the tasks that must end before an instance starts.
 - `rebalancer`: moves replicas when nodes are drained or added.
-- `task_watcher`: detects task exits by polling.
+- `poller`: polls the tasks and nodes for all services.
+- `task_watcher`: detects task exits.
 - `task_streams`: relays the output of `loadbalancer run`.
 - `network`: finds the overlay network.
 - `image_and_secret_refs`: resolves images, secrets and configs.

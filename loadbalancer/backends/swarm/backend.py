@@ -27,21 +27,26 @@ from loadbalancer.backends.docker.state_store import LABEL_DOCUMENT, EngineState
 from loadbalancer.backends.docker.stats import read_container_resources
 from loadbalancer.backends.interrupted_jobs import log_interrupted_job
 from loadbalancer.backends.replica_env import check_env_size
-from loadbalancer.backends.swarm import network
+from loadbalancer.backends.swarm import network, overlaps
 from loadbalancer.backends.swarm.client import swarm_call
 from loadbalancer.backends.swarm.config_leader_lock import LABEL_TASK
 from loadbalancer.backends.swarm.image_and_secret_refs import (
+    fetch_platforms,
     resolve_digest,
     resolve_image_reference,
     resolve_secrets_and_configs,
 )
-from loadbalancer.backends.swarm.placement import choose_node
+from loadbalancer.backends.swarm.local_volumes import LocalVolumes
+from loadbalancer.backends.swarm.placement import Platform, SwarmNode, supports_any
+from loadbalancer.backends.swarm.poller import ClusterSnapshot, SwarmPoller
 from loadbalancer.backends.swarm.rebalancer import SwarmRebalancer
+from loadbalancer.backends.swarm.scheduler import Reservation, SuspectNodes, SwarmScheduler
 from loadbalancer.backends.swarm.service_spec import (
     LABEL_STACK,
     SwarmService,
     build_mounts,
     build_service_config,
+    get_mounts,
     get_service_env,
     list_named_anonymous_volumes,
     name_anonymous_volumes,
@@ -54,6 +59,7 @@ from loadbalancer.backends.swarm.task_watcher import (
     TERMINAL_STATES,
     NoEligibleNodeError,
     TaskWatcher,
+    describe_task_exit,
     get_container_id,
     is_task_stopping,
 )
@@ -63,7 +69,8 @@ from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.fleet.model import exit_reasons
 from loadbalancer.fleet.model.backend import Backend, ResourceReading, RestartReplica
 from loadbalancer.fleet.model.instance import Instance, InstanceInspector, ReplicaIdentity
-from loadbalancer.fleet.model.reason_codes import Reason
+from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
+from loadbalancer.fleet.model.update_order import demands_stop_first
 from loadbalancer.util.clock_and_random import new_token
 from loadbalancer.util.tasks import SupervisedTask
 
@@ -76,10 +83,8 @@ MAX_HOSTNAME_LENGTH = 48
 replacement service adds a suffix to the hostname.
 """
 
-SUSPECT_NODE_SECONDS = 30.0
-"""How long a node is avoided after it rejects a task, or after a replica on it stops responding. The managers
-take up to 15 seconds to notice that a node is down.
-"""
+PULL_TIMEOUT_SECONDS = 1800.0
+"""How long a node's pull holds off the start timeout. A manager cannot see whether a pull makes progress."""
 
 TASK_STOP_TIMEOUT_SECONDS = 20.0
 """Time allowed for a task to stop, on top of the grace period. Swarm delays SIGTERM by three seconds."""
@@ -97,6 +102,7 @@ class SwarmBackend(Backend):
         fence: Called before each request that changes the Swarm, and raises unless this load balancer is the
             leader. None if there is no other load balancer.
         service: The name of the service, or an empty string for the unnamed one.
+        poller: Shared by the backends of all services, like `scheduler`. None creates one.
     """
 
     def __init__(
@@ -107,6 +113,8 @@ class SwarmBackend(Backend):
         grace: float,
         fence: client.Fence | None = None,
         service: str = "",
+        poller: SwarmPoller | None = None,
+        scheduler: SwarmScheduler | None = None,
     ) -> None:
         self._fence = fence
         self._fleet = fleet
@@ -116,12 +124,11 @@ class SwarmBackend(Backend):
         self.log_folder = get_log_folder(fleet)
         self._start_cleanup = FailedStartCleanup(self._remove_failed_start)
         self._instances: dict[Instance, SwarmService] = {}
-        self._pending_nodes: list[str] = []
-        """The ID of the chosen node for each Swarm service that is still being created, so that placement
-        already counts those services.
-        """
-        self._suspect_since: dict[str, float] = {}
-        """For each node, the last time that it rejected a task or that a replica on it stopped responding."""
+        self._poller = poller or SwarmPoller()
+        self._scheduler = scheduler or SwarmScheduler()
+        self._suspect_nodes = SuspectNodes()
+        self._platforms: dict[str, list[Platform]] = {}
+        """The platforms of each image that has been started, by its reference."""
         self._own_labels: dict[str, str] = {}
         """The labels of the load balancer's container."""
         self._docker: Docker
@@ -133,6 +140,7 @@ class SwarmBackend(Backend):
         self._task_watcher: TaskWatcher
         self._closed: asyncio.Future[None]
         self._services: SwarmServiceManager
+        self._volumes: LocalVolumes
         self._rebalancer: SupervisedTask | None = None
         self._leftover_tasks: set[str] = set()
         """The tasks of an earlier run's jobs, which may still be using their grace period."""
@@ -142,7 +150,7 @@ class SwarmBackend(Backend):
     @property
     def problem(self) -> str:
         """A message if the Swarm manager is unreachable, otherwise an empty string."""
-        return self._task_watcher.connectivity.problem
+        return self._poller.connectivity.problem
 
     async def open(self) -> None:
         """Connect to the Docker Engine, and check that it is a Swarm manager."""
@@ -154,13 +162,21 @@ class SwarmBackend(Backend):
         self._state_store = EngineStateStore(self._object_store)
         self._closed = asyncio.get_running_loop().create_future()
         self._services = SwarmServiceManager(self._docker)
-        self._task_watcher = TaskWatcher(self._docker, f"{LABEL_FLEET}={self._fleet}")
+        self._scheduler.fleets[self._fleet] = self._services
+        self._volumes = LocalVolumes(self._docker, self._fleet, self._poller)
+        self._task_watcher = TaskWatcher(self._docker, self._poller)
 
     def start_rebalancing(self, restart: RestartReplica) -> None:
         """Start a background task that moves replicas off nodes that are being drained, and spreads them onto
         newly available nodes.
         """
-        rebalancer = SwarmRebalancer(restart, self._instances, self._task_watcher, self._get_suspect_nodes)
+        rebalancer = SwarmRebalancer(
+            restart,
+            self._instances,
+            self._poller,
+            self._get_suspect_nodes,
+            partial(self._scheduler.is_starting, self._fleet),
+        )
         self._rebalancer = SupervisedTask(rebalancer.run, "replica rebalancer")
         self._rebalancer.start()
 
@@ -172,6 +188,8 @@ class SwarmBackend(Backend):
             await self._rebalancer.stop()
         await self._start_cleanup.close()
         await self._task_watcher.close()
+        if self._scheduler.fleets.get(self._fleet) is self._services:
+            del self._scheduler.fleets[self._fleet]
         if not self._closed.done():
             self._closed.set_result(None)
         await self._docker.close()
@@ -193,8 +211,13 @@ class SwarmBackend(Backend):
         async with swarm_call("list the replicas"):
             listed = await self._docker.services.list(filters={"label": f"{LABEL_FLEET}={self._fleet}"})
         services = {details["ID"]: dict(details) for details in listed}
-        snapshot = await self._task_watcher.fetch_snapshot()
-        tasks = {task["ServiceID"]: task for task in snapshot.live_tasks() if get_container_id(task)}
+        snapshot = await self._poller.fetch_snapshot(self._docker)
+        started = {task["ServiceID"]: task for task in snapshot.tasks.values() if get_container_id(task)}
+        tasks = {
+            task["ServiceID"]: task
+            for task in snapshot.tasks.values()
+            if get_container_id(task) and describe_task_exit(task, snapshot.nodes) is None
+        }
         if self.token is not None:
             self.token.adopt_newest(
                 (details["CreatedAt"], get_service_env(details)) for details in services.values()
@@ -212,6 +235,8 @@ class SwarmBackend(Backend):
                 task = tasks.get(swarm_service.id)
                 swarm_service.node_id = task.get("NodeID", "") if task else ""
                 self._services.adopt(swarm_service)
+                if last_task := task or started.get(swarm_service.id):
+                    await self._adopt_volumes(swarm_service, last_task)
                 instance = Instance(swarm_service.spec, version)
                 replica_network = await self._find_primary_network(version.spec)
                 if task is None or network.get_task_address(task, replica_network.id) is None:
@@ -260,23 +285,26 @@ class SwarmBackend(Backend):
                 await self._check_not_being_removed()
                 await self._remove_dead(spec)
                 config = await self._build_config(instance, start_id)
-                node = self._choose_node(instance)
-                self._pending_nodes.append(node)
-                create_task = asyncio.ensure_future(self._services.create(spec, config, node))
-                create_task.add_done_callback(lambda _: self._pending_nodes.remove(node))
-                # A cancelled call may still create a service, whose id would then be unknown.
-                swarm_service = await asyncio.shield(create_task)
-                try:
-                    task = await self._wait_until_started(swarm_service, version.spec)
-                except NoEligibleNodeError:
-                    if not node:
-                        raise
-                    # The chosen node fails a requirement that only Swarm knows about, so let Swarm choose.
-                    await self._services.reschedule(swarm_service, config)
-                    task = await self._wait_until_started(swarm_service, version.spec)
+                mounts = await self._volumes.find_local(get_mounts(config["TaskTemplate"]))
+                await self._wait_for_predecessors(instance, has_local_data=bool(mounts))
+                with self._scheduler.reserve(
+                    self._fleet,
+                    instance,
+                    self._poller.latest.nodes,
+                    mounts,
+                    self._get_suspect_nodes(),
+                    config["TaskTemplate"]["Placement"]["Platforms"],
+                ) as reservation:
+                    create_task = asyncio.ensure_future(
+                        self._services.create(spec, config, reservation.node_id)
+                    )
+                    # A cancelled call may still create a service, whose id would then be unknown.
+                    swarm_service = await asyncio.shield(create_task)
+                    task = await self._start_task(instance, swarm_service, config, reservation)
+                    replica_network = await self._find_primary_network(version.spec)
                 if task["Status"]["State"] in TERMINAL_STATES and instance.attachment is None:
                     await collect_log_tail(instance, self._task_watcher.make_output(task["ID"]))
-                self._watch(instance, swarm_service, task, await self._find_primary_network(version.spec))
+                self._watch(instance, swarm_service, task, replica_network)
         except BaseException:
             if create_task is not None:
                 await self._start_cleanup.clean_up(create_task, start_id, spec.hostname)
@@ -298,7 +326,7 @@ class SwarmBackend(Backend):
         if swarm_service is None:
             return  # Another call has already stopped it.
         if not instance.exited.done() and not grace and swarm_service.node_id:
-            self._suspect_since[swarm_service.node_id] = asyncio.get_running_loop().time()  # It is hung.
+            self._suspect_nodes.add(swarm_service.node_id, asyncio.get_running_loop().time())  # It is hung.
         if instance.exited.done():
             await asyncio.wait({instance.log_tail}, timeout=LOG_TAIL_TIMEOUT_SECONDS)
             await instance.wait_until_output_recorded()
@@ -385,7 +413,9 @@ class SwarmBackend(Backend):
         spec, version = instance.spec, instance.version
         image = await resolve_image_reference(self._docker, version)
         defaults = await read_image_config(self._docker, image)
-        anonymous = list_anonymous_targets(version.spec, defaults.get("Volumes") or ())
+        # After a failover, this manager may lack the image that declares the replica's volumes.
+        declared = defaults.get("Volumes") or () if defaults else self._volumes.list_anonymous_targets(spec)
+        anonymous = list_anonymous_targets(version.spec, declared)
         mounted = version.spec
         if instance.inherits_volumes:
             mounted = name_anonymous_volumes(mounted, anonymous, spec, self._fleet)
@@ -406,24 +436,90 @@ class SwarmBackend(Backend):
             token=self.token,
             service_name=self._service,
         )
+        config["TaskTemplate"]["Placement"]["Platforms"] = await self._find_platforms(image)
+        owner = overlaps.format_owner(self._fleet, spec)
+        config["TaskTemplate"]["ContainerSpec"]["Labels"][overlaps.LABEL_OWNER] = owner
         if instance.attachment is not None:
             config["TaskTemplate"]["LogDriver"] = LOSSLESS_LOG_DRIVER
         return config
 
-    def _choose_node(self, instance: Instance) -> str:
-        """Return the ID of the Swarm node on which to start an instance. If no known node is eligible, return
-        an empty string, which lets Swarm choose.
+    async def _find_platforms(self, image: str) -> list[Platform]:
+        """Return the platforms to restrict an image's tasks to. If no node has one of them, return none,
+        because the nodes may emulate it.
         """
-        nodes, used = (
-            self._task_watcher.nodes.values(),
-            [*self._services.list_used_nodes(instance.spec), *self._pending_nodes],
-        )
-        return choose_node(nodes, instance.version.spec.placement, used, self._get_suspect_nodes()) or ""
+        if image not in self._platforms:
+            self._platforms[image] = await fetch_platforms(self._docker, image)
+        platforms = self._platforms[image]
+        nodes = self._poller.latest.nodes.values()
+        return platforms if any(supports_any(node, platforms) for node in nodes) else []
 
     def _get_suspect_nodes(self) -> set[str]:
-        """Return the IDs of the Swarm nodes to avoid. See `SUSPECT_NODE_SECONDS`."""
-        now = asyncio.get_running_loop().time()
-        return {node for node, since in self._suspect_since.items() if now - since < SUSPECT_NODE_SECONDS}
+        return self._suspect_nodes.select(asyncio.get_running_loop().time())
+
+    async def _adopt_volumes(self, swarm_service: SwarmService, task: dict[str, Any]) -> None:
+        """Claim the node of an adopted replica's data, which an earlier release has not done."""
+        mounts = await self._volumes.find_local(get_mounts(task["Spec"]))
+        swarm_service.has_local_data = bool(mounts)
+        node_id = task.get("NodeID", "")
+        if node_id in self._poller.latest.nodes and not self._volumes.has_claim(swarm_service.spec):
+            await self._volumes.claim(swarm_service.spec, node_id, mounts)
+
+    async def _wait_for_predecessors(self, instance: Instance, *, has_local_data: bool) -> None:
+        """Wait until the removed tasks that must not overlap an instance have exited.
+
+        Raises:
+            BackendError: An earlier deployment job may still be running on a node that is down.
+        """
+        spec = instance.spec
+        if spec.is_job:
+            is_exclusive = overlaps.is_deployment_job(spec)
+        else:
+            is_exclusive = has_local_data or demands_stop_first(instance.version.spec, spec.process)
+        if not is_exclusive:
+            return
+        owner = overlaps.format_owner(self._fleet, spec)
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + instance.get_stop_timeout(self.grace) + TASK_STOP_TIMEOUT_SECONDS
+
+        def check(snapshot: ClusterSnapshot) -> ClusterSnapshot | None:
+            if (node := overlaps.find_stopping_node(snapshot, owner)) is None:
+                return snapshot
+            if clock() < deadline:
+                reason = f"its previous instance is still stopping on the node {node.name}"
+                instance.report_start_delay(Reason(reason, ReasonCode.NOT_STARTED))
+            return None
+
+        snapshot = await self._poller.poll_until(check)
+        if spec.is_job and (lost := overlaps.find_lost_node(snapshot, owner)):
+            raise BackendError(
+                f"cannot start the {spec.hostname} command: an earlier one may still be running on the node "
+                f"{lost.name}, which is down; bring the node back, or make sure that it is off and confirm "
+                f"that with: docker node update --availability drain {lost.name}",
+                code=ErrorCode.PRE_DEPLOY_FAILED,
+            )
+
+    async def _start_task(
+        self,
+        instance: Instance,
+        swarm_service: SwarmService,
+        config: SwarmServiceConfig,
+        reservation: Reservation,
+    ) -> dict[str, Any]:
+        """Wait for the container of a new Swarm service, and claim its node if the container has data there.
+        Return the task's inspect data.
+        """
+        try:
+            task = await self._wait_until_started(swarm_service, instance)
+        except NoEligibleNodeError:
+            if not reservation.node_id or reservation.is_required:
+                raise
+            # The chosen node fails a requirement that only Swarm knows about, so let Swarm choose.
+            await self._services.reschedule(swarm_service, config)
+            task = await self._wait_until_started(swarm_service, instance)
+        swarm_service.has_local_data = bool(reservation.mounts)
+        if not (instance.spec.is_job and reservation.is_required):  # Such a job uses another claim.
+            await self._volumes.claim(instance.spec, swarm_service.node_id, reservation.mounts)
+        return task
 
     async def _remove_dead(self, spec: ReplicaIdentity) -> None:
         """Remove the Swarm services of a replica's exited or hung instances, so that the new instance can
@@ -437,20 +533,29 @@ class SwarmBackend(Backend):
                     await asyncio.wait({other.log_tail}, timeout=LOG_TAIL_TIMEOUT_SECONDS)
                 await self._services.remove(swarm_service.id)
 
-    async def _wait_until_started(self, swarm_service: SwarmService, spec: ServiceSpec) -> dict[str, Any]:
+    async def _wait_until_started(self, swarm_service: SwarmService, instance: Instance) -> dict[str, Any]:
         """Wait until the container of a Swarm service's task exists, and return the task's inspect data.
 
         Raises:
             NoEligibleNodeError: No node can currently run the task.
             BackendError: The node rejected the task.
         """
+        spec = instance.version.spec
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + PULL_TIMEOUT_SECONDS
+
+        def on_pulling(node: SwarmNode) -> None:
+            if clock() < deadline:
+                reason = Reason(f"its node {node.name} is pulling the image", ReasonCode.NOT_STARTED)
+                instance.report_start_delay(reason)
+
         task, exit_reason = await self._task_watcher.wait_until_started(
-            swarm_service.id, swarm_service.force_update, spec.memory
+            swarm_service.id, swarm_service.force_update, spec.memory, on_pulling
         )
         swarm_service.node_id = task.get("NodeID", "")
         if exit_reason is not None and not get_container_id(task):
             # The node may have lost the image, and as the emptiest node it would be chosen for every retry.
-            self._suspect_since[swarm_service.node_id] = asyncio.get_running_loop().time()
+            self._suspect_nodes.add(swarm_service.node_id, asyncio.get_running_loop().time())
             message = explain_api_error(exit_reason, spec, command_option=swarm_service.spec.command_option)
             raise BackendError(
                 Reason(
@@ -478,8 +583,9 @@ class SwarmBackend(Backend):
         swarm_service.task_id = task["ID"]
         instance.mark_started(get_container_id(task), address, instance.version.spec.port)
         self._instances[instance] = swarm_service
+        node = self._poller.latest.nodes.get(swarm_service.node_id)
+        instance.set_node(node.name if node else "")
         if instance.attachment is not None:
-            node = self._task_watcher.nodes.get(swarm_service.node_id)
             streams = TaskStreams(self._docker, instance, task["ID"], node.engine_version if node else "")
             instance.attachment.streams = streams
             streams.open()

@@ -23,7 +23,7 @@ OUT_OF_SEQUENCE = "out of sequence"
 """Text in the error that Swarm returns if an object was changed between reading and updating it."""
 
 MAX_UPDATE_ATTEMPTS = 10
-"""Maximum attempts to update a service when concurrent updates conflict."""
+"""Maximum attempts to update a service or a node when concurrent updates conflict."""
 
 _NO_LEADER_PATTERN = re.compile(
     r"does not have a leader|deadline ?exceeded|context canceled|raft:", re.IGNORECASE
@@ -119,3 +119,17 @@ async def update_service(
         else:
             return spec
     raise AssertionError  # Unreachable: the last attempt returns or raises.
+
+
+async def update_node(docker: Docker, node_id: str, mutate: Callable[[dict[str, Any]], None]) -> None:
+    """Read a node's spec, modify it and write it back. See `update_service`."""
+    for attempt in range(1, MAX_UPDATE_ATTEMPTS + 1):
+        node = await docker._query_json(f"nodes/{node_id}")
+        mutate(node["Spec"])
+        try:
+            await docker.nodes.update(node_id=node_id, version=node["Version"]["Index"], spec=node["Spec"])
+        except DockerError as error:
+            if OUT_OF_SEQUENCE not in str(error.message) or attempt == MAX_UPDATE_ATTEMPTS:
+                raise
+        else:
+            return

@@ -2,21 +2,33 @@
 
 from typing import Any
 
+import structlog
 from aiodocker import Docker
 
 from loadbalancer.backends.docker.client import ignore_not_found
 from loadbalancer.backends.docker.images import resolve_image
+from loadbalancer.backends.docker.registry_auth import build_auth_headers
+from loadbalancer.backends.swarm.client import swarm_call
+from loadbalancer.backends.swarm.placement import Platform
 from loadbalancer.backends.swarm.service_spec import ObjectReferences
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
+from loadbalancer.log_codes import LogCode
 
 DEFAULT_FILE_MODE = 0o444
 """The file mode of secrets and configs, as in `docker service create`."""
 
+REGISTRY_TIMEOUT_SECONDS = 5.0
+
+log = structlog.get_logger(__name__)
+
 
 async def resolve_digest(docker: Docker, spec: ServiceSpec) -> str:
     """Resolve a service's image name, pulling the image as `--pull` specifies.
+
+    A tag that came from a registry is checked there again, as `docker service update` does. The result would
+    otherwise depend on which manager has pulled the tag before.
 
     Returns:
         The registry digest, which every node can pull, or the image id if there is no digest.
@@ -24,13 +36,53 @@ async def resolve_digest(docker: Docker, spec: ServiceSpec) -> str:
     Raises:
         BackendError: The image does not exist locally or cannot be pulled.
     """
+    if (
+        spec.pull == "missing"
+        and "@" not in spec.image
+        and await _find_digest(docker, spec.image, spec.image)
+    ):
+        try:
+            await resolve_image(docker, spec.model_copy(update={"pull": "always"}))
+        except BackendError as error:
+            log.warning(
+                "cannot check the registry for a newer image",
+                code=LogCode.IMAGE_CHECK_FAILED,
+                image=spec.image,
+                reason=str(error.__cause__ or error),
+                remedy="this manager's copy is used; with --pull always, the deployment fails instead",
+            )
     image_id = await resolve_image(docker, spec)
-    repository = _parse_repository(spec.image)
-    for reference in (await docker.images.inspect(image_id)).get("RepoDigests") or ():
-        name, _, digest = reference.partition("@")
-        if name == repository:
-            return str(digest)
-    return image_id
+    return await _find_digest(docker, image_id, spec.image) or image_id
+
+
+async def _find_digest(docker: Docker, image: str, name: str) -> str | None:
+    """Return a local image's digest in the repository of `name`, or None if it has none or is missing."""
+    async with swarm_call(f"look up the image '{name}'", explain=lambda message: f"--image: {message}"):
+        with ignore_not_found():
+            for reference in (await docker.images.inspect(image)).get("RepoDigests") or ():
+                repository, _, digest = reference.partition("@")
+                if repository == _parse_repository(name):
+                    return str(digest)
+    return None
+
+
+async def fetch_platforms(docker: Docker, reference: str) -> list[Platform]:
+    """Return the platforms for which a registry has an image. Return none if the image is local or the
+    registry does not respond, because the nodes may have the image already.
+    """
+    if "@" not in reference:
+        return []
+    try:
+        async with swarm_call("read the platforms of the image", REGISTRY_TIMEOUT_SECONDS):
+            headers = await build_auth_headers(reference)
+            details = await docker._query_json(f"distribution/{reference}/json", headers=headers)
+    except BackendError:
+        return []
+    # Nodes report 32-bit ARM under many names, such as armv7l, and none of them is `arm`.
+    return [
+        {"OS": one["os"], "Architecture": "" if one["architecture"] == "arm" else one["architecture"]}
+        for one in details.get("Platforms") or ()
+    ]
 
 
 async def resolve_image_reference(docker: Docker, version: ServiceVersion) -> str:

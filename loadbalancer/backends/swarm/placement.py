@@ -2,7 +2,8 @@
 
 Swarm spreads only the tasks of one service. Each replica is a separate service, so Swarm would put them all
 on the node with the fewest tasks, making it a single point of failure. The load balancer therefore picks,
-among the nodes that satisfy the constraints, one with the fewest replicas.
+among the nodes that satisfy the constraints, one with the fewest replicas of the same process type. The
+replicas of all other types and services break ties.
 
 Constraints follow Docker's reference for `docker service create --constraint`.
 """
@@ -19,6 +20,9 @@ LABEL_DRAIN = "node.labels.loadbalancer.drain"
 """The node label that asks the load balancer to move all replicas off a node. Operators set it before
 draining the node, because Swarm's drain stops tasks without waiting for replacements.
 """
+
+Platform = Mapping[str, str]
+"""An `OS` and an `Architecture`, in the Engine API's format. An empty architecture matches all."""
 
 _ARCHITECTURE_ALIASES = {"x86_64": "amd64", "aarch64": "arm64"}
 
@@ -80,8 +84,28 @@ def get_constraints(placement: Iterable[str]) -> list[str]:
     return [rule for rule in placement if not rule.startswith(SPREAD_PREFIX)]
 
 
+def supports_any(node: SwarmNode, platforms: Sequence[Platform]) -> bool:
+    """Return whether a node can run an image that exists for `platforms`, or for unknown ones."""
+    return not platforms or any(
+        satisfies_constraint(node, f"node.platform.os=={platform['OS']}")
+        and (
+            not platform["Architecture"]
+            or satisfies_constraint(node, f"node.platform.arch=={platform['Architecture']}")
+        )
+        for platform in platforms
+    )
+
+
+def satisfies_placement(node: SwarmNode, placement: Iterable[str]) -> bool:
+    return all(satisfies_constraint(node, constraint) for constraint in get_constraints(placement))
+
+
 def choose_node(
-    nodes: Iterable[SwarmNode], placement: Sequence[str], used: Sequence[str], suspect: Collection[str] = ()
+    nodes: Iterable[SwarmNode],
+    placement: Sequence[str],
+    used: Sequence[str],
+    suspect: Collection[str] = (),
+    used_by_all: Sequence[str] = (),
 ) -> str | None:
     """Return the ID of the eligible node with the fewest replicas, or None if no node is eligible.
 
@@ -90,22 +114,28 @@ def choose_node(
 
     Args:
         placement: The values of `--placement`.
-        used: The node ID of each other replica.
+        used: The node ID of each other replica of the process type.
         suspect: The IDs of nodes on which a replica recently stopped responding. Other nodes are preferred.
+        used_by_all: The node ID of each other replica of any service.
     """
     all_nodes = list(nodes)
-    constraints = get_constraints(placement)
+    totals = Counter(used_by_all)
     eligible = [
         node
         for node in all_nodes
-        if node.state == "ready"
-        and node.availability == "active"
-        and all(satisfies_constraint(node, constraint) for constraint in constraints)
+        if node.state == "ready" and node.availability == "active" and satisfies_placement(node, placement)
     ]
     count_replicas = _make_replica_counter(all_nodes, placement, used)
     best = min(
         eligible,
-        key=lambda node: (node.has_drain_label, node.id in suspect, count_replicas(node), node.name, node.id),
+        key=lambda node: (
+            node.has_drain_label,
+            node.id in suspect,
+            count_replicas(node),
+            totals[node.id],
+            node.name,
+            node.id,
+        ),
         default=None,
     )
     return best.id if best else None
@@ -122,7 +152,7 @@ def plan_next_move(
     Args:
         nodes: All nodes by ID.
         placement: The values of `--placement`.
-        used: The node ID of each replica.
+        used: The node ID of each replica of one process type.
     """
     all_nodes = nodes.values()
     sources = [node for node in all_nodes if (should_spread or node.has_drain_label) and node.id in used]

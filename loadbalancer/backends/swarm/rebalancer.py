@@ -1,7 +1,8 @@
 """Moves replicas off Swarm nodes that are being drained, and onto nodes that have become available.
 
 Swarm never rebalances tasks, so a node that returns to service would otherwise stay empty. A replica is moved
-by restarting it: the new instance starts serving before the old one stops.
+by restarting it: the new instance starts serving before the old one stops. A replica with data on its node
+never moves.
 """
 
 import asyncio
@@ -10,9 +11,8 @@ from collections.abc import Callable, Collection, Mapping
 import structlog
 
 from loadbalancer.backends.swarm.placement import SwarmNode, plan_next_move
-from loadbalancer.backends.swarm.service_spec import SwarmService, build_mounts
-from loadbalancer.backends.swarm.task_watcher import TaskWatcher
-from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.backends.swarm.poller import SwarmPoller
+from loadbalancer.backends.swarm.service_spec import SwarmService
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.backend import RestartReplica
 from loadbalancer.fleet.model.instance import Instance, InstancePhase
@@ -39,18 +39,21 @@ class SwarmRebalancer:
         restart: Restarts a replica, which places its new instance on the best node.
         services: The Swarm service of each instance.
         get_suspect_nodes: Returns the IDs of nodes on which a replica recently stopped responding.
+        is_starting: Returns whether a replica is being started, and is therefore not yet in `services`.
     """
 
     def __init__(
         self,
         restart: RestartReplica,
         services: Mapping[Instance, SwarmService],
-        task_watcher: TaskWatcher,
+        poller: SwarmPoller,
         get_suspect_nodes: Callable[[], Collection[str]],
+        is_starting: Callable[[], bool],
     ) -> None:
         self._restart = restart
         self._services = services
-        self._task_watcher = task_watcher
+        self._poller = poller
+        self._is_starting = is_starting
         self._get_suspect_nodes = get_suspect_nodes
         self._clock = asyncio.get_running_loop().time
         self._nodes: Mapping[str, SwarmNode] = {}
@@ -64,7 +67,7 @@ class SwarmRebalancer:
     async def run(self) -> None:
         """After each poll of the Swarm, move replicas if needed. Runs until cancelled."""
         while True:
-            nodes, now = (await self._task_watcher.wait_for_snapshot()).nodes, self._clock()
+            nodes, now = (await self._poller.wait_for_snapshot()).nodes, self._clock()
             if nodes != self._nodes:
                 self._nodes, self._rebalance_at, self._failures, self._retry_at = (
                     nodes,
@@ -84,37 +87,50 @@ class SwarmRebalancer:
                 *(
                     self._move(instance, f"its node {node.name} is being drained")
                     for instance, node in node_by_instance.items()
+                    if not self._services[instance].has_local_data
                 )
             )
             return
         has_single_version = len({instance.version.number for instance in node_by_instance}) == 1
-        if not has_single_version or any(
-            instance.phase not in (InstancePhase.SERVING, InstancePhase.STOPPING)
-            for instance in self._services
-            if not instance.spec.is_job
+        if (
+            not has_single_version
+            or self._is_starting()
+            or any(
+                instance.phase not in (InstancePhase.SERVING, InstancePhase.STOPPING)
+                for instance in self._services
+                if not instance.spec.is_job
+            )
         ):
             return  # Wait for other changes to finish.
         is_due = (
             self._rebalance_at is not None and now >= self._rebalance_at and not self._get_suspect_nodes()
         )
-        spec, used = (
-            next(iter(node_by_instance)).version.spec,
-            [node.id for node in node_by_instance.values()],
-        )
-        if move := plan_next_move(
-            self._nodes, spec.placement, used, should_spread=is_due and not _has_writable_mounts(spec)
-        ):
-            source, target = move
-            reason = (
-                Reason(f"its node {source.name} is being emptied", ReasonCode.NODE_EVACUATED)
-                if source.has_drain_label
-                else Reason(f"the node {target.name} has fewer replicas", ReasonCode.REBALANCED)
-            )
-            await self._move(
-                next(instance for instance, node in node_by_instance.items() if node is source), reason
-            )
-        elif is_due:
+        for process in sorted({instance.spec.process for instance in node_by_instance}):
+            of_type = {one: node for one, node in node_by_instance.items() if one.spec.process == process}
+            if move := self._plan_move(of_type, should_spread=is_due):
+                await self._move(*move)
+                return
+        if is_due:
             self._rebalance_at = None
+
+    def _plan_move(
+        self, node_by_instance: Mapping[Instance, SwarmNode], *, should_spread: bool
+    ) -> tuple[Instance, Reason] | None:
+        """Return the instance to move among those of one process type, and why."""
+        if any(self._services[instance].has_local_data for instance in node_by_instance):
+            return None
+        placement = next(iter(node_by_instance)).version.spec.placement
+        used = [node.id for node in node_by_instance.values()]
+        move = plan_next_move(self._nodes, placement, used, should_spread=should_spread)
+        if move is None:
+            return None
+        source, target = move
+        reason = (
+            Reason(f"its node {source.name} is being emptied", ReasonCode.NODE_EVACUATED)
+            if source.has_drain_label
+            else Reason(f"the node {target.name} has fewer replicas", ReasonCode.REBALANCED)
+        )
+        return next(instance for instance, node in node_by_instance.items() if node is source), reason
 
     def _map_instances_to_nodes(self) -> dict[Instance, SwarmNode]:
         """Return the node of each serving instance."""
@@ -125,6 +141,8 @@ class SwarmRebalancer:
         }
 
     async def _move(self, instance: Instance, reason: str) -> None:
+        service = self._services.get(instance)
+        source = service.node_id if service else ""
         try:
             with instance.moving(reason):
                 await self._restart(instance.spec.hostname)
@@ -139,13 +157,17 @@ class SwarmRebalancer:
                 reason=str(error),
             )
         else:
-            if any(
-                other.spec == instance.spec and self._services[other].force_update
+            successors = [
+                self._services[other]
                 for other in self._map_instances_to_nodes()
-            ):
+                if other.spec == instance.spec
+            ]
+            if any(successor.force_update for successor in successors):
                 self._record_failure(
                     instance, "the chosen node cannot run the replica, so the Swarm chose another"
                 )
+            elif any(successor.node_id == source for successor in successors):
+                self._record_failure(instance, "no other node could take the replica")
             else:
                 log.info(
                     "replica moved",
@@ -165,8 +187,3 @@ class SwarmRebalancer:
             reason=reason,
             again_in=delay,
         )
-
-
-def _has_writable_mounts(spec: ServiceSpec) -> bool:
-    """Whether a replica can write to a volume or a bind mount, whose data would stay on the old node."""
-    return any(mount["Type"] != "tmpfs" and not mount.get("ReadOnly") for mount in build_mounts(spec))

@@ -61,6 +61,7 @@ class SwarmService:
         task_id: The task ID, or an empty string until the task's container exists.
         sequence: The value of `LABEL_SEQUENCE`, or 0 while this service is waiting to replace the replica's
             previous one.
+        has_local_data: Whether the task writes to a mount that only its node has.
     """
 
     id: str
@@ -69,6 +70,7 @@ class SwarmService:
     force_update: int = 0
     task_id: str = ""
     sequence: int = 0
+    has_local_data: bool = False
 
 
 ObjectReferences = list[dict[str, Any]]
@@ -246,12 +248,23 @@ def name_anonymous_volumes(
     return service.model_copy(update={"volumes": tuple(volumes)})
 
 
+def is_named_anonymous_volume(name: str) -> bool:
+    """Return whether a volume has its name from `name_anonymous_volumes`."""
+    return _OWN_VOLUME.match(name) is not None
+
+
+def get_mounts(template: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Return the mounts in a task's spec or a service's task template, as `build_mounts` gave them."""
+    return [
+        mount | {key: _unescape_template(mount[key]) for key in ("Source", "Target") if key in mount}
+        for mount in template.get("ContainerSpec", {}).get("Mounts") or ()
+    ]
+
+
 def list_named_anonymous_volumes(task: dict[str, Any]) -> list[str]:
     """Return the mount points of the volumes that `name_anonymous_volumes` gave a task."""
-    mounts = task.get("Spec", {}).get("ContainerSpec", {}).get("Mounts") or ()
-    return [
-        _unescape_template(mount["Target"]) for mount in mounts if _OWN_VOLUME.match(mount.get("Source", ""))
-    ]
+    mounts = get_mounts(task.get("Spec", {}))
+    return [mount["Target"] for mount in mounts if is_named_anonymous_volume(mount.get("Source", ""))]
 
 
 def _parse_volume(text: str) -> dict[str, Any]:

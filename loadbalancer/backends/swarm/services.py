@@ -32,16 +32,13 @@ class SwarmServiceManager:
         self._services: dict[str, SwarmService] = {}
         """The fleet's Swarm services, by service ID."""
 
-    def list_used_nodes(self, exclude: ReplicaIdentity) -> list[str]:
-        """Return the node ID of each replica other than `exclude`. Only a replica's newest task counts,
-        because its older tasks are about to stop.
-        """
-        newest = {
+    def locate_replicas(self) -> dict[ReplicaIdentity, str]:
+        """Return the node ID of each replica's newest task. Its older tasks are about to stop."""
+        return {
             swarm_service.spec: swarm_service.node_id
             for swarm_service in self._services.values()
             if swarm_service.node_id
         }
-        return [node for spec, node in newest.items() if spec != exclude]
 
     def adopt(self, swarm_service: SwarmService) -> None:
         """Start tracking a Swarm service that an earlier run of the load balancer created."""
@@ -126,4 +123,7 @@ def _pin_to_node(config: SwarmServiceConfig, node: str) -> SwarmServiceConfig:
         return dict(config)
     template = config["TaskTemplate"]
     constraints = [*template["Placement"]["Constraints"], f"node.id=={node}"]
-    return {**config, "TaskTemplate": {**template, "Placement": {"Constraints": constraints}}}
+    return {
+        **config,
+        "TaskTemplate": {**template, "Placement": {**template["Placement"], "Constraints": constraints}},
+    }

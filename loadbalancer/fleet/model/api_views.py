@@ -12,7 +12,8 @@ from loadbalancer.fleet.model.names import MOVED_TAG as MOVED_TAG
 class ReplicaState:
     """The state of one replica, as the admin API reports it.
 
-    `requests` and `failures` are counted from when its current instance entered the rotation.
+    `requests` and `failures` are counted from when its current instance entered the rotation. `node` is the
+    name of its Swarm node, or None with another backend.
     """
 
     hostname: str
@@ -30,6 +31,7 @@ class ReplicaState:
     since: str
     load: str
     reason: str | None
+    node: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

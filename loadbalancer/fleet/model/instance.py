@@ -183,6 +183,8 @@ class Instance:
     host: str = ""
     """The address on which the instance serves HTTP."""
     port: int = 0
+    node: str = ""
+    """The name of the Swarm node that runs the instance, or an empty string with another backend."""
     incarnation: str = ""
     """An identifier of this instance that, unlike a process ID, is never reused. It is sent in the member
     list.
@@ -215,6 +217,8 @@ class Instance:
     """The non-loopback addresses on which the instance listened at its first successful heartbeat."""
 
     # State set by the fleet.
+    on_start_delay: Callable[[Reason], None] | None = field(default=None, repr=False)
+    """Receives the calls of `report_start_delay`."""
     phase: InstancePhase = InstancePhase.STARTING
     phase_changed: "asyncio.Future[str]" = field(default_factory=_new_future, repr=False)
     """Resolved and replaced with a new future on each phase change."""
@@ -381,6 +385,16 @@ class Instance:
         """Store the backend's functions for inspecting the running instance."""
         self.handle = handle
 
+    def set_node(self, name: str) -> None:
+        self.node = name
+
+    def report_start_delay(self, reason: Reason) -> None:
+        """Report that the start is waiting for something other than the program, such as an image pull. Each
+        call restarts the start timeout.
+        """
+        if self.on_start_delay is not None:
+            self.on_start_delay(reason)
+
     def set_paused(self, is_paused: bool) -> None:
         """Record that the instance's container has been paused or unpaused."""
         self.is_paused = is_paused
@@ -428,6 +442,16 @@ class Instance:
         )
 
     # Transitions that the fleet makes
+
+    @contextmanager
+    def observe_start_delays(self, callback: Callable[[Reason], None]) -> Iterator[None]:
+        """Pass the calls of `report_start_delay` to `callback` for the duration of the block."""
+        self.on_start_delay = callback
+        try:
+            yield
+        finally:
+            self.on_start_delay = None
+            self.problem = ""
 
     def complete_version(self, version: ServiceVersion) -> None:
         """Replace the version of an adopted instance with a copy in which the settings that older releases

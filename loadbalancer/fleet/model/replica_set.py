@@ -392,4 +392,5 @@ def _describe_replica(replica: Replica) -> ReplicaState:
         since=format_timestamp(replica.since),
         load=replica.load.value,
         reason=replica.display_reason,
+        node=instance.node if instance and instance.node else None,
     )

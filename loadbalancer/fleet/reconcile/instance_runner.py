@@ -233,10 +233,19 @@ class InstanceRunner:
     async def _start_with_timeout(self, instance: Instance) -> None:
         timeout = self._timing.start_timeout_for(instance.version)
         await self._wait_for_dependencies(instance, timeout)
+
+        def extend_timeout(reason: Reason) -> None:
+            if not limit.expired():
+                limit.reschedule(self._clock() + timeout)
+            if instance.problem != reason:
+                instance.report_problem(reason)
+                self._replica_set.notify_changed()
+
         try:
-            async with asyncio.timeout(timeout):
+            async with asyncio.timeout(timeout) as limit:
                 if (origin := instance.origin) is None:
-                    await self._backend.start(instance)
+                    with instance.observe_start_delays(extend_timeout):
+                        await self._backend.start(instance)
                 else:
                     instance.mark_started(origin.url, origin.name, origin.port)
         except TimeoutError:

@@ -14,6 +14,7 @@ from loadbalancer.backends.docker.client import connect
 from loadbalancer.backends.docker.images import resolve_image
 from loadbalancer.backends.docker.registry_auth import load_credentials
 from loadbalancer.backends.swarm.client import create_service, update_service
+from loadbalancer.backends.swarm.poller import SwarmPoller
 from loadbalancer.backends.swarm.task_watcher import TaskWatcher
 from loadbalancer.config.service_spec import ServiceSpec
 from tests.harness import WAIT_TIMEOUT
@@ -99,7 +100,7 @@ async def test_sends_credentials_for_pulls_and_swarm_services(
         await create_service(docker, "Server-1", {"TaskTemplate": template})
         await update_service(docker, "s1", lambda spec: spec.update(TaskTemplate=dict(template)))
         await update_service(docker, "s1", lambda spec: spec["Labels"].update(turn="2"))
-        output = TaskWatcher(docker, "a=b").make_output("t1")
+        output = TaskWatcher(docker, SwarmPoller()).make_output("t1")
         assert [lines async for lines in output(5, False)] == [["hi"]]
     await runner.cleanup()
     anne = ("anne", "secret:1")

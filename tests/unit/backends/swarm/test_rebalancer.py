@@ -8,22 +8,25 @@ from typing import Any
 import pytest
 
 from analysis.simulation.loop import VirtualTimeLoop
+from loadbalancer.backends.swarm.poller import ClusterSnapshot
 from loadbalancer.backends.swarm.rebalancer import SwarmRebalancer
 from loadbalancer.backends.swarm.service_spec import SwarmService
-from loadbalancer.backends.swarm.task_watcher import ClusterSnapshot
-from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import Instance, InstancePhase, ReplicaIdentity
 from tests.unit.backends.swarm.test_placement import make_node
 
 
-async def record_move_times(volume: str, outcome: str) -> list[int]:
+async def record_move_times(situation: str, outcome: str) -> list[int]:
     """Return when moves begin in five minutes, with two replicas on one node and none on the other."""
     clock, times = asyncio.get_running_loop().time, []
-    started_at, version = clock(), ServiceVersion(spec=ServiceSpec(volumes=(volume,)))
+    started_at = clock()
     specs = [ReplicaIdentity(f"S{number}", number) for number in (1, 2)]
+    if situation == "two types":
+        specs[1] = ReplicaIdentity("worker-1", 1, "worker")
+    has_data = situation == "local data"
     services = {
-        Instance(spec, version, phase=InstancePhase.SERVING): SwarmService("", spec, "a") for spec in specs
+        Instance(spec, phase=InstancePhase.SERVING): SwarmService("", spec, "a", has_local_data=has_data)
+        for spec in specs
     }
 
     async def wait_for_snapshot() -> ClusterSnapshot:
@@ -35,27 +38,29 @@ async def record_move_times(volume: str, outcome: str) -> list[int]:
         (service,) = [service for service in services.values() if service.spec.hostname == hostname]
         if outcome == "fails":
             raise BackendError("no such image")
-        service.node_id, service.force_update = ("b", 0) if outcome == "moves" else ("a", 1)
+        service.node_id, service.force_update = {"moves": ("b", 0), "stays": ("a", 0)}.get(outcome, ("a", 1))
 
     swarm: Any = SimpleNamespace(wait_for_snapshot=wait_for_snapshot)
     with suppress(TimeoutError):
         async with asyncio.timeout(300):
-            await SwarmRebalancer(restart, services, swarm, set).run()
+            await SwarmRebalancer(restart, services, swarm, set, lambda: situation == "pulling").run()
     return times
 
 
 @pytest.mark.parametrize(
-    ("volume", "outcome", "times"),
+    ("situation", "outcome", "times"),
     [
-        ("data:/data:ro", "moves", [11]),
-        ("data:/data", "moves", []),
-        ("/srv:/data", "moves", []),
-        ("data:/data:ro", "fails", [11, 41, 101, 221]),
-        ("data:/data:ro", "is sent back by the Swarm", [11, 41, 101, 221]),
+        ("uneven", "moves", [11]),
+        ("local data", "moves", []),
+        ("pulling", "moves", []),
+        ("two types", "moves", []),
+        ("uneven", "fails", [11, 41, 101, 221]),
+        ("uneven", "stays", [11, 41, 101, 221]),
+        ("uneven", "is sent back by the Swarm", [11, 41, 101, 221]),
     ],
 )
-def test_keeps_stateful_replicas_and_backs_off_failed_moves(
-    volume: str, outcome: str, times: list[int]
+def test_moves_only_when_useful_and_backs_off_failed_moves(
+    situation: str, outcome: str, times: list[int]
 ) -> None:
     with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
-        assert runner.run(record_move_times(volume, outcome)) == times
+        assert runner.run(record_move_times(situation, outcome)) == times

@@ -1,0 +1,68 @@
+"""Finds the mounts whose data is local to a node, and writes the node labels of `volume_claims`."""
+
+import json
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from aiodocker import Docker
+
+from loadbalancer.backends.docker.client import ignore_not_found
+from loadbalancer.backends.swarm import volume_claims
+from loadbalancer.backends.swarm.client import update_node
+from loadbalancer.backends.swarm.poller import SwarmPoller
+from loadbalancer.backends.swarm.service_spec import is_named_anonymous_volume
+from loadbalancer.backends.swarm.volume_claims import LocalMounts, VolumeClaim
+from loadbalancer.fleet.model.instance import ReplicaIdentity
+
+_ANY_JOB = ReplicaIdentity("", 0)
+
+
+class LocalVolumes:
+    """Keeps track of the nodes that have a fleet's data. All coroutines may raise `DockerError`."""
+
+    def __init__(self, docker: Docker, fleet: str, poller: SwarmPoller) -> None:
+        self._docker = docker
+        self._fleet = fleet
+        self._poller = poller
+
+    async def find_local(self, mounts: Iterable[Mapping[str, Any]]) -> LocalMounts:
+        """Return the writable mounts, except the volumes that this manager knows to be shared."""
+        local = volume_claims.select_writable(mounts)
+        for name in [source for source in local if not source.startswith("/")]:
+            with ignore_not_found():
+                if volume_claims.is_shared_volume(await self._docker._query_json(f"volumes/{name}")):
+                    del local[name]
+        return local
+
+    def list_anonymous_targets(self, replica: ReplicaIdentity) -> list[str]:
+        """Return the mount points at which a replica has had volumes from `name_anonymous_volumes`."""
+        return [
+            target
+            for claim in self._list_claims(replica)
+            for source, target in claim.mounts.items()
+            if is_named_anonymous_volume(source)
+        ]
+
+    def has_claim(self, replica: ReplicaIdentity) -> bool:
+        return bool(self._list_claims(replica))
+
+    async def claim(self, replica: ReplicaIdentity, node_id: str, mounts: LocalMounts) -> None:
+        """Record that a node has a replica's data. The poller's latest snapshot then shows the claim."""
+        label = volume_claims.format_label(self._fleet, replica)
+        known = next((claim.mounts for claim in self._list_claims(replica) if claim.node_id == node_id), {})
+        if mounts.items() <= known.items():
+            return
+
+        def mutate(spec: dict[str, Any]) -> None:
+            labels = spec["Labels"] = spec.get("Labels") or {}
+            # The claim of a job only has to lead the first replica to the data of a release command.
+            labels.pop(volume_claims.format_label(self._fleet, _ANY_JOB), None)
+            labels[label] = json.dumps({**known, **mounts})
+
+        await update_node(self._docker, node_id, mutate)
+        await self._poller.fetch_snapshot(self._docker)
+
+    def _list_claims(self, replica: ReplicaIdentity) -> list[VolumeClaim]:
+        label = volume_claims.format_label(self._fleet, replica)
+        claims = volume_claims.list_claims(self._poller.latest.nodes.values())
+        return [claim for claim in claims if claim.label == label]
