@@ -18,7 +18,7 @@ def format_change(change: str) -> str:
     The API keeps the old words, because existing clients depend on them.
     """
     service, separator, details = change.partition(": ")
-    labels = {"comes": "added", "goes": "removed"}
+    labels = {"comes": "added", "goes": "removed", "container-template": "image or Compose settings"}
     return service + separator + ", ".join(labels.get(item, item) for item in details.split(", "))
 
 

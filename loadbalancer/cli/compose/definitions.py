@@ -9,14 +9,13 @@ from typing import Any
 
 from loadbalancer.cli.compose import limits
 from loadbalancer.cli.compose import model as queries
-from loadbalancer.cli.compose.connection import ADMIN_LISTEN, SERVICE_LABEL
+from loadbalancer.cli.compose.connection import ADMIN_LISTEN, DEFAULT_ENGINE_SOCKET, SERVICE_LABEL
 from loadbalancer.cli.compose.model import Model, ProjectRefusedError, Service
 from loadbalancer.cli.compose.plan import Plan, WebPlan
 from loadbalancer.cli.compose.settings import EXTENSION
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.net.hostnames import is_loopback
 
-DOCKER_SOCKET = "/var/run/docker.sock"
 STATE_DIRECTORY = "/var/lib/loadbalancer"
 
 DIGEST_LABEL = "loadbalancer.compose.digest"
@@ -37,10 +36,13 @@ _ADDRESS_KEYS = ("ports", "expose", "labels", "container_name", "hostname")
 """The keys that belong to the web service's address, and therefore move to the load balancer."""
 
 
-def build_own_model(plan: Plan, web: WebPlan, image: str) -> Model:
+def build_own_model(plan: Plan, web: WebPlan, image: str, engine_socket: str) -> Model:
     """Return the project with the load balancer in place of the web service.
 
     It has no `depends_on`, because Compose 2.26 recreates a service together with its migration.
+
+    Args:
+        engine_socket: The path of the Docker socket on the engine's machine.
     """
     name = web.web.service
     original = plan.model["services"][name]
@@ -54,7 +56,7 @@ def build_own_model(plan: Plan, web: WebPlan, image: str) -> Model:
         "environment": {
             variable: value.replace("$", "$$") for variable, value in build_environment(plan, web).items()
         },
-        "volumes": [f"{DOCKER_SOCKET}:{DOCKER_SOCKET}", f"{volume}:{STATE_DIRECTORY}"],
+        "volumes": [f"{engine_socket}:{DEFAULT_ENGINE_SOCKET}", f"{volume}:{STATE_DIRECTORY}"],
         "restart": "always" if original.get("restart") == "always" else "unless-stopped",
         "stop_grace_period": f"{compute_stop_grace(web)}s",
         "sysctls": {"net.ipv4.ip_unprivileged_port_start": "0"},

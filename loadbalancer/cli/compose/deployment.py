@@ -14,12 +14,14 @@ from loadbalancer.cli.compose.choices import Choices, ComposeOptions, write_choi
 from loadbalancer.cli.compose.connection import SERVICE_LABEL, run_docker
 from loadbalancer.cli.compose.description import ContainerChange
 from loadbalancer.cli.compose.image import choose_image, ensure_image, has_image
+from loadbalancer.cli.compose.model import Model
 from loadbalancer.cli.compose.plan import ImageDefaults, Plan, WebPlan, build_plan
 from loadbalancer.cli.compose.project import Container, load_project
 from loadbalancer.cli.compose.selection import select_webs
 from loadbalancer.cli.project_deployment import ProjectDeployment
 from loadbalancer.cli.project_file import ServiceTable
 from loadbalancer.config.service_spec import WEB
+from loadbalancer.error_codes import ErrorCode
 from loadbalancer.util.printable import make_printable
 
 _UNCHANGED = "nothing was deployed"
@@ -49,6 +51,7 @@ class ComposeDeployment:
         self._deployed = [name for web, its_workers in self._webs.items() for name in (web, *its_workers)]
         self._prebuilt = prebuilt
         self._image = choose_image(prebuilt)
+        self._engine_socket = connection.find_engine_socket()
 
     def print_plan(self) -> None:
         """Print what `run` would do with the images that are there. Nothing is built, pulled or changed."""
@@ -102,7 +105,8 @@ class ComposeDeployment:
     def _print(self, plan: Plan, service_tables: Sequence[ServiceTable]) -> None:
         found = self._project.inspect_services([*self._webs])
         changes = {web.web.service: self._find_change(plan, web, found[web.web.service]) for web in plan.webs}
-        title = " ".join(["project", self._project.name, *self._project.options.to_arguments()])
+        options = self._project.options.model_copy(update={"project_name": None})
+        title = " ".join(["project", self._project.name, *options.to_arguments()])
         for line in (title, *description.describe_plan(plan, changes)):
             print(make_printable(line), flush=True)
         managed = {name for web, workers in self._choices.webs.items() for name in (web, *workers)}
@@ -114,7 +118,7 @@ class ComposeDeployment:
         own = next(filter(_is_load_balancer, containers), None)
         if own is None:
             return ContainerChange.TAKE_OVER if any(map(_is_running, containers)) else ContainerChange.CREATE
-        wanted = definitions.build_own_model(plan, web, self._image)["services"][web.web.service]["labels"]
+        wanted = self._build_own_model(plan, web)["services"][web.web.service]["labels"]
         is_current = (
             len(containers) == 1
             and own["Config"]["Labels"].get(definitions.DIGEST_LABEL) == wanted[definitions.DIGEST_LABEL]
@@ -122,6 +126,9 @@ class ComposeDeployment:
             and own["Image"] == run_docker("image", "inspect", "--format={{.Id}}", "--", self._image)
         )
         return ContainerChange.KEEP if is_current else ContainerChange.RECREATE
+
+    def _build_own_model(self, plan: Plan, web: WebPlan) -> Model:
+        return definitions.build_own_model(plan, web, self._image, self._engine_socket)
 
     def _prepare_images(self) -> None:
         services = self._model["services"]
@@ -153,20 +160,39 @@ class ComposeDeployment:
             removal.destroy_fleet(self._project.name, name, web.fleet, self._image)
         write_choices(self._project.name, self._choices)
         connection.remember_project(self._project.name)
-        _take_over(web, found)
+        replaced = _stop_compose_containers(web, found)
+        if is_new:
+            self._deploy_first_version(plan, web, table, replaced)
+            return
+        keeps_address = change is ContainerChange.KEEP and _is_running(found[name][0])
         try:
-            url = self._start_load_balancer(plan, web, change)
-            if is_new and (waiting := self._without_dependent_workers(web, table)):
-                self._send(url, waiting)
-            self._send(url, table)
+            own = self._start_load_balancer(plan, web, change, keeps_address=keeps_address)
+            self._send(own, table)
+        except CommandError:
+            # The old version lacks a worker that has just been named, so Compose's container runs again.
+            if running := [container["Id"] for container in replaced if _is_running(container)]:
+                run_docker("start", *running)
+            raise
+        _remove(replaced)
+        print(f"{name}: {description.describe_address(plan, web, own)}", flush=True)
+
+    def _deploy_first_version(
+        self, plan: Plan, web: WebPlan, table: ServiceTable, replaced: Sequence[Container]
+    ) -> None:
+        name = web.web.service
+        _remove(replaced)
+        try:
+            own = self._start_load_balancer(plan, web, ContainerChange.CREATE, keeps_address=False)
+            if waiting := self._without_dependent_workers(web, table):
+                self._send(own, waiting)
+            self._send(own, table)
         except CommandError as error:
-            if not is_new:
-                raise
             raise CommandError(
                 f"{error}\n{name} has no version to fall back on; run `loadbalancer up` again after a fix, "
                 f"or return to Compose with: {self._format_command('up', '--detach')}",
                 code=error.code,
             ) from None
+        print(f"{name}: {description.describe_address(plan, web, own)}", flush=True)
 
     def _create_templates(self, plan: Plan, web: WebPlan) -> dict[str, Container]:
         """Let Compose create a stopped container for the web service and each worker, and inspect them."""
@@ -178,27 +204,33 @@ class ComposeDeployment:
                 failure=f"Compose cannot create the containers of {web.web.service}, and {_UNCHANGED}",
             )
         finally:
-            found = self._project.inspect_services(names)
-            if ids := [container["Id"] for containers in found.values() for container in containers]:
-                run_docker("rm", "--force", "--volumes", *ids)
+            found = self._project.remove_services(names)
+        if not all(found.values()):
+            raise CommandError(
+                f"another command has removed the containers that Compose created, and {_UNCHANGED}; run "
+                "only one `up` of a project at a time",
+                code=ErrorCode.DOCKER_ERROR,
+            )
         return {name.removesuffix(definitions.TEMPLATE_SUFFIX): found[name][0] for name in names}
 
-    def _start_load_balancer(self, plan: Plan, web: WebPlan, change: ContainerChange) -> str:
-        """Start the load balancer unless it runs, and return the URL of its admin API."""
+    def _start_load_balancer(
+        self, plan: Plan, web: WebPlan, change: ContainerChange, *, keeps_address: bool
+    ) -> Container:
+        """Start the load balancer unless it runs, and return its container."""
         name = web.web.service
         self._project.run_model(
-            definitions.build_own_model(plan, web, self._image),
+            self._build_own_model(plan, web),
             *("up", "--detach", "--no-deps", name),
             "--no-recreate" if change is ContainerChange.KEEP else "--force-recreate",
             failure=f"Compose cannot start the load balancer as {name}; see its message above",
         )
         found = self._project.inspect_services([name, *plan.proxies])
-        url = connection.build_container_url(found.pop(name)[0]["Name"].removeprefix("/"))
-        connection.wait_until_ready(url)
-        proxies = [one["Id"] for containers in found.values() for one in containers if _is_running(one)]
-        if proxies and change is not ContainerChange.KEEP:
+        own = found.pop(name)[0]
+        connection.wait_until_ready(_get_admin_url(own))
+        proxies = [proxy["Id"] for containers in found.values() for proxy in containers if _is_running(proxy)]
+        if proxies and not keeps_address:
             run_docker("restart", *proxies)  # nginx resolves a name only when it starts.
-        return url
+        return own
 
     def _without_dependent_workers(self, web: WebPlan, table: ServiceTable) -> ServiceTable | None:
         """Return a table in which the workers that depend on the web service do not run yet, or None if there
@@ -214,7 +246,8 @@ class ComposeDeployment:
             waiting.options["process"][worker.name]["replicas"] = 0
         return waiting if dependent else None
 
-    def _send(self, url: str, table: ServiceTable) -> None:
+    def _send(self, own: Container, table: ServiceTable) -> None:
+        url = _get_admin_url(own)
         deployment = ProjectDeployment(self._project.name[:63], [table], [table.name], url, None)
         deployment.print_plan(builds=True)
         deployment.run()
@@ -228,19 +261,28 @@ def _is_running(container: Container) -> bool:
     return bool(container["State"]["Running"])
 
 
-def _take_over(web: WebPlan, found: dict[str, list[Container]]) -> None:
-    """Remove Compose's own containers of the web service and the workers. Their anonymous volumes pass to the
-    first replicas.
+def _get_admin_url(own: Container) -> str:
+    return connection.build_container_url(own["Name"].removeprefix("/"))
+
+
+def _stop_compose_containers(web: WebPlan, found: dict[str, list[Container]]) -> list[Container]:
+    """Stop and return Compose's own containers of the web service and the workers. Their anonymous volumes
+    pass to the first replicas.
     """
-    ids = []
+    stopped: list[Container] = []
     for process in web.processes:
-        containers = [one for one in found[process.service] if not _is_load_balancer(one)]
-        ids += [container["Id"] for container in containers]
+        containers = [container for container in found[process.service] if not _is_load_balancer(container)]
+        stopped += containers
         kind = WEB if process is web.web else process.name
         fleet = f"{web.fleet}.{web.web.name}"
         if containers and (marker := build_handover_marker(fleet, kind, containers[0])):
             labels = (f"--label={name}={value}" for name, value in marker["Labels"].items())
             run_docker("volume", "create", *labels, marker["Name"])
-    if ids:
-        run_docker("stop", *ids)
-        run_docker("rm", *ids)
+    if stopped:
+        run_docker("stop", *(container["Id"] for container in stopped))
+    return stopped
+
+
+def _remove(containers: Sequence[Container]) -> None:
+    if containers:  # With --force, a container that Compose has removed meanwhile is no error.
+        run_docker("rm", "--force", *(container["Id"] for container in containers))

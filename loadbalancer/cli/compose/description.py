@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Mapping
 from enum import Enum
 from pathlib import PurePath
+from typing import Any
 
 from loadbalancer.cli.compose import definitions
 from loadbalancer.cli.compose import model as queries
@@ -54,8 +55,8 @@ def _describe_web(plan: Plan, web: WebPlan, change: ContainerChange) -> Iterator
         yield f"it serves HTTPS, and publishes {ports} instead of the service's port"
     if definitions.is_behind_proxy(plan, web) and "trusted_proxies" not in web.settings.own:
         yield "it trusts the forwarding headers of proxies at private addresses"
-    if plan.proxies:
-        yield f"{', '.join(plan.proxies)} stays in front, and is restarted to look {name} up again"
+    for proxy in plan.proxies:
+        yield f"{proxy} stays in front, and is restarted to look {name} up again"
     yield "the Docker socket is mounted into the load balancer, which gives it root access to the machine"
     yield f"`docker compose exec {name}` will enter the load balancer; use `loadbalancer run` instead"
 
@@ -64,6 +65,19 @@ def _describe_process(process: ProcessPlan, title: str) -> str:
     count = process.options["replicas"]
     line = f"{title}: {count} replica{'' if str(count) == '1' else 's'}, {process.options['update_order']}"
     return f"{line}, because {process.reason}" if process.reason else line
+
+
+def describe_address(plan: Plan, web: WebPlan, container: Mapping[str, Any]) -> str:
+    """Return where clients reach a web service, given the inspect data of its load balancer."""
+    published = {
+        f"{'' if binding['HostIp'] in ('0.0.0.0', '::') else binding['HostIp']}:{binding['HostPort']}"  # noqa: S104
+        for bindings in container["NetworkSettings"]["Ports"].values()
+        for binding in bindings or ()
+    }
+    if published:
+        return f"published at {', '.join(sorted(published))}"
+    proxies = f", behind {', '.join(plan.proxies)}" if plan.proxies else ""
+    return f"reachable at {web.web.service}:{web.port} inside the project{proxies}"
 
 
 def list_warnings(plan: Plan, managed: set[str]) -> Iterator[str]:

@@ -3,6 +3,7 @@
 The model writes each `$` as `$$`, so that Compose can read it again.
 """
 
+import copy
 import re
 from collections.abc import Iterable
 from posixpath import basename
@@ -68,6 +69,12 @@ def list_one_shot_services(model: Model) -> set[str]:
     }
 
 
+def is_never_restarted(service: Service) -> bool:
+    """Return whether the service rules out a restart, as a task that runs once does."""
+    policy = (service.get("deploy") or {}).get("restart_policy", {})
+    return service.get("restart") == "no" or policy.get("condition") == "none"
+
+
 def collect_dependencies(model: Model, names: Iterable[str]) -> set[str]:
     """Return the services on which those in `names` depend, directly or through others."""
     found: set[str] = set()
@@ -79,16 +86,20 @@ def collect_dependencies(model: Model, names: Iterable[str]) -> set[str]:
     return found
 
 
-def drop_inactive_dependencies(model: Model) -> Model:
-    """Return a model that Compose accepts again. Its output omits the services of inactive profiles, but
-    keeps the optional dependencies on them.
-    """
-    services = {name: {**service} for name, service in (model.get("services") or {}).items()}
+def repair_model(model: Model) -> Model:
+    """Return a model that Compose accepts again, which is not true of all of its own output."""
+    services = copy.deepcopy(model.get("services") or {})
     for service in services.values():
-        if "depends_on" in service:
-            service["depends_on"] = {
-                name: dependency for name, dependency in service["depends_on"].items() if name in services
-            }
+        # The output omits the services of inactive profiles, but keeps the optional dependencies on them.
+        for name in service.get("depends_on", {}).keys() - services.keys():
+            del service["depends_on"][name]
+        for limit in service.get("ulimits", {}).values():
+            if isinstance(limit, dict):  # The output omits each zero.
+                limit.setdefault("soft", 0)
+                limit.setdefault("hard", 0)
+        for devices in service.get("blkio_config", {}).values():
+            if isinstance(devices, list):  # The output capitalizes their keys.
+                devices[:] = [{key.lower(): value for key, value in device.items()} for device in devices]
     return {**model, "services": services}
 
 

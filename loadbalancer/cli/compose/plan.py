@@ -10,7 +10,7 @@ from typing import Any
 from loadbalancer.cli.compose import limits
 from loadbalancer.cli.compose import model as queries
 from loadbalancer.cli.compose.model import Model, ProjectRefusedError, Service
-from loadbalancer.cli.compose.selection import Webs
+from loadbalancer.cli.compose.selection import Webs, suggest_workers
 from loadbalancer.cli.compose.settings import EXTENSION, Table, WebSettings, read_settings
 from loadbalancer.config.option_types import split_lines
 from loadbalancer.error_codes import ErrorCode
@@ -25,6 +25,8 @@ _WEB_DEFAULTS = {
     "heartbeat_interval": 5,
     "heartbeat_timeout": 30,
 }
+
+_STARTED = {"condition": "service_started", "required": True}
 
 _TRAEFIK_PORT_LABEL = re.compile(r"traefik\.http\.services\.[^.]+\.loadbalancer\.server\.port")
 
@@ -112,16 +114,26 @@ def build_plan(model: Model, webs: Webs, stored: Webs, images: Mapping[str, Imag
     prefixes = [plan.web.name for plan in plans]
     prefixes += [f"{plan.web.name}-{worker.name}" for plan in plans for worker in plan.workers]
     limits.check_replica_names(model, prefixes)
-    needs = _collect_needs(model, [one.service for plan in plans for one in plan.processes], managed)
+    proxies = tuple(name for name in others if queries.is_proxy(name, services[name]))
+    deployed = [process.service for plan in plans for process in plan.processes]
+    # A service that runs the new code must not get it before the deployment has succeeded.
+    followers = {name for web in webs for name in suggest_workers(model, web, managed)}
+    needs = dict.fromkeys(_list_independent(model, {*managed, *proxies, *followers}), _STARTED)
+    needs |= _collect_needs(model, deployed, managed)
     before = needs.keys() | queries.collect_dependencies(model, needs)
-    return Plan(
-        model,
-        needs,
-        tuple(sorted(before)),
-        plans,
-        tuple(name for name in others if name not in before),
-        tuple(name for name in others if queries.is_proxy(name, services[name])),
-    )
+    after = tuple(name for name in others if name not in before)
+    return Plan(model, needs, tuple(sorted(before)), plans, after, proxies)
+
+
+def _list_independent(model: Model, late: set[str]) -> list[str]:
+    """Return the services that can start without the `late` ones. They start first, because many web services
+    use a database without naming it in `depends_on`.
+    """
+    return [
+        name
+        for name in model["services"]
+        if late.isdisjoint({name, *queries.collect_dependencies(model, [name])})
+    ]
 
 
 def _collect_needs(model: Model, deployed: list[str], managed: set[str]) -> dict[str, Any]:

@@ -11,7 +11,7 @@ from loadbalancer.backends.docker import compose_labels
 from loadbalancer.cli.admin_client import CommandError
 from loadbalancer.cli.compose.choices import Choices, ComposeOptions, read_choices
 from loadbalancer.cli.compose.connection import read_remembered_projects, run_docker
-from loadbalancer.cli.compose.model import Model, ProjectRefusedError, drop_inactive_dependencies
+from loadbalancer.cli.compose.model import Model, ProjectRefusedError, repair_model
 from loadbalancer.error_codes import ErrorCode
 
 STDERR_FD = 2
@@ -76,6 +76,13 @@ class ComposeProject:
             found[container["Config"]["Labels"][compose_labels.LABEL_SERVICE]].append(container)
         return found
 
+    def remove_services(self, names: Sequence[str]) -> dict[str, list[Container]]:
+        """Remove the containers of the services with their anonymous volumes, and return what they were."""
+        found = self.inspect_services(names)
+        if ids := [container["Id"] for containers in found.values() for container in containers]:
+            run_docker("rm", "--force", "--volumes", *ids)
+        return found
+
 
 def load_project(given: ComposeOptions) -> ComposeProject:
     """Return the project that the options select. Missing options are those of its previous `up`.
@@ -110,7 +117,7 @@ def _read_model(options: ComposeOptions) -> Model:
         raise ProjectRefusedError(
             f"`docker compose{used} config` failed; see its message above", code=ErrorCode.INVALID_CONFIG_FILE
         )
-    return drop_inactive_dependencies(json.loads(result.stdout))
+    return repair_model(json.loads(result.stdout))
 
 
 def _run_compose(arguments: Sequence[str], failure: str, text: str | None = None) -> None:

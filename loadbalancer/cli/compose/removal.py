@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from loadbalancer.backends.docker import compose_labels
 from loadbalancer.backends.docker.container_config import LABEL_FLEET
 from loadbalancer.backends.docker.state_store import LABEL_DOCUMENT
-from loadbalancer.cli.compose import definitions
+from loadbalancer.cli.compose import connection, definitions
 from loadbalancer.cli.compose.choices import ComposeOptions, write_choices
 from loadbalancer.cli.compose.connection import list_load_balancers, run_docker
 from loadbalancer.cli.compose.image import ensure_image
@@ -38,9 +38,14 @@ def take_down(given: ComposeOptions, names: Sequence[str], prebuilt: str | None)
         if has_remains(fleet := get_fleet(project.name, web)):
             destroy_fleet(project.name, web, fleet, image or ensure_image(prebuilt))
         print(f"{web}: removed, with its workers and its versions", flush=True)
+        # An `up` that was killed may have left the containers of its templates.
+        services = (web, *project.stored.webs.get(web, ()))
+        project.remove_services([service + definitions.TEMPLATE_SUFFIX for service in services])
     if names:
         webs = {web: workers for web, workers in project.stored.webs.items() if web not in names}
         write_choices(project.name, project.stored.model_copy(update={"webs": webs}))
+        if not webs:
+            connection.forget_project(project.name)
     else:
         project.run("down", failure="Compose could not remove the other services; see its message above")
 
@@ -65,12 +70,12 @@ def destroy_fleet(project: str, web: str, fleet: str, image: str) -> None:
     Its next start would otherwise run the last version first, whatever has happened to the data since.
     `destroy` runs in a container, because the engine may be on another machine.
     """
-    socket = definitions.DOCKER_SOCKET
     filters = (
         f"--filter=label={compose_labels.LABEL_PROJECT}={project}",
         f"--filter=label={compose_labels.LABEL_VOLUME}={definitions.get_state_volume(web)}",
     )
     volumes = run_docker("volume", "ls", "--quiet", *filters).split()
-    mounts = [f"{socket}:{socket}", *(f"{volume}:{definitions.STATE_DIRECTORY}" for volume in volumes[:1])]
+    mounts = [f"{connection.find_engine_socket()}:{connection.DEFAULT_ENGINE_SOCKET}"]
+    mounts += [f"{volume}:{definitions.STATE_DIRECTORY}" for volume in volumes[:1]]
     options = ("--rm", "--network=none", *(f"--volume={mount}" for mount in mounts))
     run_docker("run", *options, image, "destroy", "--yes", fleet)

@@ -93,6 +93,8 @@ def suggest_workers(model: Model, web: str, taken: Collection[str]) -> list[str]
     excluded = {web, *taken, *queries.list_one_shot_services(model)}
     services = model["services"]
     build = services[web].get("build")
+    if not queries.is_never_restarted(services[web]):  # Otherwise, the policy sets no service apart.
+        excluded |= {name for name, service in services.items() if queries.is_never_restarted(service)}
     return [
         name
         for name, service in services.items()

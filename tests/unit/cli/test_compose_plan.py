@@ -10,7 +10,7 @@ from loadbalancer.cli.compose import definitions, description, tables
 from loadbalancer.cli.compose.choices import Choices, ComposeOptions
 from loadbalancer.cli.compose.connection import SERVICE_LABEL
 from loadbalancer.cli.compose.description import ContainerChange
-from loadbalancer.cli.compose.model import Model, ProjectRefusedError, Service, drop_inactive_dependencies
+from loadbalancer.cli.compose.model import Model, ProjectRefusedError, Service, repair_model
 from loadbalancer.cli.compose.plan import ImageDefaults, Plan, build_plan, get_fleet
 from loadbalancer.cli.compose.selection import select_webs, suggest_workers
 from loadbalancer.error_codes import ErrorCode
@@ -44,7 +44,9 @@ def plan_for(model: Model, *workers: str, image: ImageDefaults | None = None) ->
 
 def define_own(model: Model, *workers: str) -> Any:
     plan = plan_for(model, *workers)
-    return definitions.build_own_model(plan, plan.webs[0], "loadbalancer:1")["services"]["web"]
+    return definitions.build_own_model(plan, plan.webs[0], "loadbalancer:1", "/run/docker.sock")["services"][
+        "web"
+    ]
 
 
 def describe(plan: Plan, change: ContainerChange = ContainerChange.CREATE) -> str:
@@ -132,6 +134,7 @@ def test_a_service_with_the_same_code_is_suggested_as_a_worker() -> None:
         beat={"build": build},
         migrate={"image": "shop"},
         flower={"image": "shop", "ports": publish(5555)},
+        setup={"image": "shop", "deploy": {"restart_policy": {"condition": "none"}}},
         other={"image": "other"},
     )
     assert suggest_workers(model, "web", ()) == ["celery", "beat"]
@@ -171,19 +174,43 @@ def test_dependencies_start_first_and_dependents_afterwards() -> None:
         celery={"depends_on": {"web": HEALTHY, "cache": HEALTHY, "nginx": STARTED}},
         migrate={"depends_on": {"db": HEALTHY}},
         nginx={"depends_on": {"web": STARTED, "certs": COMPLETED}},
-        **{name: {} for name in ("db", "cache", "certs", "backup")},
+        **{name: {} for name in ("db", "cache", "certs")},
     )
     plan = plan_for(model, "celery")
     assert plan.needs == {"migrate": COMPLETED, "cache": HEALTHY, "certs": COMPLETED}
-    assert (plan.before, plan.after) == (("cache", "certs", "db", "migrate"), ("backup", "nginx"))
+    assert (plan.before, plan.after) == (("cache", "certs", "db", "migrate"), ("nginx",))
     gated = definitions.build_gate_model(plan, "loadbalancer:1")["services"]
     assert gated.pop(definitions.GATE_SERVICE)["depends_on"] == plan.needs
     assert gated == model["services"], "a changed definition would recreate the database"
 
 
+def test_a_database_starts_first_without_depends_on_but_the_new_code_does_not() -> None:
+    model = make_model(
+        web=make_web(),
+        db={"image": "postgres"},
+        setup={"image": "shop", "restart": "no"},
+        celery={"image": "shop"},
+        nginx={},
+        exporter={"depends_on": {"nginx": STARTED}},
+    )
+    plan = plan_for(model)
+    assert (plan.before, plan.after) == (("db", "setup"), ("celery", "exporter", "nginx"))
+
+
+def test_what_compose_prints_but_cannot_read_is_repaired() -> None:
+    printed = {
+        "ulimits": {"core": {}, "nofile": {"hard": 10}, "nproc": 5},
+        "blkio_config": {"weight": 300, "device_read_bps": [{"Path": "/dev/sda", "Rate": "1024"}]},
+    }
+    assert repair_model({"services": {"db": printed}})["services"]["db"] == {
+        "ulimits": {"core": {"soft": 0, "hard": 0}, "nofile": {"soft": 0, "hard": 10}, "nproc": 5},
+        "blkio_config": {"weight": 300, "device_read_bps": [{"path": "/dev/sda", "rate": "1024"}]},
+    }
+
+
 def test_a_dependency_on_an_inactive_profile_is_dropped() -> None:
     model = make_model(web=make_web(depends_on={"db": STARTED, "debug": STARTED}), db={})
-    assert plan_for(drop_inactive_dependencies(model)).needs == {"db": STARTED}
+    assert plan_for(repair_model(model)).needs == {"db": STARTED}
 
 
 # Update order and readiness
