@@ -177,7 +177,7 @@ def test_dependencies_start_first_and_dependents_afterwards() -> None:
         **{name: {} for name in ("db", "cache", "certs")},
     )
     plan = plan_for(model, "celery")
-    assert plan.needs == {"migrate": COMPLETED, "cache": HEALTHY, "certs": COMPLETED}
+    assert plan.needs == {"migrate": COMPLETED, "cache": HEALTHY, "certs": COMPLETED, "db": STARTED}
     assert (plan.before, plan.after) == (("cache", "certs", "db", "migrate"), ("nginx",))
     gated = definitions.build_gate_model(plan, "loadbalancer:1")["services"]
     assert gated.pop(definitions.GATE_SERVICE)["depends_on"] == plan.needs
