@@ -159,6 +159,8 @@ def _is_outage(row: Mapping[str, Any], *, is_changed: bool) -> bool:
 def _describe_state(row: Mapping[str, Any]) -> str:
     if row["state"] in _SUSPENDED_STATES:
         return _SUSPENDED_STATES[row["state"]]
+    if row["addresses"] == ["*"]:
+        return "is serving"  # The service takes every host, so it has no address of its own to print.
     return f"is serving at {', '.join(row['addresses'])}" if row["addresses"] else "is running"
 
 

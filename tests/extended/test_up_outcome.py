@@ -65,7 +65,7 @@ def test_up_fails_for_a_failing_service_unless_it_changes_it(lb: LoadBalancer, t
 @pytest.mark.wording
 def test_up_does_not_say_that_a_service_in_maintenance_serves(lb: LoadBalancer, tmp_path: Path) -> None:
     shop = write_shop(tmp_path, 200)
-    assert "is serving" in run_up(lb, shop).stdout
+    assert run_up(lb, shop).stdout.endswith("is serving\n")
     assert_succeeds(loadbalancer("pause", "--maintenance", "--url", url_of(lb)))
     result = run_up(lb, shop)
     assert_succeeds(result)
