@@ -129,6 +129,9 @@ def run(configuration: Configuration, port: ListeningPort, warnings: Sequence[st
     if inheritance is not None and role.is_current:
         with suppress(OSError):
             inheritance.relay.send(bytes([status]))
+        # Once the connection closes, the relay exits and systemd kills what remains. It must therefore stay
+        # open while the interpreter shuts down.
+        inheritance.relay.detach()
     return status
 
 
