@@ -90,13 +90,16 @@ def restart_repeatedly(system: ChaosSystem) -> FaultResult:
     job = lb.call("POST", "/lb/jobs", request).json["message"]["id"]
     pids: list[int] = []
     usage = []
+    restarts_during_job = 0
     with StrictLoad(lb.port) as load:
         for number in range(1, HOT_RESTARTS + 1):
             pids.append(lb.call("POST", "/lb/hot-restart").json["message"]["pid"])
+            restarts_during_job += not lb.logged(LogCode.JOB_FINISHED)
             if number in (2, HOT_RESTARTS):
                 eventually(lambda: all(map(_has_exited, pids[:-1])), "the old processes have exited")
                 usage.append(_measure_process(pids[-1]))
         eventually(lambda: bool(lb.logged(LogCode.JOB_FINISHED)), "the job has ended", 2 * JOB_SECONDS)
+    print(f"{restarts_during_job} of {HOT_RESTARTS} restarts ended during the job", file=sys.stderr)
     print(f"pages and descriptors after 2 and {HOT_RESTARTS} restarts: {usage}", file=sys.stderr)
     (early_pages, early_fds), (late_pages, late_fds) = usage
     statuses = [record["exit_status"] for record in lb.logged(LogCode.JOB_FINISHED, job=job)]
