@@ -478,7 +478,11 @@ async def _run_with_failover(
     with listen_for_peers(in_container=in_container) as listener:
         port, key = listener.getsockname()[1], new_token()
         open_lock = open_config_lock if is_swarm else open_volume_lock
-        leader_lock, identity = await open_lock(settings.fleet, in_container=in_container, port=port, key=key)
+        renewer = node.certificates.renewer
+        encryption_key = new_token() if renewer is not None else ""
+        leader_lock, identity = await open_lock(
+            settings.fleet, in_container=in_container, port=port, key=key, encryption_key=encryption_key
+        )
         election = LeaderElection(identity)
         leader_client = LeaderClient(
             registry, election, lambda: node.settings, lambda: node.config_json, node.static_cache
@@ -515,14 +519,25 @@ async def _run_with_failover(
             settings.fleet, leader_lock, election, new_term, leader_client, registry, local_admin
         )
         leader_server: LeaderServer = LeaderServer(key, failover, registry, offer_config)
+        sharing = None
+        if renewer is not None:
+            from loadbalancer.standby.certificates import CertificateSharing
+
+            sharing = CertificateSharing(
+                renewer, identity, election, failover, leader_server, expects_standbys=settings.standby
+            )
+            sharing.start()
         closed = asyncio.Event()
-        server = create_internal_server(settings, leader_server, listener, closed.wait, "server for standbys")
+        peer_app = sharing or leader_server
+        server = create_internal_server(settings, peer_app, listener, closed.wait, "server for standbys")
         server.start()
         try:
             # A standby may have taken over during a hot restart.
             allow_standby = settings.standby or node.is_handing_over
             await failover.open(allow_standby=allow_standby, serving=released.serving, is_gone=is_gone)
             node.has_started = True
+            if sharing is not None:
+                await sharing.wait_until_ready()
             yield ControlSession(
                 failover,
                 lambda: failover.begin_shutdown(leader_server),
@@ -532,6 +547,8 @@ async def _run_with_failover(
             try:
                 await failover.close(leader_server)
             finally:
+                if sharing is not None:
+                    await sharing.close()
                 closed.set()
                 await server.stop()
 

@@ -41,4 +41,6 @@ The modules, in reading order:
 - `fallback_discovery`: finds replicas through the engine while the leader is unreachable.
 - `admin_proxy`: forwards admin requests to the leader.
 - `local_admin`: the admin routes that a standby handles itself.
+- `certificates`: decides which load balancer orders certificates, and shares them.
+- `certificate_messages`, `certificate_server`, `certificate_client`: the connection that carries them.
 """

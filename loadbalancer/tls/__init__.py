@@ -1,7 +1,7 @@
 """TLS certificates: automatic issuance and renewal, manual certificates, and status reporting.
 
-The control plane orders certificates, and each serving process selects one per connection. Processes, and
-even separate load balancers, share nothing but the storage directory.
+The control plane orders certificates, and each serving process selects one per connection. The processes
+share nothing but the storage directory. `standby.certificates` keeps the directories of a fleet equal.
 
 The modules, in reading order:
 
@@ -12,10 +12,12 @@ The modules, in reading order:
 - `storage`: the storage directory.
 - `cache`: the last valid certificate from each file.
 - `sni`: selects the certificate for a connection.
+- `peers`: the interface to the other load balancers of the fleet.
 - `renewal`: orders and renews certificates.
 - `acme_client`: obtains certificates through ACME (RFC 8555).
 - `dns_hook`: publishes DNS-01 challenges through the user's program.
 - `local_ca`: issues certificates from a local CA.
+- `replication`: merges the storage directories of two load balancers.
 - `manual_certificates`: loads the user's certificate files.
 - `manager`: reports all certificates as a list, as metrics and as events.
 - `setup`: builds these components from the settings.

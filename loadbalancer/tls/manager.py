@@ -55,7 +55,7 @@ class CertificateManager(Collector):
     ) -> None:
         self.selector = selector
         self._manual = manual
-        self._renewer = renewer
+        self.renewer = renewer
         self._clock = clock
         self._listeners: list[Callable[[CertificateState], None]] = []
         self._reported: dict[str, object] = {}
@@ -92,23 +92,23 @@ class CertificateManager(Collector):
                     )
                 else:
                     log.info("certificate reloaded", code=LogCode.CERTIFICATE_RELOADED, cert=info.name)
-        if self._renewer is not None:
-            self._renewer.skip_backoff()
+        if self.renewer is not None:
+            self.renewer.skip_backoff()
 
     async def wait_for_orders(self) -> None:
         """Order the certificates that are missing or due for renewal, and wait up to `ORDER_WAIT_SECONDS` for
         them.
         """
-        if self._renewer is not None:
+        if self.renewer is not None:
             with suppress(TimeoutError):
                 async with asyncio.timeout(ORDER_WAIT_SECONDS):
-                    await self._renewer.wait_for_orders()
+                    await self.renewer.wait_for_orders()
 
     async def run(self) -> None:
         """Renew certificates and report their changes until cancelled."""
         while True:
-            if self._renewer is not None:
-                await self._renewer.check()
+            if self.renewer is not None:
+                await self.renewer.check()
             self.report_changes()
             await asyncio.sleep(POLL_INTERVAL_SECONDS)
 
@@ -162,7 +162,7 @@ class CertificateManager(Collector):
     def _list_info(self) -> list[CertificateInfo]:
         return [
             info
-            for source in (self._manual, self._renewer)
+            for source in (self._manual, self.renewer)
             if source is not None
             for info in source.list_info()
         ]

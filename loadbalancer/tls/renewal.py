@@ -4,8 +4,8 @@ A subject is the hostname, wildcard or list of IP addresses that one certificate
 own order, so that one failure does not block the others. The `schedule` module decides when to order, based
 on the stored certificate and order history.
 
-Several load balancers may share the storage directory. The one that holds a subject's lock file places the
-order, and the others load the new certificate from the directory.
+Within a fleet, `CertificatePeers` decides which load balancer orders. Unrelated ones may share the storage
+directory too, so an order also needs the subject's lock file.
 """
 
 import asyncio
@@ -23,6 +23,7 @@ from loadbalancer.log_codes import LogCode
 from loadbalancer.tls.cache import CertificateCache, LoadedCertificate, load_certificate
 from loadbalancer.tls.context import CertificateError, KeyPair
 from loadbalancer.tls.dns_hook import DnsHook
+from loadbalancer.tls.peers import CertificatePeers
 from loadbalancer.tls.pem import parse_certificate
 from loadbalancer.tls.schedule import (
     MAX_ARI_INTERVAL_SECONDS,
@@ -49,6 +50,9 @@ RECHECK_SECONDS = 3.0
 """How soon a certificate is checked again if its order lock is held or the storage directory is not
 writable.
 """
+
+PEER_POLL_SECONDS = 0.1
+"""How often `wait_for_orders` looks for a certificate that a peer is expected to provide."""
 
 MAX_CONCURRENT_ORDERS = 8
 
@@ -140,9 +144,9 @@ class CertificateRenewer:
         source: CertificateSource = "acme",
         dns_hook: DnsHook | None = None,
     ) -> None:
-        self._list_subjects = subjects
+        self.list_own_subjects = subjects
         self._cache = cache
-        self._storage = cache.storage
+        self.storage = cache.storage
         self._create_issuer = issuer
         self._clock = clock
         self._rng = rng
@@ -152,20 +156,22 @@ class CertificateRenewer:
         self._subjects: dict[str, _SubjectState] = {}
         self._in_progress: set[str] = set()
         self._slots = asyncio.Semaphore(MAX_CONCURRENT_ORDERS)
+        self.peers = CertificatePeers()
 
     async def check(self) -> None:
         """Start a background job that orders a certificate if needed, for each certificate whose next check
         is due or whose file has changed.
         """
         previous = self._subjects
-        self._subjects = {
-            name: previous.get(name) or _SubjectState(name, OrderAttempts()) for name in self._list_subjects()
-        }
+        names = (*self.list_own_subjects(), *self.peers.list_subjects())
+        self._subjects = {name: previous.get(name) or _SubjectState(name, OrderAttempts()) for name in names}
         for name, subject in self._subjects.items():
             if name in self._in_progress:
                 continue
             changed = self._cache.refresh(name) is not subject.current or self._cache.is_lost(name)
-            if (
+            if not self.peers.may_order():
+                self._observe(subject)
+            elif (
                 subject.skips_backoff
                 or subject.next_check_at <= self._clock()
                 or (changed and not subject.storage_error)
@@ -185,9 +191,12 @@ class CertificateRenewer:
 
     async def wait_for_orders(self) -> None:
         """Start the certificate checks and orders that are due, and wait until all running ones have
-        finished.
+        finished. While this load balancer may not order, wait for the missing certificates instead.
         """
         await self.check()
+        while not self.peers.may_order() and any(state.current is None for state in self._subjects.values()):
+            await asyncio.sleep(PEER_POLL_SECONDS)
+            await self.check()
         await self._jobs.join()
 
     def list_info(self) -> Iterator[CertificateInfo]:
@@ -201,6 +210,13 @@ class CertificateRenewer:
                 name, split_subject(name), self._source, subject.validity, problem, subject.get_due_time(now)
             )
 
+    def _observe(self, subject: _SubjectState) -> None:
+        """Update the status of a subject whose certificate another load balancer orders."""
+        subject.set_certificate(self._cache.get(subject.name), self._clock())
+        subject.attempts = self.storage.load_attempts(subject.name)
+        subject.storage_error = ""
+        subject.next_check_at = 0.0
+
     async def _maintain(self, subject: _SubjectState) -> None:
         """Order the subject's certificate if it is missing or due for renewal, and schedule the next check.
         Postpone the order if another order, here or in another load balancer, holds the subject's lock file.
@@ -210,8 +226,9 @@ class CertificateRenewer:
         hook = self._dns_hook
         try:
             async with self._slots:
-                with self._storage.lock(subject.name) as is_acquired:
-                    if is_acquired:
+                with self.storage.lock(subject.name) as is_acquired:
+                    # Leadership may have changed during the wait for a slot.
+                    if is_acquired and self.peers.may_order():
                         async with hook.open_session(subject.name) if hook else nullcontext():
                             await self._order_if_due(subject, skips_backoff=skips_backoff)
                         subject.next_check_at = min(
@@ -235,7 +252,7 @@ class CertificateRenewer:
     async def _order_if_due(self, subject: _SubjectState, *, skips_backoff: bool) -> None:
         name, clock = subject.name, self._clock
         subject.set_certificate(self._cache.refresh(name), clock())
-        previous, subject.attempts = subject.attempts, self._storage.load_attempts(name)
+        previous, subject.attempts = subject.attempts, self.storage.load_attempts(name)
         if skips_backoff:
             subject.attempts = subject.attempts.without_backoff()
         if (current := subject.current) is not None:
@@ -246,9 +263,10 @@ class CertificateRenewer:
                     host=name,
                     in_use="the last valid certificate, until a new one is issued",
                 )
-                await self._save_attempts(subject, subject.attempts.with_lost_certificate())
+                attempts = subject.attempts.with_lost_certificate()
+                await self._save_attempts(subject, attempts)
                 # Restore it for new workers and restarts.
-                await self._save_certificate(subject, current.pair.cert)
+                await self._save_certificate(subject, current.pair.cert, attempts)
             elif skips_backoff or subject.next_ari_at <= clock():
                 await self._fetch_renewal_info(subject, current)
         if (remaining := subject.get_due_time(clock()) - clock()) <= 0:
@@ -286,7 +304,7 @@ class CertificateRenewer:
         current = subject.current.pair.cert if subject.current is not None else b""
         # Record the order as failed in advance, in case this process is killed before it finishes.
         pending = attempts.with_failure(clock(), self._rng, reason="the last order was not finished")
-        await _run_in_thread(lambda: self._storage.save_attempts(name, pending))
+        await _run_in_thread(lambda: self.storage.save_attempts(name, pending))
         if not attempts.uncounted:
             log.info("certificate ordered", code=LogCode.CERTIFICATE_ORDERED, host=name)
         try:
@@ -294,19 +312,20 @@ class CertificateRenewer:
             validity = _validate_issued(pem, name)
         # A shutdown, or no challenge was published.
         except (asyncio.CancelledError, CertificateStorageError):
-            self._storage.save_attempts(name, attempts)
+            self.storage.save_attempts(name, attempts)
             raise
         except IssuanceError as error:
             await self._handle_failure(subject, error)
             return
-        await self._save_certificate(subject, pem)
         # If the new certificate is already due, a clock is wrong. Back off instead of ordering in a loop.
         too_old = attempts.with_failure(
             clock(),
             self._rng,
             reason="the new certificate is already due for renewal; check the system clock",
         )
-        await self._save_attempts(subject, OrderAttempts() if validity.renew_at > clock() else too_old)
+        await self._save_certificate(
+            subject, pem, OrderAttempts() if validity.renew_at > clock() else too_old
+        )
         log.info(
             "certificate issued",
             code=LogCode.CERTIFICATE_ISSUED,
@@ -334,13 +353,21 @@ class CertificateRenewer:
             )
 
     async def _save_attempts(self, subject: _SubjectState, attempts: OrderAttempts) -> None:
-        await _run_in_thread(lambda: self._storage.save_attempts(subject.name, attempts))
+        await _run_in_thread(lambda: self.storage.save_attempts(subject.name, attempts))
         subject.attempts = attempts
+        self.peers.notify_change()
 
-    async def _save_certificate(self, subject: _SubjectState, pem: bytes) -> None:
+    async def _save_certificate(self, subject: _SubjectState, pem: bytes, attempts: OrderAttempts) -> None:
+        def save() -> None:
+            with self.storage.record_lock:
+                self.storage.save_certificate(subject.name, pem)
+                self.storage.save_attempts(subject.name, attempts)
+
         if self._cache.refresh(subject.name) is None or self._cache.is_lost(subject.name):
-            self._storage.quarantine(subject.name)
-        await _run_in_thread(lambda: self._storage.save_certificate(subject.name, pem))
+            self.storage.quarantine(subject.name)
+        await _run_in_thread(save)
+        subject.attempts = attempts
+        self.peers.notify_change()
         subject.set_certificate(self._cache.refresh(subject.name), self._clock())
 
 

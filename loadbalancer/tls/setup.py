@@ -3,8 +3,8 @@ loads neither `cryptography` nor `acme`.
 """
 
 import shlex
-from collections.abc import AsyncIterator, Callable, Collection, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from functools import cache, partial
 from ipaddress import ip_address
 from pathlib import Path
@@ -21,6 +21,7 @@ from loadbalancer.tls.context import CertificateError, CertificateSelector, KeyP
 from loadbalancer.tls.dns_hook import DnsHook
 from loadbalancer.tls.manager import CertificateManager
 from loadbalancer.tls.manual_certificates import ManualCertificates
+from loadbalancer.tls.peers import CertificatePeers
 from loadbalancer.tls.schedule import ChallengeType, split_subject
 from loadbalancer.tls.storage import CertificateStorage
 from loadbalancer.util.clock_and_random import new_rng, wall_time
@@ -63,10 +64,10 @@ async def open_certificate_manager(
     certificate_cache, jobs = CertificateCache(get_certificate_storage(settings)), JobGroup()
     selector = SniSelector(manual.pairs, certificate_cache, _get_ip_subject(settings))
     dns_hook = _create_dns_hook(settings, certificate_cache.storage)
-    renewer = CertificateRenewer(
+    renewer: CertificateRenewer = CertificateRenewer(
         create_subject_provider(settings, hosts, selector),
         certificate_cache,
-        partial(_create_issuer, settings, certificate_cache.storage, dns_hook),
+        lambda: _create_issuer(settings, certificate_cache.storage, dns_hook, renewer.peers),
         wall_time,
         new_rng(),
         jobs,
@@ -216,7 +217,7 @@ def _create_dns_hook(settings: GlobalOptions, storage: CertificateStorage) -> Dn
 
 
 def _create_issuer(
-    settings: GlobalOptions, storage: CertificateStorage, dns_hook: DnsHook | None
+    settings: GlobalOptions, storage: CertificateStorage, dns_hook: DnsHook | None, peers: CertificatePeers
 ) -> "CertificateIssuer":
     if settings.tls_local:
         from loadbalancer.tls.local_ca import LocalCA
@@ -224,12 +225,17 @@ def _create_issuer(
         return LocalCA(storage, wall_time)
     from loadbalancer.tls.acme_client import AcmeClient
 
+    @contextmanager
+    def publish_challenge(challenge: ChallengeType, name: str, data: bytes) -> Iterator[None]:
+        with storage.publish_challenge(challenge, name, data), peers.publish_challenge(challenge, name, data):
+            yield
+
     return AcmeClient(
         directory=settings.acme_directory,
         email=settings.acme_email,
         root=settings.acme_root,
         account_key=storage.ensure_account_key,
-        publish_challenge=storage.publish_challenge,
+        publish_challenge=publish_challenge,
         clock=wall_time,
         has_http_port=settings.http_port > 0,
         profile=settings.acme_profile,

@@ -1,4 +1,4 @@
-"""Certificate storage: a directory shared by all load balancers and workers that serve the same hosts.
+"""Certificate storage: a directory that a load balancer shares with its workers, and maybe with others.
 
 | file | content |
 |---|---|
@@ -10,6 +10,7 @@
 | `HOST.present`, `HOST.cleanup` | the output of the last such run of the DNS hook that failed |
 | `account.key` | the private key of the ACME account |
 | `root.key`, `root.crt` | local CA only: its key with its certificate, and the certificate alone |
+| `KEY.replaced-HASH` | an `account.key` or `root.key` that a standby has replaced with the leader's |
 | `challenges/` | the challenge responses of orders in progress |
 
 The certificate for IP addresses uses `addresses+HASH` in place of `HOST`. The one for `*.DOMAIN` uses
@@ -24,6 +25,7 @@ content. Each CA has its own directory, which is named after the CA's host.
 import fcntl
 import os
 import re
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from hashlib import sha256
@@ -32,13 +34,14 @@ from pathlib import Path
 from loadbalancer.net.hostnames import is_ip_address
 from loadbalancer.tls.schedule import ChallengeType, OrderAttempts, split_subject, strip_wildcard
 from loadbalancer.util import private_files
+from loadbalancer.util.clock_and_random import new_token
 
 _CHALLENGE_NAME = re.compile(r"[A-Za-z0-9_.-]{1,250}")
 """Matches a valid file name for an ACME challenge response: a token (RFC 8555, section 8.3) or a hostname.
 The name cannot contain `/`.
 """
 
-_IP_FILE_PREFIX = "addresses+"
+IP_FILE_PREFIX = "addresses+"
 _WILDCARD_FOLDER = "wildcards"
 
 
@@ -59,6 +62,10 @@ class CertificateStorage:
     def __init__(self, path: Path) -> None:
         self.path = path
         self._challenges = path / "challenges"
+        self.record_lock = threading.Lock()
+        """Held to write or read a certificate together with its order history. A standby that received a new
+        certificate with the history of the unfinished order would order again after a failover.
+        """
 
     def get_certificate_path(self, host: str) -> Path:
         """Return the path of the file that holds a host's key and certificate."""
@@ -66,9 +73,13 @@ class CertificateStorage:
 
     def list_hosts(self) -> list[str]:
         """List the hostnames and wildcards that have a certificate file, omitting unreadable directories."""
-        hosts = [name for name in _list_certificates(self.path) if not name.startswith(_IP_FILE_PREFIX)]
-        wildcards = [f"*.{name}" for name in _list_certificates(self.path / _WILDCARD_FOLDER)]
-        return hosts + wildcards
+        return [name for name in self._list_names(".pem") if not name.startswith(IP_FILE_PREFIX)]
+
+    def list_stored_names(self) -> list[str]:
+        """List the subjects that have a certificate or an order history. IP addresses are listed as
+        `addresses+HASH`, which the other methods accept in place of the subject.
+        """
+        return sorted({*self._list_names(".pem"), *self._list_names(".json")})
 
     def save_certificate(self, host: str, pem: bytes) -> None:
         """Write a host's key and certificate.
@@ -164,6 +175,37 @@ class CertificateStorage:
                     f"cannot read {file}: {private_files.explain_file_error(file, error)}"
                 ) from None
 
+    def replace_key(self, name: str, key: bytes) -> None:
+        """Store a key in the named file. A different key in that file is kept under another name, because
+        clients or a CAA record may still depend on it.
+
+        Raises:
+            CertificateStorageError: A file cannot be read or written.
+        """
+        previous = self.ensure_key(name, key)
+        if previous != key:
+            with self.lock(".account", wait=True):
+                write_storage_file(
+                    self.path / f"{name}.replaced-{sha256(previous).hexdigest()[:8]}", previous
+                )
+                write_storage_file(self.path / name, key)
+
+    @contextmanager
+    def create_marker(self) -> Iterator[str]:
+        """Create an empty file for the duration of a `with` block, and yield its unique name. Another load
+        balancer that finds the file shares this directory. May raise `CertificateStorageError`.
+        """
+        file = self.path / f".marker-{new_token(8)}"
+        write_storage_file(file, b"")
+        try:
+            yield file.name
+        finally:
+            with suppress(OSError):
+                file.unlink()
+
+    def has_marker(self, name: str) -> bool:
+        return os.path.exists(self.path / name)
+
     def write_public_file(self, name: str, data: bytes) -> None:
         """Write a world-readable file, for data that is not secret.
 
@@ -248,20 +290,24 @@ class CertificateStorage:
         except OSError:
             return None
 
+    def _list_names(self, suffix: str) -> list[str]:
+        wildcards = [f"*.{name}" for name in _list_stems(self.path / _WILDCARD_FOLDER, suffix)]
+        return _list_stems(self.path, suffix) + wildcards
+
     def _get_path(self, subject: str, extension: str) -> Path:
         if subject.startswith("*."):
             return self.path / _WILDCARD_FOLDER / f"{strip_wildcard(subject)}.{extension}"
         if is_ip_address(split_subject(subject)[0]):
-            subject = _IP_FILE_PREFIX + sha256(subject.encode()).hexdigest()[:12]
+            subject = IP_FILE_PREFIX + sha256(subject.encode()).hexdigest()[:12]
         return self.path / f"{subject}.{extension}"
 
 
-def _list_certificates(folder: Path) -> list[str]:
+def _list_stems(folder: Path, suffix: str) -> list[str]:
     try:
         files = os.listdir(folder)
     except OSError:
         return []
-    return [file.removesuffix(".pem") for file in files if file.endswith(".pem")]
+    return [file.removesuffix(suffix) for file in files if file.endswith(suffix)]
 
 
 def write_storage_file(file: Path, data: bytes) -> None:

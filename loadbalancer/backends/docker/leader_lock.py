@@ -9,7 +9,7 @@ import os
 import socket
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Self
 
@@ -37,6 +37,8 @@ class LockHolder:
         address: The `host:port` at which other load balancers reach it, or an empty string if they cannot.
         key: The key with which other load balancers authenticate to it. Anyone with access to the engine can
             read the key.
+        encryption_key: The key that encrypts the certificates that it shares, or an empty string if it shares
+            none. Unlike `key`, it is never sent to another load balancer.
     """
 
     kind: str
@@ -45,6 +47,7 @@ class LockHolder:
     since: str
     address: str = ""
     key: str = ""
+    encryption_key: str = field(default="", repr=False)
 
     def to_labels(self) -> dict[str, str]:
         return {f"{_LABEL_PREFIX}{name}": value for name, value in asdict(self).items()}

@@ -11,6 +11,7 @@ with the lock number as a label. If the label is missing, an earlier release cre
 """
 
 import os
+from dataclasses import replace
 from typing import Any
 
 import structlog
@@ -81,7 +82,7 @@ def _get_network_ids(settings: dict[str, Any]) -> set[str]:
 
 
 async def open_volume_lock(
-    fleet: str, *, in_container: bool, port: int, key: str
+    fleet: str, *, in_container: bool, port: int, key: str, encryption_key: str = ""
 ) -> tuple["VolumeLeaderLock", LockHolder]:
     """Connect to the Docker Engine. Return the fleet's leader lock, not yet acquired, and the identity under
     which this load balancer would hold it.
@@ -90,6 +91,7 @@ async def open_volume_lock(
         in_container: Whether this load balancer runs in a container on the engine.
         port: The port on which this load balancer accepts requests from the other load balancers.
         key: The key with which the other load balancers authenticate.
+        encryption_key: See `LockHolder`.
 
     Raises:
         BackendError: No engine was found, or the load balancer's container does not belong to it.
@@ -103,6 +105,7 @@ async def open_volume_lock(
         holder = make_container_holder(
             own_details, authority(network.get_advertised_address(own_details), port), key
         )
+    holder = replace(holder, encryption_key=encryption_key)
     return VolumeLeaderLock(docker, fleet, holder), holder
 
 

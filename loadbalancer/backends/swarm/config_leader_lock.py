@@ -58,7 +58,7 @@ def make_swarm_holder(own_details: dict[str, Any] | None, node: str) -> LockHold
 
 
 async def open_config_lock(
-    fleet: str, *, in_container: bool, port: int, key: str
+    fleet: str, *, in_container: bool, port: int, key: str, encryption_key: str = ""
 ) -> tuple["SwarmLeaderLock", LockHolder]:
     """Connect to a Swarm manager. Return the fleet's leader lock, not yet acquired, and the identity under
     which this load balancer would hold it.
@@ -70,7 +70,12 @@ async def open_config_lock(
         node = (await docker.system.info())["Swarm"]["NodeID"]
         own_details = await inspect_own_container(docker) if in_container else None
     host = get_advertised_address(own_details) if own_details else "127.0.0.1"
-    own_holder = replace(make_swarm_holder(own_details, node), address=authority(host, port), key=key)
+    own_holder = replace(
+        make_swarm_holder(own_details, node),
+        address=authority(host, port),
+        key=key,
+        encryption_key=encryption_key,
+    )
     stack = own_details["Config"]["Labels"].get(LABEL_STACK) if own_details else None
     return SwarmLeaderLock(docker, fleet, own_holder, {LABEL_STACK: stack} if stack else {}), own_holder
 
