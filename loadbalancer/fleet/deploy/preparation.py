@@ -199,6 +199,8 @@ class VersionPreparation:
                 if result.status is not JobStatus.SUCCEEDED:
                     option = job.instance.spec.command_option
                     prefix = f"the {option} " if option.endswith("command") else f"the {option} command "
+                    if request.kind is JobKind.BUILD:  # An image, by contrast, is built on the client.
+                        prefix += "on the server "
                     suffix = " (--before-timeout)" if result.status is JobStatus.TIMED_OUT else ""
                     raise BackendError(result.reason.wrap(prefix, suffix), code=ErrorCode.PRE_DEPLOY_FAILED)
             ending = "done"
