@@ -3,7 +3,7 @@ No I/O.
 """
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from difflib import get_close_matches
 from enum import StrEnum
@@ -174,6 +174,7 @@ def list_problems(
     config_errors: Sequence[str],
     unmatched: Sequence[UnmatchedRequest],
     warnings: Sequence[StatusProblem] = (),
+    project_services: Collection[str] = (),
 ) -> list[StatusProblem]:
     """Return the problems of all services, certificates and the configuration, most severe first.
 
@@ -183,6 +184,7 @@ def list_problems(
         config_errors: The errors that keep all or part of the configuration from being applied.
         unmatched: The requests of the last minute that matched no service.
         warnings: Additional problems to include, which do not keep any service from serving.
+        project_services: The names of the services that `up` has configured.
     """
     problems = []
     for service, diagnosis in services:
@@ -200,16 +202,15 @@ def list_problems(
             )
     all_services = [service for service, _ in services]
     problems += _find_certificate_problems(certificates, all_services)
-    hint = "fix the configuration, then run `loadbalancer apply FILE` or send SIGHUP"
     reasons_by_service = {service.name: diagnosis.problem for service, diagnosis in services}
     for error in config_errors:
-        is_reported = isinstance(error, ServiceConfigProblem) and error.reason in reasons_by_service.get(
-            error.service, ""
-        )
-        if not is_reported:
-            problems.append(
-                StatusProblem(Severity.BAD, "the configuration is not fully applied", error, hint)
-            )
+        hint = "fix the configuration, then run `loadbalancer apply FILE` or send SIGHUP"
+        if isinstance(error, ServiceConfigProblem):
+            if error.reason in reasons_by_service.get(error.service, ""):
+                continue  # The service's diagnosis reports it.
+            if error.service in project_services:  # An `apply` would take the service from its project.
+                hint = "fix the project's code or configuration, then run `loadbalancer up` in its directory"
+        problems.append(StatusProblem(Severity.BAD, "the configuration is not fully applied", error, hint))
     if unmatched:
         problems.append(_describe_unmatched(unmatched, all_services))
     return sorted([*problems, *warnings], key=lambda problem: _severity_rank(problem.level))

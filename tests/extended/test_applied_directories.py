@@ -40,6 +40,7 @@ def test_only_a_client_in_the_servers_directory_may_publish_it(tmp_path: Path) -
         assert lb.call("GET", "/notes.txt").body == b"public"
 
 
+@pytest.mark.wording
 def test_an_edited_folder_is_drift_until_it_is_uploaded(tmp_path: Path) -> None:
     site = write_files(tmp_path / "site", {"index.html": "old"})
     options = 'folder = "site"\nstatic = "."\n'

@@ -11,6 +11,8 @@ from pathlib import Path
 from threading import Event
 from typing import Any
 
+import pytest
+
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.log_codes import LogCode
 from tests.extended.test_shipping import assert_succeeds, url_of
@@ -199,6 +201,7 @@ def test_neither_a_project_nor_the_servers_file_disturbs_another(tmp_path: Path)
         }
 
 
+@pytest.mark.wording
 def test_a_mistake_names_its_key_and_machine_and_changes_nothing(tmp_path: Path) -> None:
     shop = write_shop(tmp_path / "shop", 1)
     blog = '[service.blog]\nhost = "blog.test"\nstatic = "public"\n'
@@ -206,6 +209,7 @@ def test_a_mistake_names_its_key_and_machine_and_changes_nothing(tmp_path: Path)
     mistakes = [
         (SHOP.replace('"secrets"', '"lost"'), "env-file", here),
         (SHOP.replace('"."', '"lost"'), "folder", here),
+        (SHOP.replace('"public"', '"lost"'), "static", here),
         (SHOP + 'basic-auth-file = "lost"', "basic-auth-file", here),
         (SHOP + 'error-pages = "lost"', "error-pages", here),
         (SHOP + 'process.worker = {command = "true", env-file = "lost"}', "env-file", here),
@@ -231,10 +235,13 @@ def test_a_mistake_names_its_key_and_machine_and_changes_nothing(tmp_path: Path)
 
         (shop / "lb.toml").write_text(SHOP + 'build-command = "false"')
         result = run_in(shop, lb, "up")
-        assert (result.error_code, "build-command" in result.stderr) == (ErrorCode.DEPLOYMENT_FAILED, True)
+        assert result.error_code is ErrorCode.DEPLOYMENT_FAILED
+        assert "build-command on the server" in result.stderr
         assert_shop_serves(lb, 1)
+        assert "`loadbalancer up`" in describe(lb, "status")["problems"][0]["remedy"]
 
 
+@pytest.mark.wording
 def test_status_explains_a_first_version_that_crashes(tmp_path: Path) -> None:
     shop = write_shop(tmp_path / "shop", 1)
     (shop / "app.py").write_text("print('MISSING_SECRET'); raise SystemExit(3)")

@@ -122,8 +122,9 @@ def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None
         ]
         services = [(service, diagnosis) for (service, _), diagnosis in diagnosed]
         warnings = [*_find_warnings(inputs, rows)]
+        project_services = {row.service for row in rows if row.project}
         problems = summary.list_problems(
-            services, inputs.certificates, inputs.config_errors, unmatched, warnings
+            services, inputs.certificates, inputs.config_errors, unmatched, warnings, project_services
         )
         level, verdict = summary.summarize_status(rows, problems)
         if has_service_prefix():
