@@ -7,7 +7,8 @@ The modules, in reading order:
 - `services`: creates, updates and removes services.
 - `scheduler`: assigns the instances of all services to nodes.
 - `placement`: ranks the nodes for a replica.
-- `volume_claims` and `local_volumes`: keep a replica on the node that has its data.
+- `volume_claims`: the node labels that keep a replica with its data.
+- `local_volumes`: finds the local mounts, and writes those labels.
 - `overlaps`: finds the tasks that must end before an instance starts.
 - `rebalancer`: moves replicas when nodes are drained or added.
 - `poller`: polls the tasks and nodes for all services.
