@@ -1,4 +1,4 @@
-# Docker Swarm stack: two load balancers on managers, three replicas across the nodes, and one port on every node.
+# Docker Swarm stack: a load balancer on every manager, three replicas across the nodes, and one port on every node.
 #   docker stack deploy -c stack.yml lb     then curl http://ANY-NODE:5000/rep
 #   docker stack rm lb                      removes the replicas as well
 # The nodes need both images: see docs/guides/swarm-and-failover.md.
@@ -11,7 +11,7 @@ services:
       # Any client that reaches the port can call /add and /rm. Set LB_ADMIN_TOKEN unless you trust all clients.
       - target: 5000
         published: ${LB_PUBLISH:-5000}
-        mode: ${LB_PUBLISH_MODE:-ingress} # `host` preserves client addresses, but listens only where a load balancer runs
+        mode: ${LB_PUBLISH_MODE:-ingress} # `host` preserves client addresses, but listens only on the managers
     environment:
       # Any option of `loadbalancer serve` may be added here.
       LB_BACKEND: swarm
@@ -34,7 +34,7 @@ services:
       - type: tmpfs # for the admin server's private socket
         target: /tmp
     deploy:
-      replicas: 2
+      mode: global # a stack that runs a fixed number cannot switch in place: see the guide
       placement:
         constraints: [node.role == manager] # worker nodes reject the API calls that the load balancer needs
       update_config:
