@@ -10,7 +10,7 @@ import pytest
 
 from tests.docker.conftest import ID_FORMAT, ROOT, docker, list_containers
 from tests.docker.project import ComposeProject
-from tests.harness import request
+from tests.harness import eventually, request
 from tests.integration.test_workers import background_load
 
 pytestmark = [pytest.mark.usefixtures("images"), pytest.mark.long]
@@ -32,6 +32,8 @@ def test_rolling_update_of_load_balancers_fails_no_request() -> None:
 
     with project:
         project.run("up", "--wait", "--scale", "lb=2", "lb")
+        eventually(lambda: len(list_containers(project.name, ID_FORMAT)) == 3, "the replicas exist")
+        eventually(lambda: ask_either() == 200, "a replica serves")
         before = list_containers(project.name, ID_FORMAT)
         changed = {**os.environ, **options, "COMPOSE_PROJECT_NAME": project.name, "LB_VIA": "new"}
         with background_load(ask_either) as statuses:

@@ -70,7 +70,7 @@ def stack(engines: SwarmCluster, image: None) -> Iterator[None]:
 
 
 def wait_for_healthy_container(engines: SwarmCluster) -> str:
-    """Wait for a load balancer of the stack that serves, and return its container."""
+    """Wait for a load balancer of the stack that responds, and return its container."""
     listing = ("ps", "--quiet", "--no-trunc", "--filter", f"name={STACK}_lb", "--filter", "health=healthy")
     eventually(lambda: bool(engines.docker(*listing)), "a load balancer serves", WAIT_TIMEOUT_SECONDS)
     return engines.docker(*listing).split()[0]
@@ -85,23 +85,32 @@ def list_stack_objects(engines: SwarmCluster) -> list[str]:
     return found
 
 
-def test_stack_serves_and_removes_cleanly(engines: SwarmCluster, stack: None) -> None:
-    def ask(path: str) -> str:
-        containers = engines.docker("ps", "--quiet", "--filter", f"name={STACK}_lb").split()
-        if not containers:
-            return ""
-        command = ["docker", "--host", engines.nodes[engines.manager], "exec", containers[0]]
-        return subprocess.run(
-            [*command, "python", "-c", FETCH_SCRIPT, path], capture_output=True, text=True
-        ).stdout
+def fetch(engines: SwarmCluster, container: str, path: str) -> str:
+    """Return the body of a load balancer's response, or an empty string if the request fails."""
+    command = ["docker", "--host", engines.nodes[engines.manager], "exec", container]
+    return subprocess.run(
+        [*command, "python", "-c", FETCH_SCRIPT, path], capture_output=True, text=True
+    ).stdout
+
+
+def wait_for_replicas(engines: SwarmCluster) -> str:
+    """Wait until the three replicas of the stack serve, and return the container of a load balancer."""
+    container = wait_for_healthy_container(engines)
 
     def all_up() -> bool:
-        answer = ask("/lb/replicas")
+        answer = fetch(engines, container, "/lb/replicas")
         replicas = json.loads(answer)["message"]["replicas"] if answer else []
         return [replica["state"] for replica in replicas] == ["up"] * 3
 
     eventually(all_up, "three replicas serve", WAIT_TIMEOUT_SECONDS)
-    assert "Directory listing" in ask("/")
+    return container
+
+
+def test_stack_serves_and_removes_cleanly(engines: SwarmCluster, stack: None) -> None:
+    assert "Directory listing" in fetch(engines, wait_for_replicas(engines), "/")
+    assert (
+        engines.docker("service", "ls", "--filter", f"name={STACK}_lb", "--format", "{{.Mode}}") == "global"
+    )
     listed = engines.docker("stack", "services", "--format", "{{.Name}}", STACK).split()
     assert sorted(listed) == ["Server-1", "Server-2", "Server-3", f"{STACK}_lb"]
     engines.docker("stack", "rm", STACK)
@@ -112,7 +121,7 @@ def test_stack_serves_and_removes_cleanly(engines: SwarmCluster, stack: None) ->
 
 def test_stack_handles_signals_and_drains_requests(engines: SwarmCluster, image: None) -> None:
     with deploy_stack(engines, f"python -c '{SLOW_SERVER_SCRIPT}'"):
-        lb = wait_for_healthy_container(engines)
+        lb = wait_for_replicas(engines)
         with closing(HTTPConnection("127.0.0.1", 5000, timeout=WAIT_TIMEOUT_SECONDS)) as client:
             with ThreadPoolExecutor(1, initializer=enter_network, initargs=(host_pid(lb),)) as inside:
                 inside.submit(client.connect).result()
