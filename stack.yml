@@ -26,11 +26,13 @@ services:
       LB_PLACEMENT: # one value per line
       LB_HEARTBEAT_PATH:
       LB_ADMIN_TOKEN:
+      LB_ACME_EMAIL:
+      LB_ACME_HOST: # one value per line
+      LB_ACME_DIRECTORY:
     networks: [replicas]
     volumes:
       - ${LB_DOCKER_SOCKET:-/var/run/docker.sock}:/var/run/docker.sock
-      - type: volume # for static files; it is anonymous, so it is removed with the task
-        target: /var/lib/loadbalancer
+      - certificates:/var/lib/loadbalancer # ACME certificates, static files and logs; each manager has its own
       - type: tmpfs # for the admin server's private socket
         target: /tmp
     deploy:
@@ -61,6 +63,9 @@ services:
       - SETGID
       - SETPCAP
       - KILL # lets an init process forward signals to that user
+
+volumes:
+  certificates:
 
 networks:
   replicas:
