@@ -1,1 +1,19 @@
-"""Deploys a Docker Compose project. The load balancer takes the place of its web service."""
+"""Deploys a Docker Compose project. The load balancer takes the place of its web service.
+
+The modules, in reading order:
+
+- `deployment`: the steps of `up`.
+- `removal`: the steps of `down`.
+- `project`: finds a project, and runs Docker Compose on it.
+- `choices`: the services and options that `up` remembers.
+- `model`: queries on the output of `docker compose config`.
+- `selection`: which services are web services, and which are workers.
+- `settings`: reads `x-loadbalancer`.
+- `limits`: refuses the keys that cannot work with replicas.
+- `plan`: the order of the steps, and the options of each process.
+- `description`: puts a plan into words.
+- `definitions`: the Compose services that `up` adds.
+- `tables`: turns a plan into a service's table, as in `lb.toml`.
+- `image`: builds the load balancer's image from the installed package.
+- `connection`: finds the load balancer of a project.
+"""

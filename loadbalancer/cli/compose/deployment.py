@@ -164,9 +164,10 @@ class ComposeDeployment:
         if is_new:
             self._deploy_first_version(plan, web, table, replaced)
             return
-        keeps_address = change is ContainerChange.KEEP and _is_running(found[name][0])
         try:
-            own = self._start_load_balancer(plan, web, change, keeps_address=keeps_address)
+            own = self._start_load_balancer(plan, web, change)
+            if change is not ContainerChange.KEEP or not _is_running(found[name][0]):
+                self._restart_proxies(plan, update=False)
             self._send(own, table)
         except CommandError:
             # The old version lacks a worker that has just been named, so Compose's container runs again.
@@ -182,7 +183,8 @@ class ComposeDeployment:
         name = web.web.service
         _remove(replaced)
         try:
-            own = self._start_load_balancer(plan, web, ContainerChange.CREATE, keeps_address=False)
+            own = self._start_load_balancer(plan, web, ContainerChange.CREATE)
+            self._restart_proxies(plan, update=True)
             if waiting := self._without_dependent_workers(web, table):
                 self._send(own, waiting)
             self._send(own, table)
@@ -213,9 +215,7 @@ class ComposeDeployment:
             )
         return {name.removesuffix(definitions.TEMPLATE_SUFFIX): found[name][0] for name in names}
 
-    def _start_load_balancer(
-        self, plan: Plan, web: WebPlan, change: ContainerChange, *, keeps_address: bool
-    ) -> Container:
+    def _start_load_balancer(self, plan: Plan, web: WebPlan, change: ContainerChange) -> Container:
         """Start the load balancer unless it runs, and return its container."""
         name = web.web.service
         self._project.run_model(
@@ -224,13 +224,30 @@ class ComposeDeployment:
             "--no-recreate" if change is ContainerChange.KEEP else "--force-recreate",
             failure=f"Compose cannot start the load balancer as {name}; see its message above",
         )
-        found = self._project.inspect_services([name, *plan.proxies])
-        own = found.pop(name)[0]
+        own = self._project.inspect_services([name])[name][0]
         connection.wait_until_ready(_get_admin_url(own))
-        proxies = [proxy["Id"] for containers in found.values() for proxy in containers if _is_running(proxy)]
-        if proxies and not keeps_address:
-            run_docker("restart", *proxies)  # nginx resolves a name only when it starts.
         return own
+
+    def _restart_proxies(self, plan: Plan, *, update: bool) -> None:
+        """Restart the running proxies, because nginx resolves a name only when it starts.
+
+        Args:
+            update: Whether Compose updates them first. Compose 2.26 recreates a service when it first starts
+                it without its dependencies, which would otherwise be a second interruption.
+        """
+        running = self._find_running(plan.proxies)
+        if update and running:
+            self._project.run(
+                *("up", "--detach", "--no-deps", "--no-build", *dict.fromkeys(running.values())),
+                failure="Compose cannot update the proxy; see its message above",
+            )
+        if unchanged := running.keys() & self._find_running(plan.proxies).keys():
+            run_docker("restart", *unchanged)
+
+    def _find_running(self, names: Sequence[str]) -> dict[str, str]:
+        """Return the service of each running container of the named services, by container ID."""
+        found = self._project.inspect_services(names) if names else {}
+        return {container["Id"]: name for name in found for container in filter(_is_running, found[name])}
 
     def _without_dependent_workers(self, web: WebPlan, table: ServiceTable) -> ServiceTable | None:
         """Return a table in which the workers that depend on the web service do not run yet, or None if there
