@@ -104,6 +104,12 @@ def list_warnings(plan: Plan, managed: set[str]) -> Iterator[str]:
                     f"at {', '.join(process.anonymous_volumes)} may be replaced by an empty one; give data "
                     "that matters a named volume"
                 )
+        if web.web.reason and plan.proxies:
+            yield (
+                f"{name}: requests wait while it restarts, and fail if that outlasts the timeout of "
+                f"{plan.proxies[0]}; if two versions can share the volume, set deploy.update_config.order to "
+                "start-first"
+            )
         if "fpm" in queries.get_image(plan.model, name) and web.port in (None, 9000):
             yield f"{name}: seems to speak FastCGI, and the deployment fails unless it speaks plain HTTP"
         if "VIRTUAL_HOST" in services[name].get("environment", {}):

@@ -447,6 +447,12 @@ def test_mounted_source_code_gets_a_warning(source: str, count: int) -> None:
     assert [source in warning for warning in warnings] == [True] * count
 
 
+@pytest.mark.parametrize(("deploy", "count"), [({}, 1), ({"update_config": {"order": "stop-first"}}, 0)])
+def test_waiting_behind_a_proxy_gets_a_warning_unless_it_was_chosen(deploy: Service, count: int) -> None:
+    plan = plan_for(make_model(web=make_web(volumes=[DATA], deploy=deploy), nginx={}))
+    assert ["nginx" in warning for warning in description.list_warnings(plan, {"web"})] == [True] * count
+
+
 def test_fastcgi_gets_a_warning() -> None:
     plan = plan_for(make_model(web={"image": "nextcloud:fpm", "expose": ["9000"]}))
     assert "FastCGI" in next(description.list_warnings(plan, {"web"}))
