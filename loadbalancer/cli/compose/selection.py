@@ -99,6 +99,7 @@ def suggest_workers(model: Model, web: str, taken: Collection[str]) -> list[str]
         name
         for name, service in services.items()
         if name not in excluded and not (service.get("ports") or service.get("expose"))
+        if not queries.is_data_store(name, service)
         if queries.get_image(model, name) == queries.get_image(model, web)
         or (build and service.get("build") == build)
     ]

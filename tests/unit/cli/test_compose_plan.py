@@ -135,6 +135,7 @@ def test_a_service_with_the_same_code_is_suggested_as_a_worker() -> None:
         migrate={"image": "shop"},
         flower={"image": "shop", "ports": publish(5555)},
         setup={"image": "shop", "deploy": {"restart_policy": {"condition": "none"}}},
+        db={"build": build},
         other={"image": "other"},
     )
     assert suggest_workers(model, "web", ()) == ["celery", "beat"]
