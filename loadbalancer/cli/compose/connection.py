@@ -42,6 +42,11 @@ LOOKUP_TIMEOUT_SECONDS = 45.0
 
 READY_INTERVAL_SECONDS = 0.25
 
+READY_TIMEOUT_SECONDS = 300.0
+"""An exit is noticed at once, so this limits only a slow start. On an overloaded machine, giving up would
+leave the project without a web service.
+"""
+
 
 @dataclass(frozen=True)
 class LoadBalancerContainer:
@@ -134,7 +139,7 @@ def list_load_balancers(project: str | None = None) -> list[LoadBalancerContaine
     return containers
 
 
-def wait_until_ready(url: str, timeout: float = 120) -> None:
+def wait_until_ready(url: str, timeout: float = READY_TIMEOUT_SECONDS) -> None:
     """Wait until the admin API of a container that was just started answers.
 
     Raises:
