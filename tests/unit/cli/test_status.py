@@ -47,7 +47,7 @@ def test_cells_show_the_load_and_the_rate() -> None:
 def test_live_table_survives_connection_error(monkeypatch: pytest.MonkeyPatch) -> None:
     version = {"version": 1, "image": None, "image_id": None}
     deployment = {"id": 0, "state": "idle", "from": None, "to": version}
-    fleet = {"desired": 1, "replicas": [make_row("one", 1)]}
+    fleet = {"desired": 1, "replicas": [{**make_row("one", 1), "node": "rack-7"}]}
     seen = {"fleet": fleet, "deployment": deployment, "scaling": {"state": "off"}}
     answers: Iterator[Any] = iter([seen, ConnectionError("nobody there"), seen, KeyboardInterrupt()])
     pictures: list[str] = []
@@ -69,7 +69,7 @@ def test_live_table_survives_connection_error(monkeypatch: pytest.MonkeyPatch) -
     with pytest.raises(KeyboardInterrupt):
         status.show_live(look, ConnectionError)
     assert ["nobody there" in picture for picture in pictures] == [False, True, False]
-    assert all(re.search(r"\bone +up\b", picture) for picture in pictures), "the last table stays"
+    assert all(re.search(r"\bone +up\b.*\brack-7\b", picture) for picture in pictures), "the last table stays"
 
 
 @pytest.mark.wording

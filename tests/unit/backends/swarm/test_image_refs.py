@@ -1,0 +1,37 @@
+"""Which image a tag stands for when a Swarm deploys it."""
+
+from collections.abc import AsyncIterator
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from loadbalancer.backends.swarm.image_and_secret_refs import resolve_digest
+from loadbalancer.config.service_spec import ServiceSpec
+
+
+@pytest.mark.parametrize(
+    ("pull", "digests", "is_registry_up", "expected"),
+    [
+        ("missing", ["shop@sha256:old"], True, "sha256:new"),
+        ("missing", ["shop@sha256:old"], False, "sha256:old"),
+        ("never", ["shop@sha256:old"], True, "sha256:old"),
+        ("missing", [], True, "sha256:id"),
+    ],
+)
+async def test_checks_the_registry_for_a_tag_that_came_from_it(
+    pull: str, digests: list[str], is_registry_up: bool, expected: str
+) -> None:
+    image = {"Id": "sha256:id", "RepoDigests": digests}
+
+    async def inspect(_: str) -> dict[str, Any]:
+        return image
+
+    async def pull_image(_: str, **__: object) -> AsyncIterator[dict[str, str]]:
+        if is_registry_up:
+            image["RepoDigests"] = ["shop@sha256:new"]
+        yield {"status": "done"} if is_registry_up else {"error": "connection refused"}
+
+    docker: Any = SimpleNamespace(images=SimpleNamespace(inspect=inspect, pull=pull_image))
+    spec = ServiceSpec.model_validate({"image": "shop:latest", "pull": pull})
+    assert await resolve_digest(docker, spec) == expected

@@ -1,0 +1,34 @@
+"""The start timeout of a replica whose backend reports a delay, such as a Swarm node's image pull."""
+
+import asyncio
+
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import BackendError
+from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.fleet.model.reason_codes import Reason
+from tests.error_assertions import raises_code
+from tests.unit.fleet.fakes import FakeBackend, now, running_fleet, scenario
+
+PULL_SECONDS = 60
+
+
+class PullingBackend(FakeBackend):
+    async def start(self, instance: Instance) -> None:
+        for _ in range(PULL_SECONDS if instance.spec.hostname in ("slow", "stuck") else 0):
+            instance.report_start_delay(Reason("its node is pulling the image"))
+            await asyncio.sleep(1)
+        if instance.spec.hostname == "stuck":
+            await asyncio.sleep(3600)
+        await super().start(instance)
+
+
+@scenario
+async def test_start_timeout_begins_after_the_delay() -> None:
+    backend = PullingBackend()
+    async with running_fleet(backend, start=5.0) as (fleet, _):
+        await fleet.add(1, ["slow"])
+        assert len(backend.engine.running) == 4
+        started_at = now()
+        with raises_code(BackendError, ErrorCode.START_TIMEOUT, "stuck", "5 s"):
+            await fleet.add(1, ["stuck"])
+        assert PULL_SECONDS < now() - started_at < PULL_SECONDS + 10
