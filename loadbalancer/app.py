@@ -209,7 +209,8 @@ async def _run(
         for unused in {*get_inherited_sockets()} - {*sockets}:
             unused.close()
         recorder = registry.recorder = await stack.enter_async_context(open_request_recorder(settings))
-        if recorder is not None:  # Even if only workers write, this handle would pin the rotated file.
+        # Even if only proxy processes write, this handle would pin the rotated file.
+        if recorder is not None:
             stack.enter_context(shutdown.on_reopen.subscribe(recorder.reopen))
         lifecycle = ProcessLifecycle(node, sockets, partial(_open_session, node))
         stack.push_async_callback(lifecycle.close)
@@ -246,11 +247,11 @@ async def _run(
 
 @contextmanager
 def _open_udp_port(settings: GlobalOptions, port: ListeningPort) -> Iterator[UdpPort | None]:
-    """Open and yield the UDP port for `--http3`. Yield None if HTTP/3 is disabled or worker processes serve
+    """Open and yield the UDP port for `--http3`. Yield None if HTTP/3 is disabled or proxy processes serve
     it.
 
-    With worker processes, this only checks that the port is available, because a socket left open here would
-    receive datagrams meant for the workers.
+    With proxy processes, this only checks that the port is available, because a socket left open here would
+    receive datagrams meant for the proxy processes.
     """
     if settings.http3 and find_spec("aioquic") is None:
         raise ListenError(

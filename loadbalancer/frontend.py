@@ -1,4 +1,4 @@
-"""Runs the client-facing proxy servers, in this process or in worker processes, until shutdown.
+"""Runs the client-facing proxy servers, in this process or in proxy processes, until shutdown.
 
 `--lane` selects one of two HTTP implementations, which differ only in how they handle client connections.
 Both forward admin requests to the admin application on a private Unix socket. With `--admin-listen`, the
@@ -79,10 +79,10 @@ class Frontend:
 
         Args:
             listeners: The listening sockets. See `ListeningPort`.
-            port_lock: The lock on the port in worker mode, or None without workers.
+            port_lock: The lock on the port, or None without proxy processes.
             shutdown: Signals graceful and forced shutdown.
             admin_listener: The `--admin-listen` socket, or None to serve the admin API on the client port.
-            udp: The HTTP/3 port, or None if HTTP/3 is disabled or each worker opens its own.
+            udp: The HTTP/3 port, or None if HTTP/3 is disabled or each proxy process opens its own.
         """
         async with (
             self._serve_admin_socket(shutdown) as admin,
@@ -91,7 +91,7 @@ class Frontend:
             if port_lock is None:
                 await self._serve_in_process(listeners, udp, admin, shutdown)
             else:
-                await self._serve_with_workers(listeners, port_lock, admin, shutdown)
+                await self._serve_with_proxy_processes(listeners, port_lock, admin, shutdown)
 
     @asynccontextmanager
     async def _serve_admin_listener(
@@ -140,14 +140,14 @@ class Frontend:
             return nullcontext()
         return serve_http3(server, udp, self.certificate, new_token(), self.settings)
 
-    async def _serve_with_workers(
+    async def _serve_with_proxy_processes(
         self,
         listeners: Sequence[socket.socket],
         port_lock: socket.socket,
         admin: str,
         shutdown: ShutdownController,
     ) -> None:
-        # If the replicas exit with the control plane, its workers must exit too, without a handoff.
+        # If the replicas exit with the control plane, its proxy processes must exit too, without a handoff.
         are_replicas_kept = self.settings.effective_backend() != "process" or self.settings.on_exit == "keep"
         handoff_socket = get_socket_name(port_lock) if are_replicas_kept else ""
         context = WorkerContext(self.registry, self.settings, admin, handoff_socket, self.certificate)
@@ -164,7 +164,7 @@ class Frontend:
             finally:
                 await announcing.stop()
             for listener in listeners:
-                listener.close()  # The workers close their own copies when they drain.
+                listener.close()  # The proxy processes close their own copies when they drain.
             await self._drain(supervisor, shutdown)
 
     @asynccontextmanager
@@ -221,11 +221,11 @@ class Frontend:
             await server.stop(FORCE_CLOSE_SECONDS)
 
 
-async def _announce_ready(supervisor: WorkerSupervisor, port_lock: socket.socket, workers: int) -> None:
-    """Wait until all worker processes are ready, and then run the handoff server. This server tells workers
-    left over from the previous load balancer process that they may exit.
+async def _announce_ready(supervisor: WorkerSupervisor, port_lock: socket.socket, count: int) -> None:
+    """Wait until all proxy processes are ready, and then run the handoff server. This server tells proxy
+    processes left over from the previous load balancer process that they may exit.
     """
     await supervisor.wait_until_ready()
-    log.info("workers ready", code=LogCode.WORKERS_READY, workers=workers)
+    log.info("proxy processes ready", code=LogCode.WORKERS_READY, workers=count)
     async with await start_handoff_server(port_lock.dup()) as server:
         await server.serve_forever()

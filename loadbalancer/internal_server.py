@@ -17,7 +17,7 @@ from hypercorn.typing import ASGIFramework
 
 from loadbalancer.config.service_options import ServiceOptions
 from loadbalancer.net.listeners import LISTEN_BACKLOG
-from loadbalancer.util.tasks import JobGroup, SupervisedTask
+from loadbalancer.util.tasks import BackgroundTasks, SupervisedTask
 
 IDLE_TIMEOUT_SECONDS = 60.0
 """How long a connection may wait for a request. A burst of clients can delay the event loop beyond
@@ -52,7 +52,7 @@ def create_internal_server(
     config.errorlog = logging.getLogger("hypercorn.error")
 
     async def serve_once() -> None:
-        context, connections = WorkerContext(None), JobGroup()
+        context, connections = WorkerContext(None), BackgroundTasks()
 
         def on_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             loop = asyncio.get_running_loop()

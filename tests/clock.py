@@ -2,7 +2,7 @@
 
 The clock drives the deadlines of connections: the head, idle, response and tunnel timeouts. It stands still
 until the test advances it, so a slow machine cannot trip one of them. Health checks, queues and handshakes
-stay on the real clock. It does not reach worker processes.
+stay on the real clock. It does not reach proxy processes.
 
 Prefer the in-memory rig (`tests/unit/proxy/rig.py`). Use this clock where the kernel or a real client
 is part of the subject.

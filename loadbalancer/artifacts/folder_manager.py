@@ -31,7 +31,7 @@ from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.log_codes import LogCode
 from loadbalancer.util.clock_and_random import new_token, to_datetime, wall_time
-from loadbalancer.util.tasks import JobGroup
+from loadbalancer.util.tasks import BackgroundTasks
 
 MAX_PENDING_FOLDERS = 10
 """Number of recently uploaded folders that are kept although no version uses them yet, because a deployment
@@ -81,7 +81,7 @@ class FolderManager:
         """
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         """Per-folder locks, which prevent the cleanup of a folder while a replica is starting in it."""
-        self._cleanup_jobs = JobGroup()
+        self._cleanup_tasks = BackgroundTasks()
 
     async def import_upload(
         self, upload: FolderUpload, uploads: UploadStore, *, is_idle: bool = False
@@ -176,7 +176,7 @@ class FolderManager:
         if names != previous and self.root.exists():
             # Deduplicate only when a folder is added. At startup no replica runs yet, so all would look idle.
             idle = previous if previous is not None and {*names} - {*previous} else ()
-            self._cleanup_jobs.start(self._clean_up(idle), "folder cleanup")
+            self._cleanup_tasks.start(self._clean_up(idle), "folder cleanup")
 
     async def remove_others(self, names: Collection[str]) -> bool:
         """Remove the version folders that are not in `names` now, except recent uploads and folders in which
@@ -186,7 +186,7 @@ class FolderManager:
 
     async def close(self) -> None:
         """Wait for running cleanups, then remove the uploaded folders that no version uses."""
-        await self._cleanup_jobs.join()
+        await self._cleanup_tasks.join()
         await self._drop_pending()
 
     async def _drop_pending(self) -> None:

@@ -18,7 +18,7 @@ DEFAULT_WORKERS = 1
 """The default of `--workers`."""
 
 BindTarget = tuple[str, int, int]
-"""The host, port and worker count, as passed to `open_port`."""
+"""The host, port and number of proxy processes, as passed to `open_port`."""
 
 
 def guess_bind_target(argv: Sequence[str], environ: Mapping[str, str]) -> BindTarget | None:
@@ -26,9 +26,9 @@ def guess_bind_target(argv: Sequence[str], environ: Mapping[str, str]) -> BindTa
     other options.
 
     Returns:
-        The host, port and worker count. An unusual command line may yield a wrong guess. The result is None
-        if a value is invalid, the host is not an IP address, a configuration file is used, or help is
-        requested.
+        The host, port and number of proxy processes. An unusual command line may yield a wrong guess. The
+        result is None if a value is invalid, the host is not an IP address, a configuration file is used, or
+        help is requested.
     """
     values = {
         f"--{name}": environ.get(f"LB_{name.upper()}") for name in ("host", "port", "workers", "config")

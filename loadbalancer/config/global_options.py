@@ -113,7 +113,7 @@ class GlobalOptions(BaseModel):
         1,
         ge=1,
         le=64,
-        description="number of worker processes, with --lane fast; 1 serves in the main process",
+        description="number of proxy processes, with --lane fast; 1 serves in the main process",
     )
     admin_paths: Literal["all", "lb", "none"] = Field(
         "all",

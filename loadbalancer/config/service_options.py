@@ -130,7 +130,7 @@ class ServiceOptions(
     )
     before: Annotated[CommandLine | None, NeedsReplicas()] = Field(
         None,
-        description="command to run once before a fleet's first replicas start, such as a migration",
+        description="command to run once before a service's first replicas start, such as a migration",
     )
     before_timeout: Seconds = Field(
         600.0, description="seconds after which a build, release or --before command is terminated"

@@ -83,7 +83,7 @@ class Settings(GlobalOptions, ServiceOptions):
         return name not in DEPENDENT_OPTIONS or bool(getattr(self, DEPENDENT_OPTIONS[name].name))
 
     def dump_for_worker(self) -> dict[str, Any]:
-        """Return the non-default options as a JSON-serializable dict for a worker process. Secret options are
+        """Return the non-default options as a JSON-serializable dict for a proxy process. Secret options are
         omitted, except for those of the middleware.
         """
         unneeded = {*SECRET_OPTIONS, *TABLE_OPTIONS} - MiddlewareOptions.model_fields.keys()

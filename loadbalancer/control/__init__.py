@@ -10,7 +10,7 @@ The modules, in reading order:
 - `config_commands`: carries out `apply`, `up` and `down`.
 - `control_plane`: reloads configurations and serves the admin API for one leadership term.
 - `service_manager`: the loop that runs a controller for each service and assigns the routes.
-- `service_controller`: manages one service's fleet, and applies option changes to it.
+- `service_controller`: manages one service's replicas, and applies option changes to them.
 - `dependencies`: what a service waits for, and which services it must outlive.
 - `service_settings`: turns a stored entry into the settings of the proxy and the fleet.
 - `process_context`: the state that a load balancer has both as leader and as standby.

@@ -43,7 +43,7 @@ from loadbalancer.status.traffic_sampler import run_samplers
 from loadbalancer.telemetry.webhook import WebhookSender
 from loadbalancer.tls.status import CertificateState
 from loadbalancer.util.clock_and_random import new_token, wall_time
-from loadbalancer.util.tasks import JobGroup, get_task_result, run_supervised
+from loadbalancer.util.tasks import BackgroundTasks, get_task_result, run_supervised
 
 log = structlog.get_logger("loadbalancer")
 
@@ -82,7 +82,7 @@ class ControlPlane:
         self._make_backend = make_backend
         self._standby_demand = standby_demand
         self._stack, self._reload_subscription = AsyncExitStack(), ExitStack()
-        self._commands = JobGroup(LoadBalancerError)
+        self._commands = BackgroundTasks(LoadBalancerError)
         self._webhook: WebhookSender | None = None
         if settings.webhook is not None:
             self._webhook = WebhookSender(settings.webhook.get_secret_value(), new_token(4), wall_time)

@@ -226,7 +226,7 @@ class DesiredServices(StoredState):
 
     def with_accepted(self, accepted: Mapping[str, ServiceEntry]) -> Self:
         """Return a copy of this state in which each named service has the options of the given entry, which
-        its fleet has accepted. Its routes and access controls stay.
+        its `Fleet` has accepted. Its routes and access controls stay.
         """
         services = tuple(
             entry.with_options(accepted[entry.name].options, entry.access)

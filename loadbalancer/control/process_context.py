@@ -23,7 +23,7 @@ from loadbalancer.tls.manager import CertificateManager
 from loadbalancer.util.clock_and_random import wall_time
 from loadbalancer.util.shutdown import ShutdownController
 from loadbalancer.util.subscribers import Subscribers
-from loadbalancer.util.tasks import JobGroup, start_task
+from loadbalancer.util.tasks import BackgroundTasks, start_task
 from loadbalancer.util.time_slicing import run_in_steps, yield_if_needed
 
 INVALID_CONFIG_HINT = "the last good configuration stays active; fix the file and send SIGHUP"
@@ -76,7 +76,7 @@ class BalancerProcessContext:
         self.warnings = self.configuration.warnings
         """The warnings about the last loaded configuration."""
         self._reload_lock = asyncio.Lock()
-        self._reload_jobs = JobGroup()
+        self._reload_tasks = BackgroundTasks()
         self._stack = AsyncExitStack()
 
     @property
@@ -86,7 +86,7 @@ class BalancerProcessContext:
 
     async def open(self) -> None:
         """Record the startup configuration, and install the SIGHUP handler that reloads it."""
-        self._stack.push_async_callback(self._reload_jobs.cancel)
+        self._stack.push_async_callback(self._reload_tasks.cancel)
         self._stack.enter_context(self.shutdown.on_reload.subscribe(self._start_reload))
         self._log_warnings()
         async with self._reload_lock:
@@ -112,7 +112,7 @@ class BalancerProcessContext:
     def _start_reload(self) -> bool:
         if self.configuration.file is None:
             return self.on_reload.notify(None)
-        self._reload_jobs.start(self._reload_config(), "configuration reload")
+        self._reload_tasks.start(self._reload_config(), "configuration reload")
         return True
 
     def _log_warnings(self) -> None:

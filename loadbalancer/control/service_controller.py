@@ -61,7 +61,7 @@ class StartupContext:
 
 
 class ServiceController:
-    """Owns one service's fleet, passes changed options to it, and reports how far it has got.
+    """Owns one service's `Fleet`, passes changed options to it, and reports how far it has got.
 
     The progress of a change is stored by the fleet (`fleet.state.changes`). The controller itself remembers
     only when to try a failed step again.

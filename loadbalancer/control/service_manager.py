@@ -29,7 +29,7 @@ from loadbalancer.fleet.state.changes import ChangeStage
 from loadbalancer.fleet.state.store import StateStore
 from loadbalancer.log_codes import LogCode
 from loadbalancer.status.summary import ServiceConfigProblem
-from loadbalancer.util.tasks import JobGroup, SupervisedTask, get_task_result
+from loadbalancer.util.tasks import BackgroundTasks, SupervisedTask, get_task_result
 from loadbalancer.util.time_slicing import run_in_steps, yield_if_needed
 
 FAST_POLL_SECONDS = 0.05
@@ -75,7 +75,7 @@ class ServiceManager:
         """Maps each service that the next state update will drop to whether its versions remain stored."""
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         """One lock for each service name, which serializes the operations on that service."""
-        self._jobs = JobGroup(BackendError)
+        self._tasks = BackgroundTasks(BackendError)
         self._loop_task = SupervisedTask(self._run, "services")
         self._changed = asyncio.Event()
         self._startup: StartupContext | None = None
@@ -221,7 +221,7 @@ class ServiceManager:
     async def stop_background(self) -> None:
         """Stop the reconciliation loop, and the workers and jobs of all services that none depends on."""
         await self._loop_task.stop()
-        await self._jobs.join()
+        await self._tasks.join()
         needed = collect_needed(self.controllers)
         await self._run_for_each(
             [name for name in self.controllers if name not in needed],
@@ -234,7 +234,7 @@ class ServiceManager:
         """
         await self._loop_task.stop()
         should_wait = self._node.shutdown.requested.is_set() and not lost_leadership
-        await (self._jobs.join() if should_wait else self._jobs.cancel())
+        await (self._tasks.join() if should_wait else self._tasks.cancel())
         await self.store.close(lost_leadership=lost_leadership)
         async with AsyncExitStack() as stack:  # A failure in one group does not keep the next from closing.
             for group in reversed(order_for_stop(self.controllers)):
@@ -294,7 +294,8 @@ class ServiceManager:
             else:
                 services[entry.name] = build_active_service(entry, node.settings)
         published = [registered.service for registered in node.registry.services.values()]
-        if created or [*services.values()] != published:  # Avoid notifying workers and standbys needlessly.
+        # Avoid notifying proxy processes and standbys needlessly.
+        if created or [*services.values()] != published:
             await node.registry.set_services_gradually(services.values())
         controllers, wanted = {**self.controllers, **created}, index_by_name(state.wanted)
         self.controllers.clear()
@@ -369,7 +370,7 @@ class ServiceManager:
         tasks = []
         for name in names:
             with bind_service_name(name):
-                tasks.append(self._jobs.start(action(name), f"service {name}"))
+                tasks.append(self._tasks.start(action(name), f"service {name}"))
             await yield_if_needed()
         return tasks
 

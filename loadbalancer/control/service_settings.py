@@ -1,4 +1,4 @@
-"""Turns a stored service entry into the settings of its proxy, its fleet and its heartbeats."""
+"""Turns a stored service entry into the settings of its proxy, its replicas and its heartbeats."""
 
 import random
 from dataclasses import replace

@@ -1,5 +1,9 @@
 """Replica lifecycle management, built as a desired state with a reconcile loop.
 
+A *fleet* is all that one load balancer and its standbys manage, and `--fleet` names it. This package manages
+it one service at a time: a `Fleet` object, and a variable that holds one, stand for the part of the fleet
+that belongs to one service.
+
 A `failure` is the error that ended an operation or an instance. A `problem` is a message about a current
 condition that may clear. A `reason` explains an event, whether good or bad.
 

@@ -32,7 +32,7 @@ from loadbalancer.fleet.model.job_streams import Attachment
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.log_codes import LogCode
 from loadbalancer.util.clock_and_random import WallClock, new_token, to_datetime
-from loadbalancer.util.tasks import JobGroup, start_task
+from loadbalancer.util.tasks import BackgroundTasks, start_task
 from loadbalancer.util.waiting import wait_for_first
 
 MAX_RUNNING_JOBS = 16
@@ -239,7 +239,7 @@ class JobRunner:
         self.can_attach = backend.can_attach
         self._jobs: dict[str, Job] = {}
         self._running: dict[Job, asyncio.Task[None]] = {}
-        self._tasks = JobGroup()
+        self._tasks = BackgroundTasks()
         self._closing = asyncio.Event()
         self.adopted: list[Job] = []
         """The jobs that were taken over from the previous load balancer."""

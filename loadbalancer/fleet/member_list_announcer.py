@@ -10,7 +10,7 @@ import structlog
 from loadbalancer.fleet.model.member_list_delivery import MemberListEntry, MemberListTracker, MemberListUpdate
 from loadbalancer.fleet.model.shared_secret import FleetToken
 from loadbalancer.log_codes import LogCode
-from loadbalancer.util.tasks import JobGroup, SupervisedTask
+from loadbalancer.util.tasks import BackgroundTasks, SupervisedTask
 
 MAX_CONCURRENT_UPDATES = 32
 
@@ -51,7 +51,7 @@ class MemberListAnnouncer:
         self._loop = asyncio.get_running_loop()
         self._changed = asyncio.Event()
         self._slots = asyncio.Semaphore(MAX_CONCURRENT_UPDATES)
-        self._update_jobs = JobGroup()
+        self._update_tasks = BackgroundTasks()
         self._task = SupervisedTask(self._run, "announcer of members")
 
     def start(self) -> None:
@@ -59,7 +59,7 @@ class MemberListAnnouncer:
 
     async def close(self) -> None:
         await self._task.stop()
-        await self._update_jobs.cancel()
+        await self._update_tasks.cancel()
 
     def notify_changed(self) -> None:
         """Wake the sending task, so that it checks whether the member list has changed."""
@@ -70,7 +70,9 @@ class MemberListAnnouncer:
             self._changed.clear()
             self._tracker.update(self._members())
             for update in self._tracker.take_due_updates(self._loop.time()):
-                self._update_jobs.start(self._send_update(update), f"members for {update.recipient.hostname}")
+                self._update_tasks.start(
+                    self._send_update(update), f"members for {update.recipient.hostname}"
+                )
             try:
                 async with asyncio.timeout_at(self._tracker.next_due_time()):
                     await self._changed.wait()

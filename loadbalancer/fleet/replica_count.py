@@ -94,7 +94,7 @@ def compute_replica_count(desired: DesiredFleet, options: FleetOptions) -> int:
 def check_capacity(count: int, options: FleetOptions) -> None:
     if count > options.capacity:
         raise BackendError(
-            f"this fleet has {count} replicas, but the capacity is only {options.capacity}; remove some, or "
-            "use the --ring and --max-replicas that they were started with",
+            f"this service has {count} replicas, but the capacity is only {options.capacity}; remove some, "
+            "or use the --ring and --max-replicas that they were started with",
             code=ErrorCode.CAPACITY_EXCEEDED,
         )

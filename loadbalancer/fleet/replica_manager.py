@@ -36,7 +36,7 @@ from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.fleet.state.store import StateStore
 from loadbalancer.log_codes import LogCode
 from loadbalancer.util.clock_and_random import WallClock
-from loadbalancer.util.tasks import JobGroup
+from loadbalancer.util.tasks import BackgroundTasks
 from loadbalancer.util.time_slicing import yield_if_needed
 from loadbalancer.util.waiting import wait_shielded
 
@@ -73,8 +73,8 @@ class ReplicaManager:
         self._wall_clock = wall_clock
         self._prefix = replica_set.name or "Server"
         self._hostname_generator = HostnameGenerator(rng, lambda: int(wall_clock() * 1000), self._prefix)
-        self._changes = JobGroup(LoadBalancerError)
-        self._reservations = JobGroup(Exception)  # `_changes` logs their errors.
+        self._changes = BackgroundTasks(LoadBalancerError)
+        self._reservations = BackgroundTasks(Exception)  # `_changes` logs their errors.
         self.scale_lock = asyncio.Lock()
         """Serializes `scale` and changes of the configured count, because replicas that are being added do
         not count towards the size yet.

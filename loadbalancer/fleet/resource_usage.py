@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from loadbalancer.fleet.model.backend import Backend, ResourceReading
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.replica_set import ReplicaSet
-from loadbalancer.util.tasks import JobGroup
+from loadbalancer.util.tasks import BackgroundTasks
 
 MIN_INTERVAL_SECONDS = 1.5
 """Clients that ask within this time of a measurement share its result."""
@@ -54,7 +54,7 @@ class ResourceSampler:
         self._readings: dict[Instance, ResourceReading] = {}
         self._usage: dict[Instance, ResourceUsage] = {}
         self._measured_at = -math.inf
-        self._jobs = JobGroup()
+        self._tasks = BackgroundTasks()
         self._measurement: asyncio.Task[None] | None = None
 
     async def get_usage(self) -> dict[str, ResourceUsage]:
@@ -63,7 +63,7 @@ class ResourceSampler:
         if age > MAX_AGE_SECONDS:
             self._usage = {}
         if age >= MIN_INTERVAL_SECONDS and (self._measurement is None or self._measurement.done()):
-            self._measurement = self._jobs.start(self._measure(), "measure resource usage")
+            self._measurement = self._tasks.start(self._measure(), "measure resource usage")
         if self._measurement is not None and not self._measurement.done():
             await asyncio.wait({self._measurement}, timeout=MAX_WAIT_SECONDS)
         return {
@@ -74,7 +74,7 @@ class ResourceSampler:
 
     async def close(self) -> None:
         """Cancel the measurement in progress."""
-        await self._jobs.cancel()
+        await self._tasks.cancel()
 
     def _list_instances(self) -> list[Instance]:
         instances = (replica.instance for replica in self._replica_set.all_replicas)

@@ -79,7 +79,7 @@ class StaticFilePublisher:
             return
         if self._manager is None:
             raise BackendError(
-                "--static: this fleet stores nothing on disk", code=ErrorCode.UNSUPPORTED_BY_BACKEND
+                "--static: this load balancer stores nothing on disk", code=ErrorCode.UNSUPPORTED_BY_BACKEND
             )
         await self._manager.prepare(files)
 

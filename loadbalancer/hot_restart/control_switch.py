@@ -207,7 +207,7 @@ class ControlSwitch:
         return sorted(addresses)
 
     def _freeze_rotations(self) -> None:
-        """Disconnect the proxy from the fleets, which empty their rotations as they close."""
+        """Disconnect the proxy from the `Fleet` objects, which empty their rotations as they close."""
         for registered in self._node.registry.services.values():
             switch = registered.switch
             frozen = SnapshotPublisher(switch.snapshot, partial(bool, switch.expects_upstream))

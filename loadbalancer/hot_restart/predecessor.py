@@ -21,7 +21,7 @@ from loadbalancer.net.listeners import listen_for_peers
 from loadbalancer.routing.upstream import Upstream, authority
 from loadbalancer.standby.leader_server import LeaderServer
 from loadbalancer.util.clock_and_random import new_token
-from loadbalancer.util.tasks import JobGroup
+from loadbalancer.util.tasks import BackgroundTasks
 from loadbalancer.workers.messages import MAX_MESSAGE_BYTES, encode_message
 
 
@@ -52,7 +52,7 @@ class Predecessor:
         self._leader = _LocalLeader(None, asyncio.get_running_loop().create_future())
         # It must exist before the control plane sets the services, in order to send those.
         self._server = LeaderServer(self._key, self._leader, node.registry, lambda _: None)
-        self._jobs = JobGroup()
+        self._tasks = BackgroundTasks()
         self._leased: list[Upstream] = []
 
     def get_demand(self, service: str) -> RequestDemand:
@@ -110,7 +110,7 @@ class Predecessor:
             await server.stop()
             listener.close()
             raise
-        self._jobs.start(wait_for_exit(), "previous process")
+        self._tasks.start(wait_for_exit(), "previous process")
         asyncio.get_running_loop().add_reader(self._inheritance.relay, self._read_signals)
 
     def stop_reading_signals(self) -> None:
@@ -119,11 +119,11 @@ class Predecessor:
 
     async def wait_until_gone(self) -> None:
         """Wait until the old process has finished its requests."""
-        await self._jobs.join()
+        await self._tasks.join()
 
     async def close(self) -> None:
         """Disconnect, which makes the old process cut off its remaining requests."""
-        await self._jobs.cancel()
+        await self._tasks.cancel()
         self._end_leases()
 
     def _end_leases(self) -> None:

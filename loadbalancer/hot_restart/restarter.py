@@ -30,7 +30,7 @@ from loadbalancer.standby.election import LeaderElection
 from loadbalancer.standby.leader_client import LeaderClient
 from loadbalancer.util.libc import create_memory_file
 from loadbalancer.util.subscribers import Subscribers
-from loadbalancer.util.tasks import JobGroup, retry_attempts
+from loadbalancer.util.tasks import BackgroundTasks, retry_attempts
 from loadbalancer.util.waiting import wait_shielded
 from loadbalancer.workers.handle import get_python_command
 from loadbalancer.workers.messages import MAX_MESSAGE_BYTES, encode_message
@@ -120,9 +120,9 @@ class HotRestarter:
         """If this is the first process and it has been replaced, the connection with which it becomes the
         relay.
         """
-        self._attempts = JobGroup(LoadBalancerError)
+        self._attempts = BackgroundTasks(LoadBalancerError)
         self._attempt: asyncio.Task[HotRestartResult] | None = None
-        self._jobs = JobGroup()
+        self._tasks = BackgroundTasks()
         self._context = contextvars.copy_context()
         """A control plane that an attempt reopens must not inherit the context of an admin request."""
 
@@ -158,7 +158,7 @@ class HotRestarter:
     async def close(self) -> None:
         """Stop following the new process, which tells it that this one has no more requests."""
         await self._attempts.cancel()
-        await self._jobs.cancel()
+        await self._tasks.cancel()
 
     def _start_attempt(self, wait: float) -> "asyncio.Task[HotRestartResult]":
         if self.is_replaced or not self.is_ready or (self._attempt and not self._attempt.done()):
@@ -294,7 +294,7 @@ class HotRestarter:
             return
         self._node.has_started = True  # The saved state counts, as after a failover.
         if not await self._try_to_open():
-            self._jobs.start(self._keep_trying_to_open(), "control plane restart")
+            self._tasks.start(self._keep_trying_to_open(), "control plane restart")
 
     async def _try_to_open(self) -> bool:
         try:
@@ -319,8 +319,8 @@ class HotRestarter:
         self._node.shutdown.mark_replaced(on_signal)
         leader = LockHolder(HOLDER_PROCESS, "", str(successor.process.pid), "", serving.address, serving.key)
         self._switch.forward_to(leader)
-        self._jobs.start(self._follow(leader), "link to the new process")
-        self._jobs.start(self._watch(successor), "new process")
+        self._tasks.start(self._follow(leader), "link to the new process")
+        self._tasks.start(self._watch(successor), "new process")
 
     async def _follow(self, leader: LockHolder) -> None:
         election = LeaderElection(leader)

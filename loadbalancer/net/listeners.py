@@ -33,7 +33,8 @@ slow client would appear to be stalled.
 """
 
 HANDOFF_PROBE_SECONDS = 0.5
-"""How long to wait for workers left by a previous control plane to connect to this one. They try every 0.2 s.
+"""How long to wait for proxy processes left by a previous control plane to connect to this one. They try
+every 0.2 s.
 """
 
 
@@ -65,11 +66,11 @@ class ListeningPort:
     """A TCP port on which the load balancer listens.
 
     Args:
-        listeners: One socket, or one per worker. The kernel distributes new connections among them.
+        listeners: One socket, or one per proxy process. The kernel distributes new connections among them.
             There may be more after a hot restart, because closing a socket would reset its connections.
         lock: The socket from `acquire_port_lock`, which keeps other load balancers off the port, or None if
-            there are no workers.
-        is_served: Whether an earlier process or its workers serve the port until this one is ready.
+            there are no proxy processes.
+        is_served: Whether an earlier process or its proxy processes serve the port until this one is ready.
     """
 
     listeners: list[socket.socket]
@@ -123,7 +124,8 @@ def open_port(
             address = _resolve(host, port)
             listeners = [*map(stack.enter_context, _select_bound(inherited, address.sockaddr))]
             is_inherited = bool(listeners)
-            for listener in listeners if workers > 1 else ():  # The earlier process may have had no workers.
+            # The earlier process may have had no proxy processes.
+            for listener in listeners if workers > 1 else ():
                 listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
             while len(listeners) < workers:
                 listeners.append(stack.enter_context(_bind(address, shared=workers > 1)))
@@ -241,14 +243,15 @@ def _resolve(host: str, port: int) -> _BindAddress:
 
 
 def _is_served(address: _BindAddress, lock: socket.socket) -> bool:
-    """Return whether workers of a previous control plane still serve the address and are waiting for a new
-    control plane.
+    """Return whether proxy processes of a previous control plane still serve the address and are waiting for
+    a new control plane.
 
-    A successful connection to the address does not prove this. Workers that were still starting when their
-    control plane exited also listen on it, but are about to exit.
+    A successful connection to the address does not prove this. Proxy processes that were still starting when
+    their control plane exited also listen on it, but are about to exit.
 
     Args:
-        lock: The socket from `acquire_port_lock`, to which waiting workers connect (see `workers.handoff`).
+        lock: The socket from `acquire_port_lock`, to which waiting proxy processes connect (see
+            `workers.handoff`).
     """
     with socket.socket(address.family, address.kind, address.protocol) as probe:
         probe.settimeout(HANDOFF_PROBE_SECONDS)
@@ -272,14 +275,14 @@ def _bind(address: _BindAddress, *, shared: bool) -> socket.socket:
 
 
 def acquire_port_lock(address: object) -> socket.socket:
-    """Lock a listening address, so that no other load balancer with workers can use the same address.
+    """Lock a listening address, so that no other load balancer with proxy processes can use the same address.
 
-    Workers bind with SO_REUSEPORT, which would let two load balancers share a port by accident. The lock is
-    an abstract Unix socket named after the address, which only one process can bind.
+    Proxy processes bind with SO_REUSEPORT, which would let two load balancers share a port by accident. The
+    lock is an abstract Unix socket named after the address, which only one process can bind.
 
     Returns:
-        The Unix socket, which holds the lock until it is closed. `workers.handoff` also accepts the workers
-        of a previous control plane on it.
+        The Unix socket, which holds the lock until it is closed. `workers.handoff` also accepts the proxy
+        processes of a previous control plane on it.
 
     Raises:
         OSError: Another load balancer holds the lock.

@@ -22,7 +22,7 @@ the headers of the request that it is handling, which is no loop.
 def get_loop_marker(url: str) -> bytes:
     """Return the marker of the requests that this machine sends to a server.
 
-    All worker processes use the same marker. A load balancer on another machine uses a different one, because
+    All proxy processes use the same marker. A load balancer on another machine uses a different one, because
     the same URL may lead elsewhere from there.
     """
     return b"loadbalancer-" + xxhash.xxh64_hexdigest(f"{socket.gethostname()} {url}".encode()).encode()

@@ -2,7 +2,7 @@
 
 The file defines `hash_key(r)`, `hash_point(i, j)` or both, and optionally `SLOTS` and `VIRTUAL_SERVERS`.
 Anything that it omits defaults to the `classic` preset. The settings store the file's source, so that all
-workers build the same ring even if the file changes.
+proxy processes build the same ring even if the file changes.
 """
 
 import operator

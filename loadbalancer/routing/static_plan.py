@@ -1,6 +1,7 @@
 """Describes which versions' static files a service serves. No I/O.
 
-The fleet publishes a plan next to its routing snapshot, and workers and standbys receive copies of it.
+The fleet publishes a plan next to its routing snapshot, and proxy processes and standbys receive copies of
+it.
 """
 
 from dataclasses import dataclass

@@ -39,8 +39,8 @@ class Work:
         was sent. The oldest request comes first.
         """
         self.reported: dict[object, float] = {}
-        """The time at which each worker or standby sent its oldest outstanding request to this upstream. The
-        key is that process's lease on the upstream (see `workers.upstream_leases`).
+        """The time at which each proxy process or standby sent its oldest outstanding request to this
+        upstream. The key is that process's lease on the upstream (see `workers.upstream_leases`).
         """
         self.abandoned = 0
         """Number of requests that nobody is waiting for anymore. The replica may still be processing them."""
@@ -52,7 +52,7 @@ class Work:
     @property
     def since(self) -> float | None:
         """The event loop time at which the replica was sent the oldest request that it may still be
-        processing, or None if there is none. Requests from workers and standbys are included.
+        processing, or None if there is none. Requests from proxy processes and standbys are included.
         """
         local_oldest = next((sent_at for request, sent_at in self.held.items() if request.is_work), math.inf)
         oldest = min([local_oldest, *self.reported.values()])

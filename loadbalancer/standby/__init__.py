@@ -18,12 +18,12 @@ which the new leader detects.
     receives SIGTERM            its request for a successor, for up to 5 s  1.25 s later
     is running but unreachable  nothing: this counts as a network failure
 
-**Replica state.** A standby receives the same messages from the leader as a worker does, because the engine
-does not know which replicas are ready, ejected or draining. All load balancers therefore have the same ring,
-`/rm` waits for all of their requests, a pause applies to all of them, and autoscaling counts all of their
-requests. Load limits apply to each load balancer separately. While there is no leader, a standby keeps the
-last rotation and removes replicas that refuse connections. A new leader discovers the replicas through the
-engine, as does a standby that cannot reach the leader.
+**Replica state.** A standby receives the same messages from the leader as a proxy process does, because the
+engine does not know which replicas are ready, ejected or draining. All load balancers therefore have the same
+ring, `/rm` waits for all of their requests, a pause applies to all of them, and autoscaling counts all of
+their requests. Load limits apply to each load balancer separately. While there is no leader, a standby keeps
+the last rotation and removes replicas that refuse connections. A new leader discovers the replicas through
+the engine, as does a standby that cannot reach the leader.
 
 **Admin API.** The leader handles admin requests. A standby forwards them (`admin_proxy`), except `/lb/health`
 and `/lb/metrics`. Each load balancer listens on a separate peer port for this, where requests must present

@@ -2,7 +2,8 @@
 
 Only the leader orders. Before the CA validates a challenge, the leader gives the response to every standby,
 because the CA may reach any of them. Each load balancer stores what it receives in its own directory, where
-its workers find it, and from which it orders if it becomes the leader. `tls.replication` has the merge rules.
+its proxy processes find it, and from which it orders if it becomes the leader. `tls.replication` has the
+merge rules.
 
 This module imports `cryptography`, so `app` imports it only if certificates are automatic.
 """

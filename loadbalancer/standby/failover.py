@@ -25,7 +25,7 @@ from loadbalancer.standby.election import ElectionRole, LeaderElection
 from loadbalancer.standby.fallback_discovery import FallbackDiscovery
 from loadbalancer.standby.leader_client import LeaderClient
 from loadbalancer.standby.leader_server import LeaderServer
-from loadbalancer.util.tasks import JobGroup, SupervisedTask
+from loadbalancer.util.tasks import BackgroundTasks, SupervisedTask
 from loadbalancer.util.waiting import WakeupEvent, wait_for_first, wait_shielded
 
 ELECTION_STEP_SECONDS = 0.25
@@ -139,11 +139,11 @@ class FailoverManager:
         """
         self._changed = asyncio.Event()
         """Set to trigger an election step immediately."""
-        self._takeover_jobs = JobGroup(BackendError)
+        self._takeover_tasks = BackgroundTasks(BackendError)
         """The tasks that take over leadership. They finish even if their caller is cancelled, so that the
         replicas are never left unmanaged.
         """
-        self._teardown_jobs = JobGroup()
+        self._teardown_tasks = BackgroundTasks()
         self._tasks = [
             SupervisedTask(self._run_election, "election"),
             SupervisedTask(self._follow_leader, "link"),
@@ -240,7 +240,7 @@ class FailoverManager:
         """
         for task in self._tasks:
             await task.stop()
-        await self._takeover_jobs.join()
+        await self._takeover_tasks.join()
         await self._admin_proxy.close()
         await self._close_previous_terms()
         try:
@@ -317,7 +317,7 @@ class FailoverManager:
             action = self._election.step(self._clock())
             if action is not None:
                 await wait_shielded(
-                    self._takeover_jobs.start(
+                    self._takeover_tasks.start(
                         self._acquire_lock(action.previous_holder), "capture of the claim"
                     )
                 )
@@ -350,7 +350,7 @@ class FailoverManager:
             log.warning("deposed", code=LogCode.LEADERSHIP_LOST, successor=str(self._election.holder))
             term, self._term, self._admin = self._term, None, None
             term.prepare_stop()
-            self._teardown_jobs.start(
+            self._teardown_tasks.start(
                 self._close_after_handoff(term, self._handoff_interrupt.future), "end of the term"
             )
 
@@ -367,7 +367,7 @@ class FailoverManager:
 
     async def _close_previous_terms(self) -> None:
         self._handoff_interrupt.interrupt()
-        await self._teardown_jobs.join()
+        await self._teardown_tasks.join()
 
     async def _become_leader(self, serving: Collection[str] = ()) -> None:
         """Start managing the replicas as the leader. This runs to completion even if the caller is cancelled.
@@ -375,7 +375,7 @@ class FailoverManager:
         Raises:
             BackendError: The replicas can be neither adopted nor started.
         """
-        await wait_shielded(self._takeover_jobs.start(self._start_term(serving), "begin of the term"))
+        await wait_shielded(self._takeover_tasks.start(self._start_term(serving), "begin of the term"))
 
     async def _start_term(self, known: Collection[str]) -> None:
         serving = {*known, *self._registry.list_upstream_addresses()}
@@ -391,7 +391,7 @@ class FailoverManager:
         except BaseException:
             # The term must stay current until it is closed, so that its cleanup passes the fence.
             await asyncio.wait(
-                {self._teardown_jobs.start(term.close(lost_leadership=True), "end of the term")}
+                {self._teardown_tasks.start(term.close(lost_leadership=True), "end of the term")}
             )
             self._term = None
             raise

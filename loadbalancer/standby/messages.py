@@ -1,8 +1,8 @@
 """The messages between the leader and a standby: JSON over a WebSocket.
 
-A standby receives and reports the same information as a worker (`workers.messages`). It therefore routes
-requests to the same replicas as the leader and pauses when the leader does. Its reports tell the leader when
-a draining replica has no requests left.
+A standby receives and reports the same information as a proxy process (`workers.messages`). It therefore
+routes requests to the same replicas as the leader and pauses when the leader does. Its reports tell the
+leader when a draining replica has no requests left.
 """
 
 from typing import Annotated, Literal

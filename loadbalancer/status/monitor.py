@@ -29,7 +29,7 @@ the quick replacement of a replica from being reported as a problem.
 """
 
 UNCHECKED_SECONDS = 2.0
-"""How long requests can fail before a status check sees them, if workers must report them first."""
+"""How long requests can fail before a status check sees them, if proxy processes must report them first."""
 
 NO_OUTPUT = "no output since the problem began"
 

@@ -3,8 +3,8 @@
 A thread does the writing, so requests never wait for a slow disk or pipe reader. If lines arrive faster than
 they can be written, the newest are dropped and their number is reported in the main log.
 
-Several workers can share the file. Each writes complete lines, which the kernel appends atomically: any
-number of bytes for a file, and up to `PIPE_BUF` for a pipe (POSIX, write).
+Several proxy processes can share the file. Each writes complete lines, which the kernel appends atomically:
+any number of bytes for a file, and up to `PIPE_BUF` for a pipe (POSIX, write).
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """Counters for connections, bytes, retries and event loop lag, plus a list of recent failed requests.
 
-Counters on the hot path are plain integers. Each worker reports the changes since its last report to the
-control plane, which adds them up.
+Counters on the hot path are plain integers. Each proxy process reports the changes since its last report to
+the control plane, which adds them up.
 """
 
 from bisect import bisect_left
@@ -126,7 +126,7 @@ class LagHistogram:
 
 class Counters(ByteCounters):
     """One process's counters for bytes, connections, retries, rejected requests and event loop lag. In the
-    control plane process, they include the counts of all workers.
+    control plane process, they include the counts of all proxy processes.
     """
 
     def __init__(self) -> None:
@@ -223,7 +223,7 @@ class Counters(ByteCounters):
         return delta
 
     def add_delta(self, delta: CounterDelta) -> None:
-        """Add the counts that a worker reported."""
+        """Add the counts that a proxy process reported."""
         self.bytes_received += delta.received
         self.bytes_sent += delta.sent
         self.retries_denied += delta.denied
@@ -284,7 +284,7 @@ class Counters(ByteCounters):
         )
         lags = HistogramMetricFamily(
             "lb_event_loop_lag_seconds",
-            "Event loop lag (how late a timer fired) in the main process and in the workers.",
+            "Event loop lag (how late a timer fired) in the main process and in the proxy processes.",
             labels=["process"],
         )
         bounds = [*map(str, LAG_BUCKETS), "+Inf"]

@@ -298,8 +298,8 @@ class ServiceMetrics(Collector):
         """Make future scrapes read the replica and pause gauges from `fleet`, replacing any fleet attached
         earlier.
 
-        The fleet can change because the load balancer creates new fleets each time it becomes the leader, but
-        keeps its metrics.
+        The `Fleet` can change because the load balancer creates a new one each time it becomes the leader,
+        but keeps its metrics.
         """
         self._fleet = fleet
 

@@ -2,8 +2,8 @@
 restart.
 
 The control plane reads the certificate and key files, and uses a pair only if the key matches the
-certificate. It keeps each pair in memory as PEM text, so that a worker that starts later does not depend on
-the files.
+certificate. It keeps each pair in memory as PEM text, so that a proxy process that starts later does not
+depend on the files.
 """
 
 import os
@@ -155,7 +155,7 @@ class CertificateSelector:
 
     def renew(self, pairs: Sequence[KeyPair]) -> None:
         """Replace the certificate and key pairs, and call the `on_renewal` callbacks, which pass the new
-        pairs to the workers.
+        pairs to the proxy processes.
         """
         self.replace(pairs)
         for callback in self.on_renewal:

@@ -21,7 +21,7 @@ from loadbalancer.config.command_line import mask_program
 from loadbalancer.log_codes import LogCode
 from loadbalancer.tls.schedule import IssuanceError, IssuanceFailure, strip_wildcard
 from loadbalancer.tls.storage import CertificateStorage, CertificateStorageError
-from loadbalancer.util.tasks import JobGroup
+from loadbalancer.util.tasks import BackgroundTasks
 
 SHUTDOWN_CLEANUP_SECONDS = 5.0
 """How long a shutdown waits for `cleanup`. A record that takes longer is removed after the next start."""
@@ -55,7 +55,7 @@ class DnsHook:
         self._timeout = timeout
         self._storage = storage
         self._loop = asyncio.get_running_loop()
-        self._sessions: dict[str, JobGroup] = {}
+        self._sessions: dict[str, BackgroundTasks] = {}
         """The running `present` command, if any, of each subject that has an open session."""
 
     @asynccontextmanager
@@ -68,7 +68,7 @@ class DnsHook:
         """
         try:
             await self._clean_up(subject)
-            self._sessions[subject] = JobGroup(IssuanceError, CertificateStorageError)
+            self._sessions[subject] = BackgroundTasks(IssuanceError, CertificateStorageError)
             try:
                 yield
             finally:

@@ -38,7 +38,7 @@ from loadbalancer.tls.schedule import (
 from loadbalancer.tls.status import ISSUANCE_HINT, CertificateInfo, CertificateSource
 from loadbalancer.tls.storage import CertificateStorageError
 from loadbalancer.util.clock_and_random import WallClock, to_datetime
-from loadbalancer.util.tasks import JobGroup
+from loadbalancer.util.tasks import BackgroundTasks
 from loadbalancer.util.time_slicing import yield_if_needed
 
 MAX_CHECK_INTERVAL_SECONDS = 300.0
@@ -139,7 +139,7 @@ class CertificateRenewer:
         issuer: Callable[[], CertificateIssuer],
         clock: WallClock,
         rng: random.Random,
-        jobs: JobGroup,
+        jobs: BackgroundTasks,
         *,
         source: CertificateSource = "acme",
         dns_hook: DnsHook | None = None,
@@ -150,7 +150,7 @@ class CertificateRenewer:
         self._create_issuer = issuer
         self._clock = clock
         self._rng = rng
-        self._jobs = jobs
+        self._tasks = jobs
         self._source = source
         self._dns_hook = dns_hook
         self._subjects: dict[str, _SubjectState] = {}
@@ -159,7 +159,7 @@ class CertificateRenewer:
         self.peers = CertificatePeers()
 
     async def check(self) -> None:
-        """Start a background job that orders a certificate if needed, for each certificate whose next check
+        """Start a background task that orders a certificate if needed, for each certificate whose next check
         is due or whose file has changed.
         """
         previous = self._subjects
@@ -178,7 +178,7 @@ class CertificateRenewer:
             ):
                 subject.set_certificate(self._cache.get(name), self._clock())
                 self._in_progress.add(name)
-                self._jobs.start(self._maintain(subject), f"certificate of {name}")
+                self._tasks.start(self._maintain(subject), f"certificate of {name}")
                 await asyncio.sleep(0)
             await yield_if_needed()
 
@@ -197,7 +197,7 @@ class CertificateRenewer:
         while not self.peers.may_order() and any(state.current is None for state in self._subjects.values()):
             await asyncio.sleep(PEER_POLL_SECONDS)
             await self.check()
-        await self._jobs.join()
+        await self._tasks.join()
 
     def list_info(self) -> Iterator[CertificateInfo]:
         """Yield the validity period, last error and next order time of each certificate that this renewer
@@ -265,7 +265,7 @@ class CertificateRenewer:
                 )
                 attempts = subject.attempts.with_lost_certificate()
                 await self._save_attempts(subject, attempts)
-                # Restore it for new workers and restarts.
+                # Restore it for new proxy processes and restarts.
                 await self._save_certificate(subject, current.pair.cert, attempts)
             elif skips_backoff or subject.next_ari_at <= clock():
                 await self._fetch_renewal_info(subject, current)

@@ -25,7 +25,7 @@ from loadbalancer.tls.peers import CertificatePeers
 from loadbalancer.tls.schedule import ChallengeType, split_subject
 from loadbalancer.tls.storage import CertificateStorage
 from loadbalancer.util.clock_and_random import new_rng, wall_time
-from loadbalancer.util.tasks import JobGroup, run_supervised
+from loadbalancer.util.tasks import BackgroundTasks, run_supervised
 
 if TYPE_CHECKING:
     from loadbalancer.tls.renewal import CertificateIssuer
@@ -61,7 +61,7 @@ async def open_certificate_manager(
     from loadbalancer.tls.renewal import CertificateRenewer
     from loadbalancer.tls.sni import SniSelector
 
-    certificate_cache, jobs = CertificateCache(get_certificate_storage(settings)), JobGroup()
+    certificate_cache, tasks = CertificateCache(get_certificate_storage(settings)), BackgroundTasks()
     selector = SniSelector(manual.pairs, certificate_cache, _get_ip_subject(settings))
     dns_hook = _create_dns_hook(settings, certificate_cache.storage)
     renewer: CertificateRenewer = CertificateRenewer(
@@ -70,14 +70,14 @@ async def open_certificate_manager(
         lambda: _create_issuer(settings, certificate_cache.storage, dns_hook, renewer.peers),
         wall_time,
         new_rng(),
-        jobs,
+        tasks,
         source="local" if settings.tls_local else "acme",
         dns_hook=dns_hook,
     )
     try:
         yield CertificateManager(selector, manual, renewer)
     finally:
-        await jobs.cancel()
+        await tasks.cancel()
 
 
 @asynccontextmanager

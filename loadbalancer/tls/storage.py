@@ -1,4 +1,5 @@
-"""Certificate storage: a directory that a load balancer shares with its workers, and maybe with others.
+"""Certificate storage: a directory that a load balancer shares with its proxy processes, and maybe with
+others.
 
 | file | content |
 |---|---|

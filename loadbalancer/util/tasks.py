@@ -4,7 +4,7 @@ asyncio stays silent when a task that nobody awaits fails or is cancelled. Every
 one of three owners:
 
 - `SupervisedTask`: long-running work, which is restarted after a failure.
-- `JobGroup`: one-off work, whose failure is logged.
+- `BackgroundTasks`: one-off work, whose failure is logged.
 - `run_with_helpers`: work that accompanies a main coroutine. A failure in either stops both.
 
 A failure is an unhandled exception, or a cancellation that the owner did not request.
@@ -169,7 +169,7 @@ async def run_supervised(
         await task.stop()
 
 
-class JobGroup:
+class BackgroundTasks:
     """A group of one-off background tasks whose failures are logged.
 
     Args:
@@ -213,6 +213,10 @@ class JobGroup:
             _log_task_failure(task)
 
 
+JobGroup = BackgroundTasks
+"""The name under which earlier releases offered the class."""
+
+
 class DeferredCalls:
     """Runs callbacks in order, postponing them when the current task has used up its time slice (see
     `time_slicing`).
@@ -222,14 +226,14 @@ class DeferredCalls:
 
     def __init__(self) -> None:
         self._pending: deque[Callable[[], object]] = deque()
-        self._jobs = JobGroup()
+        self._tasks = BackgroundTasks()
 
     def call(self, callback: Callable[[], object]) -> None:
         """Call the callback now, or defer it if the time slice is used up or earlier calls are pending."""
         if self._pending or is_slice_exhausted():
             self._pending.append(callback)
             # One task per call ensures that all calls run before any task that wakes up later.
-            self._jobs.start(self._call_next(), "errand")
+            self._tasks.start(self._call_next(), "deferred call")
         else:
             callback()
 

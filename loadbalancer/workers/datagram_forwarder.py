@@ -1,14 +1,14 @@
-"""Forwards an HTTP/3 datagram to the worker that owns its QUIC connection.
+"""Forwards an HTTP/3 datagram to the proxy process that owns its QUIC connection.
 
-The kernel distributes datagrams among workers by client address. However, a QUIC connection survives an
-address change, and the distribution changes when a worker starts or exits. Each worker therefore picks a
-random *tag*, starts its connection IDs with that tag, and binds an abstract Unix socket named after the tag.
-A worker that receives a datagram with another worker's tag forwards it to that worker's Unix socket. The
-owning worker replies through its own UDP socket.
+The kernel distributes datagrams among proxy processes by client address. However, a QUIC connection survives
+an address change, and the distribution changes when a proxy process starts or exits. Each process therefore
+picks a random *tag*, starts its connection IDs with that tag, and binds an abstract Unix socket named after
+the tag. A proxy process that receives a datagram with another process's tag forwards it to that process's
+Unix socket. The owning process replies through its own UDP socket.
 
-Forwarding needs no list of workers, so it also reaches the workers of a previous control plane. If the owning
-worker has exited, the kernel refuses the forwarded datagram, so the client's connection can be reset
-immediately.
+Forwarding needs no list of proxy processes, so it also reaches the processes of a previous control plane. If
+the owning process has exited, the kernel refuses the forwarded datagram, so the client's connection can be
+reset immediately.
 """
 
 import asyncio
@@ -29,7 +29,8 @@ from loadbalancer.net.udp import (
 )
 
 WORKER_TAG_BYTES = 4
-"""Length of the random prefix of a QUIC connection ID that identifies the worker which owns the connection.
+"""Length of the random prefix of a QUIC connection ID that identifies the proxy process which owns the
+connection.
 """
 
 _UCRED = struct.Struct("iII")
@@ -39,13 +40,13 @@ ID.
 
 
 class DatagramForwarder:
-    """Exchanges HTTP/3 datagrams with the other workers over a Unix socket. The socket is open for the
-    duration of a `with` block.
+    """Exchanges HTTP/3 datagrams with the other proxy processes over a Unix socket. The socket is open for
+    the duration of a `with` block.
 
     Args:
         port: The address of the UDP port, as `host:port`.
-        tag: The prefix of this worker's QUIC connection IDs.
-        receive: Handles the datagrams that belong to this worker or to no worker.
+        tag: The prefix of this proxy process's QUIC connection IDs.
+        receive: Handles the datagrams that belong to this proxy process or to no process.
     """
 
     def __init__(self, port: bytes, tag: bytes, receive: Callable[[list[Datagram]], None]) -> None:
@@ -64,8 +65,8 @@ class DatagramForwarder:
         self._socket.close()
 
     def dispatch(self, datagrams: list[Datagram]) -> None:
-        """Send each datagram to the worker whose tag starts the datagram's connection ID. Handle it in this
-        worker if no worker has that tag, as with the client-chosen ID of a new connection.
+        """Send each datagram to the proxy process whose tag starts the datagram's connection ID. Handle it in
+        this process if no process has that tag, as with the client-chosen ID of a new connection.
         """
         by_tag: dict[bytes, list[Datagram]] = {}
         for datagram in datagrams:
@@ -79,12 +80,13 @@ class DatagramForwarder:
                 self._receive(batch)
 
     def _forward(self, tag: bytes, datagrams: list[Datagram]) -> bool:
-        """Send datagrams to the worker that has this connection ID prefix. Return False if no such worker
-        exists.
+        """Send datagrams to the proxy process that has this connection ID prefix. Return False if no such
+        proxy process exists.
         """
         try:
             self._socket.sendto(marshal.dumps(datagrams), self._get_socket_name(tag))
-        except OSError as error:  # If the worker is merely busy, they are dropped as in any full queue.
+        # If the proxy process is merely busy, they are dropped as in any full queue.
+        except OSError as error:
             return not isinstance(error, ConnectionRefusedError)
         return True
 

@@ -1,5 +1,5 @@
-"""Starts, controls and monitors one worker from the control plane. The same `WorkerHandle` is used across
-restarts of the worker process.
+"""Starts, controls and monitors one proxy process from the control plane. The same `WorkerHandle` is used
+across restarts of the process.
 """
 
 import asyncio
@@ -25,27 +25,28 @@ from loadbalancer.workers.messages import MAX_MESSAGE_BYTES, ControlMessage, Ser
 from loadbalancer.workers.upstream_leases import UpstreamLeaseManager
 
 TICK_SECONDS = 0.25
-"""The interval at which the control plane checks whether a worker has stopped sending reports.
+"""The interval at which the control plane checks whether a proxy process has stopped sending reports.
 
 The time without a report is measured by counting these checks. A stall of the control plane therefore adds
-only one interval, and the worker is not blamed for reports that have not been read yet.
+only one interval, and the proxy process is not blamed for reports that have not been read yet.
 """
 
 SILENT_AFTER_SECONDS = 1.0
-"""Time without a report from a worker after which a second worker also accepts connections from its listening
-socket. The first worker is not stopped, so a false alarm is harmless.
+"""Time without a report from a proxy process after which a second process also accepts connections from its
+listening socket. The first process is not stopped, so a false alarm is harmless.
 """
 
 KILL_AFTER_SECONDS = 10.0
-"""Time without a report after which the worker is killed, which resets its connections."""
+"""Time without a report after which the proxy process is killed, which resets its connections."""
 
 START_TIMEOUT_SECONDS = 60.0
-"""How long a starting worker may go without sending a message before it is killed. On a busy machine, the
-imports alone can take ten seconds.
+"""How long a starting proxy process may go without sending a message before it is killed. On a busy machine,
+the imports alone can take ten seconds.
 """
 
 EXIT_TIMEOUT_SECONDS = 2.0
-"""How long a worker may take to exit after closing its connection to the control plane, before it is killed.
+"""How long a proxy process may take to exit after closing its connection to the control plane, before it is
+killed.
 """
 
 log = structlog.get_logger("loadbalancer.workers")
@@ -53,15 +54,16 @@ log = structlog.get_logger("loadbalancer.workers")
 
 @dataclass(frozen=True)
 class WorkerContext:
-    """The settings and control plane objects that are needed to start and configure any worker.
+    """The settings and control plane objects that are needed to start and configure any proxy process.
 
     Args:
         settings: The global settings.
         admin_socket: The path of the admin application's Unix socket.
-        handoff_socket: The name of the socket on which workers wait for a new control plane if this one dies,
-            or empty if the workers exit with the control plane.
+        handoff_socket: The name of the socket on which proxy processes wait for a new control plane if this
+            one dies, or empty if the processes exit with the control plane.
         certificate: The certificate selector, or None for plain HTTP.
-        reset_key: The secret for QUIC stateless resets, which tell clients that their worker has exited.
+        reset_key: The secret for QUIC stateless resets, which tell clients that their proxy process has
+            exited.
     """
 
     registry: ServiceRegistry
@@ -73,7 +75,7 @@ class WorkerContext:
 
 
 class WorkerState(Enum):
-    """The lifecycle state of a worker process, as observed by the control plane."""
+    """The lifecycle state of a proxy process, as observed by the control plane."""
 
     EXITED = auto()
     """No process is running."""
@@ -88,12 +90,12 @@ class WorkerState(Enum):
 
 
 class WorkerHandle:
-    """Starts, controls and monitors one worker process. After the process exits, `run` can start a new one.
+    """Starts, controls and monitors one proxy process. After the process exits, `run` can start a new one.
 
     Args:
-        number: The worker number, starting at 1.
-        on_change: Called when the worker's state changes, or when it confirms that it has applied a service's
-            pause.
+        number: The number of the proxy process, starting at 1.
+        on_change: Called when the proxy process's state changes, or when it confirms that it has applied a
+            service's pause.
     """
 
     def __init__(self, context: WorkerContext, number: int, on_change: Callable[[], None]) -> None:
@@ -112,21 +114,21 @@ class WorkerHandle:
 
     @property
     def is_pause_unacknowledged(self) -> bool:
-        """Whether the worker has yet to confirm that it applied a service's pause, and so may still forward
-        requests to replicas.
+        """Whether the proxy process has yet to confirm that it applied a service's pause, and so may still
+        forward requests to replicas.
         """
         is_serving = self._state in (WorkerState.SERVING, WorkerState.SILENT, WorkerState.STOPPING)
         return is_serving and self._lease_manager.is_pause_unacknowledged
 
     async def run(self, listeners: Sequence[socket.socket]) -> str:
-        """Start a worker process and wait for it to exit.
+        """Start a proxy process and wait for it to exit.
 
         `kill` stops the process early. Cancelling this coroutine also kills the process, but does not wait
         for it to exit.
 
         Args:
-            listeners: The listening sockets of all workers. The process inherits all of them, but accepts
-                connections only from those selected with `accept`.
+            listeners: The listening sockets of all proxy processes. The process inherits all of them, but
+                accepts connections only from those selected with `accept`.
 
         Returns:
             A description of how the process exited.
@@ -149,24 +151,24 @@ class WorkerHandle:
             self._set_state(WorkerState.EXITED)
 
     def accept(self, sockets: list[int]) -> None:
-        """Tell the worker to accept connections from these listening sockets and no others. `sockets` are
-        indices into the `listeners` passed to `run`.
+        """Tell the proxy process to accept connections from these listening sockets and no others. `sockets`
+        are indices into the `listeners` passed to `run`.
         """
         if sockets != self._sockets and self._state in (WorkerState.SERVING, WorkerState.SILENT):
             self._sockets = sockets
             self._send(messages.AcceptCommand(listeners=sockets))
 
     def send_rotations(self) -> None:
-        """Send the worker the list of replicas that receive requests, for each service whose list or pause
-        state has changed.
+        """Send the proxy process the list of replicas that receive requests, for each service whose list or
+        pause state has changed.
         """
         if self._writer is not None:
             for rotation in self._lease_manager.get_changed_rotations():
                 self._send(rotation)
 
     def send_services(self) -> None:
-        """Send the worker the settings of all services, followed by any changed lists of the replicas that
-        receive requests.
+        """Send the proxy process the settings of all services, followed by any changed lists of the replicas
+        that receive requests.
         """
         services = [
             ServiceMessage.from_service(registered.service)
@@ -176,18 +178,18 @@ class WorkerHandle:
         self.send_rotations()
 
     def renew(self, certificate: CertificateSelector) -> None:
-        """Send the worker the current TLS certificates and their private keys."""
+        """Send the proxy process the current TLS certificates and their private keys."""
         self._send(
             messages.SetCertificatesCommand(certificates=messages.KeyPairMessage.from_selector(certificate))
         )
 
     def reopen(self) -> None:
-        """Tell the worker to reopen its access log."""
+        """Tell the proxy process to reopen its access log."""
         self._send(messages.ReopenLogCommand())
 
     def drain(self, timeout: float, *, is_replaced: bool = False) -> None:
-        """Tell the worker to finish its in-flight requests and exit. If the worker is still starting, kill it
-        instead.
+        """Tell the proxy process to finish its in-flight requests and exit. If the process is still starting,
+        kill it instead.
 
         Args:
             timeout: Maximum seconds to wait for in-flight requests.
@@ -200,14 +202,14 @@ class WorkerHandle:
             self._set_state(WorkerState.STOPPING)
 
     def kill(self) -> None:
-        """Kill the worker process if it is running."""
+        """Kill the proxy process if it is running."""
         if self._state is not WorkerState.EXITED:
             self._set_state(WorkerState.STOPPING)
             if self._process is not None:
                 _kill(self._process)
 
     async def _control_process(self, process: Process, reader: asyncio.StreamReader) -> str:
-        """Send a new worker process its configuration, and handle its messages until it exits. Return a
+        """Send a new proxy process its configuration, and handle its messages until it exits. Return a
         description of how it exited.
         """
         if self._state is WorkerState.STOPPING:  # `kill` was called while the process was being spawned.
@@ -237,11 +239,11 @@ class WorkerHandle:
         return f"{error}, and was killed"
 
     async def _receive_messages(self, reader: asyncio.StreamReader) -> str:
-        """Handle the worker's messages until it closes the connection, sends an invalid message or sends
-        nothing for too long.
+        """Handle the proxy process's messages until it closes the connection, sends an invalid message or
+        sends nothing for too long.
 
         Returns:
-            The reason to kill the worker, or an empty string if the worker closed the connection.
+            The reason to kill the proxy process, or an empty string if the process closed the connection.
         """
         ticks = 0
         try:
@@ -257,7 +259,7 @@ class WorkerHandle:
                     ticks += 1
                     if ticks * TICK_SECONDS >= SILENT_AFTER_SECONDS and self._state is WorkerState.SERVING:
                         log.warning(
-                            "worker unresponsive", code=LogCode.WORKER_UNRESPONSIVE, worker=self.number
+                            "proxy process unresponsive", code=LogCode.WORKER_UNRESPONSIVE, worker=self.number
                         )
                         self._set_state(WorkerState.SILENT)
                     continue
@@ -280,7 +282,7 @@ class WorkerHandle:
         elif isinstance(message, messages.LeaseEnded):
             self._lease_manager.release(message)
         if self._state is WorkerState.SILENT:
-            log.info("worker recovered", code=LogCode.WORKER_RECOVERED, worker=self.number)
+            log.info("proxy process recovered", code=LogCode.WORKER_RECOVERED, worker=self.number)
             self._set_state(WorkerState.SERVING)
         elif isinstance(message, messages.WorkerReady) and self._state is WorkerState.STARTING:
             self._set_state(WorkerState.SERVING)
@@ -296,13 +298,13 @@ class WorkerHandle:
 
 
 async def _spawn(listeners: Sequence[socket.socket]) -> tuple[Process, socket.socket]:
-    """Start a worker process. Return the process and the control plane's end of the socket pair that connects
+    """Start a proxy process. Return the process and the control plane's end of the socket pair that connects
     the two.
     """
-    channel, worker_end = socket.socketpair()
-    descriptors = [worker_end.fileno(), *(listener.fileno() for listener in listeners)]
+    channel, child_end = socket.socketpair()
+    descriptors = [child_end.fileno(), *(listener.fileno() for listener in listeners)]
     try:
-        with worker_end:
+        with child_end:
             process = await asyncio.create_subprocess_exec(
                 *(*get_python_command(), "-m", "loadbalancer.workers.worker", *map(str, descriptors)),
                 stdin=DEVNULL,
@@ -315,8 +317,8 @@ async def _spawn(listeners: Sequence[socket.socket]) -> tuple[Process, socket.so
 
 
 def get_python_command() -> list[str]:
-    """Return the command that starts Python with `-P`, so that a worker imports nothing from the working
-    directory, which may be untrusted.
+    """Return the command that starts Python with `-P`, so that a proxy process imports nothing from the
+    working directory, which may be untrusted.
 
     `-P` is omitted if the load balancer's own package is in the working directory, as in a source checkout.
     """

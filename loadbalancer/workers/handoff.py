@@ -1,9 +1,9 @@
-"""Lets workers whose control plane was killed keep serving until the workers of a new control plane are
-ready.
+"""Lets proxy processes whose control plane was killed keep serving until the processes of a new control plane
+are ready.
 
 Each control plane holds a port lock, which is an abstract Unix socket (see
-`net.listeners.acquire_port_lock`). The old workers keep connecting to that socket. The new control plane
-responds once its own workers are serving.
+`net.listeners.acquire_port_lock`). The old proxy processes keep connecting to that socket. The new control
+plane responds once its own processes are serving.
 """
 
 import asyncio
@@ -11,10 +11,11 @@ import socket
 from contextlib import suppress
 
 RETRY_INTERVAL_SECONDS = 0.2
-"""Interval between a worker's attempts to reach a new control plane after its own has died."""
+"""Interval between a proxy process's attempts to reach a new control plane after its own has died."""
 
 HANDOFF_TIMEOUT_SECONDS = 60.0
-"""How long a worker whose control plane has died waits for a new control plane before it shuts down."""
+"""How long a proxy process whose control plane has died waits for a new control plane before it shuts down.
+"""
 
 
 def get_socket_name(port_lock: socket.socket) -> str:
@@ -25,7 +26,7 @@ def get_socket_name(port_lock: socket.socket) -> str:
 
 async def start_handoff_server(port_lock: socket.socket) -> asyncio.Server:
     """Start a server on the port lock socket that sends one byte to each connection. The byte tells the
-    previous control plane's workers that the new workers are serving.
+    previous control plane's proxy processes that the new proxy processes are serving.
     """
 
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

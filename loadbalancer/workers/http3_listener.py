@@ -1,5 +1,5 @@
-"""Serves HTTP/3 in a process that may share the UDP port with workers, or with another load balancer process
-during a hot restart.
+"""Serves HTTP/3 in a process that may share the UDP port with proxy processes, or with another load balancer
+process during a hot restart.
 """
 
 import sys
@@ -27,7 +27,7 @@ def serve_http3(
     server.serves_http3 = True
     with closing(endpoint), ExitStack() as stack:
         receive = endpoint.receive
-        if sys.platform == "linux":  # Other systems have neither workers nor a hot restart.
+        if sys.platform == "linux":  # Other systems have neither proxy processes nor a hot restart.
             receive = stack.enter_context(DatagramForwarder(port.encode_name(), tag, receive)).dispatch
         stack.enter_context(port.deliver_to(receive))
         stack.enter_context(server.on_replaced.subscribe(port.stop_receiving))

@@ -1,4 +1,5 @@
-"""Keeps the routing of a worker or standby in sync with the control plane, and reports request counts back.
+"""Keeps the routing of a proxy process or standby in sync with the control plane, and reports request counts
+back.
 
 The control plane sends each service's *rotation*, which is the list of replicas that may receive requests.
 Each replica in the list comes with a *lease*, which this process ends once it no longer uses the replica.
@@ -32,8 +33,8 @@ from loadbalancer.workers.messages import (
 
 @dataclass(slots=True)
 class _Lease:
-    """A replica that this worker may send requests to, with the counts needed to build the next report about
-    it.
+    """A replica that this proxy process may send requests to, with the counts needed to build the next report
+    about it.
 
     Args:
         id: The lease ID that the control plane assigned.
@@ -54,7 +55,7 @@ class _Lease:
 
 
 class ReportableMetrics(Protocol):
-    """The interface to the request metrics that a worker or standby reports for one service."""
+    """The interface to the request metrics that a proxy process or standby reports for one service."""
 
     counters: Counters
 
@@ -78,7 +79,7 @@ def _get_replica_key(replica: RotationMember | Upstream) -> _ReplicaKey:
 
 
 class FollowerGroup:
-    """Applies the control plane's replica lists to all services of a worker or standby, with one
+    """Applies the control plane's replica lists to all services of a proxy process or standby, with one
     `RotationFollower` per service.
 
     Args:

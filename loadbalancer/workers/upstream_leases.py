@@ -1,10 +1,10 @@
-"""Tracks which replicas (upstreams) each worker may still use, and applies the workers' reports in the
-control plane.
+"""Tracks which replicas (upstreams) each proxy process may still use, and applies the processes' reports in
+the control plane.
 
-A lease records that one worker may use one upstream. A lease starts when the control plane sends the upstream
-to the worker. It has no time limit, and ends when the worker reports that it has no more requests or
-connections to that upstream. `Upstream.leases` counts the open leases, so the control plane knows for certain
-when a removed upstream is idle, even though reports are delayed. This module does no I/O.
+A lease records that one proxy process may use one upstream. A lease starts when the control plane sends the
+upstream to the process. It has no time limit, and ends when the process reports that it has no more requests
+or connections to that upstream. `Upstream.leases` counts the open leases, so the control plane knows for
+certain when a removed upstream is idle, even though reports are delayed. This module does no I/O.
 """
 
 import asyncio
@@ -29,8 +29,8 @@ from loadbalancer.workers.messages import (
 
 @dataclass(eq=False, slots=True)
 class _Lease:
-    """A record that one worker may use one replica, with the number of requests that the worker last reported
-    in flight to it.
+    """A record that one proxy process may use one replica, with the number of requests that the process last
+    reported in flight to it.
     """
 
     upstream: Upstream
@@ -39,21 +39,21 @@ class _Lease:
     @property
     def has_oldest(self) -> bool:
         """Whether the replica's oldest unanswered request, across all processes, was sent by this lease's
-        worker.
+        proxy process.
         """
         work = self.upstream.work
         return work.reported.get(self) == work.since
 
     def release(self) -> None:
-        """Record that the worker no longer uses the replica, and subtract the worker's requests from the
-        replica's in-flight count.
+        """Record that the proxy process no longer uses the replica, and subtract the process's requests from
+        the replica's in-flight count.
         """
         self.upstream.work.reported.pop(self, None)
         self.upstream.end_lease(self.in_flight)
 
 
 class UpstreamLeaseManager:
-    """Tracks which replicas one worker or standby may still use, with one `ServiceLeases` per service.
+    """Tracks which replicas one proxy process or standby may still use, with one `ServiceLeases` per service.
 
     Args:
         metrics: Given a service name, returns the metrics to which that service's reported counts are added.
@@ -79,8 +79,8 @@ class UpstreamLeaseManager:
                 yield rotation
 
     def apply_report(self, report: WorkerReport) -> None:
-        """Add a worker's reported request counts to the metrics and replicas of the report's service. Ignore
-        a report for an unknown service.
+        """Add a proxy process's reported request counts to the metrics and replicas of the report's service.
+        Ignore a report for an unknown service.
 
         Raises:
             KeyError: The report refers to an unknown lease ID.
@@ -89,7 +89,7 @@ class UpstreamLeaseManager:
             leases.apply_report(report)
 
     def release(self, message: LeaseEnded) -> None:
-        """Record that the worker or standby no longer uses the replica that the message identifies.
+        """Record that the proxy process or standby no longer uses the replica that the message identifies.
 
         Raises:
             KeyError: The service or the lease ID is unknown.
@@ -97,8 +97,8 @@ class UpstreamLeaseManager:
         self._leases[message.service].release(message.id)
 
     def release_all(self) -> None:
-        """Record that the worker or standby no longer uses any replica. Call this when it has exited, which
-        ends all its requests.
+        """Record that the proxy process or standby no longer uses any replica. Call this when it has exited,
+        which ends all its requests.
         """
         for leases in self._leases.values():
             leases.release_all()
@@ -106,8 +106,8 @@ class UpstreamLeaseManager:
 
     @property
     def is_pause_unacknowledged(self) -> bool:
-        """Whether, for any service, the pause or maintenance state that the worker or standby last reported
-        differs from the current one.
+        """Whether, for any service, the pause or maintenance state that the proxy process or standby last
+        reported differs from the current one.
         """
         return any(
             registered.switch.snapshot.pausing != (leases.acknowledged_pause if leases else (0.0, False))
@@ -117,12 +117,12 @@ class UpstreamLeaseManager:
 
 
 class ServiceLeases:
-    """Tracks which replicas of one service a worker or standby may still use. Each such replica has a lease
-    with a numeric ID.
+    """Tracks which replicas of one service a proxy process or standby may still use. Each such replica has a
+    lease with a numeric ID.
 
     Args:
         source: Provides the service's routing snapshots.
-        metrics: Receives the request counts that the worker or standby reports.
+        metrics: Receives the request counts that the proxy process or standby reports.
         service: The service name.
     """
 
@@ -131,7 +131,7 @@ class ServiceLeases:
     ) -> None:
         self._service = service
         self.acknowledged_pause = 0.0, False
-        """The (pause end time, maintenance mode) that the worker or standby last reported. See
+        """The (pause end time, maintenance mode) that the proxy process or standby last reported. See
         `Snapshot.pausing`.
         """
         self._source = source
@@ -141,7 +141,7 @@ class ServiceLeases:
         self._ids = count(1)
         self._last_sent: RotationUpdate | None = None
         self._open_connections: Counter[str] = Counter()
-        """The worker's open connections, by kind."""
+        """The proxy process's open connections, by kind."""
         self._in_flight = self._waiting = 0
 
     def get_changed_rotation(self) -> RotationUpdate | None:
@@ -201,8 +201,8 @@ class ServiceLeases:
         )
 
     def apply_report(self, report: WorkerReport) -> None:
-        """Add a worker's reported request counts to the service's metrics and replicas, and record the pause
-        state that the worker has applied.
+        """Add a proxy process's reported request counts to the service's metrics and replicas, and record the
+        pause state that the process has applied.
 
         Raises:
             KeyError: The report refers to an unknown lease ID.
@@ -221,7 +221,7 @@ class ServiceLeases:
             self._apply_member_report(member)
 
     def release(self, lease_id: int) -> None:
-        """Record that the worker no longer uses the replica with this lease ID.
+        """Record that the proxy process no longer uses the replica with this lease ID.
 
         Raises:
             KeyError: The lease ID is unknown.
@@ -229,8 +229,8 @@ class ServiceLeases:
         self._leases.pop(lease_id).release()
 
     def release_all(self) -> None:
-        """End all leases of a worker that has exited, and subtract its requests and connections from the
-        service's metrics.
+        """End all leases of a proxy process that has exited, and subtract its requests and connections from
+        the service's metrics.
         """
         self._metrics.counters.open_connections.subtract(self._open_connections)
         self._open_connections.clear()

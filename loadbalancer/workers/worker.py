@@ -1,11 +1,12 @@
-"""The entry point of a worker process, which runs a proxy server and takes commands from the control plane.
+"""The entry point of a proxy process, which runs a proxy server and takes commands from the control plane.
 
 `WorkerHandle` starts the process, and passes it a socket to the control plane and the listening sockets of
-all workers. The worker ignores signals meant for the whole load balancer, because the control plane tells it
-when to exit.
+all proxy processes. The process ignores signals meant for the whole load balancer, because the control plane
+tells it when to exit.
 
 If the control plane is killed, what happens depends on the replicas. If they outlive it, as containers and
-kept processes do, the worker keeps serving until a new control plane takes over. Otherwise it exits too.
+kept processes do, the proxy process keeps serving until a new control plane takes over. Otherwise it exits
+too.
 """
 
 import asyncio
@@ -47,7 +48,7 @@ log = structlog.get_logger("loadbalancer.workers")
 
 
 def main() -> int:
-    """Serve until the control plane tells this worker to exit.
+    """Serve until the control plane tells this proxy process to exit.
 
     Returns:
         The exit status: 0, or 1 after an unexpected error, which is logged with its traceback.
@@ -62,7 +63,7 @@ def main() -> int:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.run(_serve(channel, listeners))
     except (Exception, asyncio.CancelledError):
-        log.exception("worker failed", code=LogCode.WORKER_FAILED)
+        log.exception("proxy process failed", code=LogCode.WORKER_FAILED)
         return 1
     finally:
         get_stderr_stream().close()
@@ -82,8 +83,8 @@ async def _serve(channel: socket.socket, listeners: Sequence[socket.socket]) -> 
             raise TypeError("expected a SetServicesCommand after the InitCommand")
 
         def build_services(command: messages.SetServicesCommand) -> Iterator[ServiceSettings]:
-            """Return the settings of the services in a command, with their limits reduced to this worker's
-            share.
+            """Return the settings of the services in a command, with their limits reduced to this proxy
+            process's share.
             """
             return (
                 message.to_service(partial(_divide_limits, number=init.number))
@@ -128,12 +129,12 @@ async def _serve(channel: socket.socket, listeners: Sequence[socket.socket]) -> 
             if init.succession and not server.is_draining:
                 acceptor.close_listeners()
                 log.warning(
-                    "the control plane has exited; this worker keeps serving until a successor takes over",
+                    "the control plane has exited; this proxy process serves until a successor takes over",
                     code=LogCode.CONTROL_PLANE_LOST,
                 )
                 if not await wait_for_successor(init.succession):
                     log.error(
-                        "no new control plane took over; this worker is shutting down",
+                        "no new control plane took over; this proxy process is shutting down",
                         code=LogCode.CONTROL_PLANE_NOT_REPLACED,
                     )
                 await acceptor.drain(settings.drain_timeout)
@@ -149,23 +150,23 @@ def _listen_http3(
     key: str,
     settings: Settings,
 ) -> None:
-    """Start serving HTTP/3 until `stack` is closed. The worker opens its own UDP socket, which closes when
-    the worker dies, so that the kernel stops queueing datagrams for it.
+    """Start serving HTTP/3 until `stack` is closed. The proxy process opens its own UDP socket, which closes
+    when the process dies, so that the kernel stops queueing datagrams for it.
     """
     try:
         port = stack.enter_context(contextlib.closing(UdpPort(listener, shared=True)))
     except ListenError as error:
-        log.error("this worker cannot serve HTTP/3", code=LogCode.HTTP3_UNAVAILABLE, reason=str(error))
+        log.error("this proxy process cannot serve HTTP/3", code=LogCode.HTTP3_UNAVAILABLE, reason=str(error))
         return
     stack.enter_context(serve_http3(server, port, certificate, key, settings))
 
 
 class _Acceptor:
-    """Makes a worker's proxy server accept connections from the listening sockets that the control plane
-    currently assigns to it.
+    """Makes a proxy process's proxy server accept connections from the listening sockets that the control
+    plane currently assigns to it.
 
     Args:
-        listeners: The listening sockets of all workers.
+        listeners: The listening sockets of all proxy processes.
         certificate: The certificate selector, or None for plain HTTP.
     """
 
@@ -193,9 +194,9 @@ class _Acceptor:
                 await self.server.listen(listener, context)
             except OSError as error:
                 if not self._accepting:
-                    raise  # The worker cannot serve at all.
+                    raise  # The proxy process cannot serve at all.
                 log.error(
-                    "cannot accept connections for another worker",
+                    "cannot accept connections for another proxy process",
                     code=LogCode.LISTENER_TAKEOVER_FAILED,
                     reason=str(error),
                 )
@@ -215,8 +216,8 @@ class _Acceptor:
                 )
 
     def close_listeners(self) -> None:
-        """Close this worker's copies of the listening sockets, because the kernel keeps assigning connections
-        to a socket for as long as it is open.
+        """Close this proxy process's copies of the listening sockets, because the kernel keeps assigning
+        connections to a socket for as long as it is open.
         """
         while self._listeners:
             self._listeners.pop().close()
@@ -284,10 +285,10 @@ async def _send_reports(followers: FollowerGroup, counters: Counters) -> AsyncIt
 
 def _divide_limits(settings: Settings, number: int) -> Settings:
     """Return a copy of the settings in which `--queue-size`, `--max-connections` and `--max-concurrency` are
-    reduced to one worker's share.
+    reduced to one proxy process's share.
 
     Args:
-        number: The worker number, starting at 1.
+        number: The number of the proxy process, starting at 1.
     """
     shares = {
         name: -(-getattr(settings, name) // settings.workers) for name in ("queue_size", "max_connections")

@@ -19,7 +19,7 @@ from loadbalancer.tls.cache import CertificateCache
 from loadbalancer.tls.renewal import CertificateRenewer
 from loadbalancer.tls.storage import CertificateStorage
 from loadbalancer.util.clock_and_random import wall_time
-from loadbalancer.util.tasks import JobGroup
+from loadbalancer.util.tasks import BackgroundTasks
 from tests.extended.test_certificates import list_certificates
 from tests.harness import LoadBalancer, eventually, free_port, replica_command, request
 from tests.pebble import INSTALLED, SKIP_REASON, Pebble
@@ -182,15 +182,15 @@ async def test_keeps_certificate_during_ca_outage(tmp_path: Path) -> None:
         clock=clock,
         has_http_port=True,
     )
-    jobs = JobGroup()
+    tasks = BackgroundTasks()
     renewal = CertificateRenewer(
-        lambda: ["example.com"], CertificateCache(folder), lambda: authority, clock, random.Random(1), jobs
+        lambda: ["example.com"], CertificateCache(folder), lambda: authority, clock, random.Random(1), tasks
     )
     file = folder.get_certificate_path("example.com")
 
     async def look() -> bytes:
         await renewal.check()
-        await jobs.join()
+        await tasks.join()
         return file.read_bytes()
 
     with pebble:

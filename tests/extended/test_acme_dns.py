@@ -18,7 +18,7 @@ from loadbalancer.tls.renewal import CertificateRenewer
 from loadbalancer.tls.schedule import DAY_SECONDS, IssuanceFailure
 from loadbalancer.tls.storage import CertificateStorage
 from loadbalancer.util.clock_and_random import wall_time
-from loadbalancer.util.tasks import JobGroup
+from loadbalancer.util.tasks import BackgroundTasks
 from tests.dns_command import SECRET
 from tests.extended.test_acme import https_status
 from tests.extended.test_certificates import list_certificates
@@ -113,7 +113,13 @@ async def test_renews_wildcard_after_hook_recovers(tmp_path: Path, pebble: Pebbl
         )
         cache = CertificateCache(storage)
         renewer = CertificateRenewer(
-            lambda: [WILDCARD], cache, lambda: client, clock, random.Random(1), JobGroup(), dns_hook=hook
+            lambda: [WILDCARD],
+            cache,
+            lambda: client,
+            clock,
+            random.Random(1),
+            BackgroundTasks(),
+            dns_hook=hook,
         )
         passed = 61 * DAY_SECONDS
         (tmp_path / "present").write_text("fail")

@@ -37,7 +37,7 @@ from loadbalancer.tls.replication import is_preferred
 from loadbalancer.tls.schedule import DAY_SECONDS, ChallengeType, OrderAttempts, RenewalInfo, ValidityPeriod
 from loadbalancer.tls.storage import CertificateStorage
 from loadbalancer.util.clock_and_random import new_token, wall_time
-from loadbalancer.util.tasks import JobGroup
+from loadbalancer.util.tasks import BackgroundTasks
 from loadbalancer.util.waiting import WakeupEvent
 from tests.harness import WAIT_TIMEOUT, wait_until
 
@@ -64,7 +64,7 @@ class Balancer:
         self._election = LeaderElection(self.identity)
         cache = CertificateCache(self.storage)
         self.renewer = CertificateRenewer(
-            lambda: hosts, cache, lambda: self, wall_time, random.Random(1), JobGroup()
+            lambda: hosts, cache, lambda: self, wall_time, random.Random(1), BackgroundTasks()
         )
         self.sharing = CertificateSharing(
             self.renewer, self.identity, self._election, self, self._ignore, expects_standbys=True

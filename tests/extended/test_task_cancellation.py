@@ -65,7 +65,7 @@ OUTCOMES = {
     "waiting request": (Outcome.ANSWERED, "waiting request"),
     "response writer": (Outcome.ANSWERED, "response writer"),
     "worker N": (Outcome.REPLACED, "worker N"),
-    "rotations for the workers": (Outcome.RESUMED, "rotations for the workers"),
+    "rotations for the proxy processes": (Outcome.RESUMED, "rotations for the proxy processes"),
     "(_serve)": (Outcome.ENDED, LogCode.LOAD_BALANCER_FAILED),
 }
 """For each task: the effect of a kill, and the text that the log then has. N stands for any number."""

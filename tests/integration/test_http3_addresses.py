@@ -69,7 +69,8 @@ async def test_first_datagram_does_not_validate_its_address(lb: LoadBalancer, is
         async with connect_http3(lb.port, source=ALLOWED) as other:
             for _ in range(10):
                 assert (await other.request("/")).status == 200
-        # With workers, the second datagram may reach another worker and open a connection of its own.
+        # With proxy processes, the second datagram may reach another proxy process and open a connection of
+        # its own.
         ticket = client.tickets[0] if client.tickets else None
     async with connect_http3(lb.port, source=ALLOWED, session_ticket=ticket) as resumed:
         assert resumed.handshake is not None

@@ -1,4 +1,4 @@
-"""Workers: several processes serve one port for one fleet, and their counters are summed."""
+"""Proxy processes: several processes serve one port for one fleet, and their counters are summed."""
 
 import errno
 import os
@@ -40,7 +40,9 @@ if "loadbalancer.workers.worker" in sys.orig_argv:
             raise RuntimeError("out of luck")
         socket.socket.dup = dup
 """
-"""A `sitecustomize` module: workers exit at their start, or raise, while a file `exit` or `raise` exists."""
+"""A `sitecustomize` module: proxy processes exit at their start, or raise, while a file `exit` or `raise`
+exists.
+"""
 
 WORKER_OPTIONS = ("--command", replica_command("odd"), "--workers", "2")
 
@@ -50,13 +52,13 @@ RESET_AT_CLOSE = struct.pack("ii", 1, 0)
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Workers of `lb` cannot start while this folder has a file `exit` or `raise`."""
+    """Proxy processes of `lb` cannot start while this folder has a file `exit` or `raise`."""
     return tmp_path_factory.mktemp("site")
 
 
 @pytest.fixture(scope="module")
 def lb(folder: Path) -> Iterator[LoadBalancer]:
-    """Run two workers. Each test must restore their state."""
+    """Run two proxy processes. Each test must restore their state."""
     (folder / "sitecustomize.py").write_text(FAULT_INJECTION_MODULE)
     env = {"PYTHONPATH": str(folder), "SABOTAGE": str(folder)}
     with LoadBalancer(*WORKER_OPTIONS, "--drain-timeout", "60", replicas=2, env=env) as running:
@@ -75,9 +77,11 @@ def get_worker_pids(lb: LoadBalancer) -> list[int]:
 
 
 def count_accepting_sockets(pid: int) -> int:
-    """Count the listening sockets from which a worker accepts. It has two descriptors for each of them."""
+    """Count the listening sockets from which a proxy process accepts. It has two descriptors for each of
+    them.
+    """
     links = []
-    with suppress(FileNotFoundError, PermissionError, ProcessLookupError):  # The worker has exited.
+    with suppress(FileNotFoundError, PermissionError, ProcessLookupError):  # The proxy process has exited.
         for descriptor in os.listdir(f"/proc/{pid}/fd"):
             with suppress(FileNotFoundError):  # It was closed after the listing.
                 links.append(os.readlink(f"/proc/{pid}/fd/{descriptor}"))
@@ -124,7 +128,7 @@ def background_load(send: Callable[[], int], clients: int = 4) -> Iterator[list[
 
 
 def wait_for_both_workers(lb: LoadBalancer) -> None:
-    """Wait until each of two workers accepts from its own socket."""
+    """Wait until each of two proxy processes accepts from its own socket."""
     eventually(
         lambda: [count_accepting_sockets(pid) for pid in get_worker_pids(lb)] == [1, 1],
         "each serves its own socket",
@@ -142,7 +146,7 @@ def test_worker_counters_are_summed(lb: LoadBalancer) -> None:
 
     def both_have_worked() -> bool:
         nonlocal asked
-        for _ in range(20):  # The kernel gives each connection to one of the workers.
+        for _ in range(20):  # The kernel gives each connection to one of the proxy processes.
             asked += 1
             assert lb.call("GET", "/x").status == 200
         return all(time_used(pid) > used[pid] for pid in used)
@@ -182,7 +186,7 @@ def test_replica_changes_lose_no_request(lb: LoadBalancer) -> None:
 
 def test_dead_worker_is_replaced_and_leases_released(lb: LoadBalancer) -> None:
     held, mark = [], lb.mark()
-    for _ in range(8):  # With 8 requests, each of the two workers gets some.
+    for _ in range(8):  # With 8 requests, each of the two proxy processes gets some.
         connection = socket.create_connection(("127.0.0.1", lb.port), timeout=WAIT_TIMEOUT)
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_AT_CLOSE)
         connection.sendall(b"GET /slow?seconds=20 HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -263,7 +267,7 @@ def test_stuck_worker_socket_is_taken_over(lb: LoadBalancer) -> None:
 
 
 def test_a_burst_of_connections_is_spread_over_the_replicas(lb: LoadBalancer) -> None:
-    """Each worker limits the load of a replica by its own requests, so the total limit is their sum."""
+    """Each proxy process limits the load of a replica by its own requests, so the limits add up."""
     connections = [socket.create_connection(("127.0.0.1", lb.port), timeout=WAIT_TIMEOUT) for _ in range(40)]
     for connection in connections:
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_AT_CLOSE)
@@ -332,7 +336,7 @@ def test_workers_serve_https_and_get_the_last_valid_certificate(tmp_path: Path) 
         lb.wait_for(LogCode.CERTIFICATE_RELOADED)
 
         def is_renewed() -> bool:
-            """Check 10 connections, so that both workers most likely serve some of them."""
+            """Check 10 connections, so that both proxy processes most likely serve some of them."""
             try:
                 return all(
                     get_over_http1(issued.connect(lb.port), "/rep").startswith("HTTP/1.1 200")

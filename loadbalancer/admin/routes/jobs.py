@@ -31,7 +31,7 @@ from loadbalancer.errors import BadRequestError, UnknownJobError
 from loadbalancer.fleet.jobs import Job, JobKind, JobRequest, JobState
 from loadbalancer.fleet.model.job_streams import Attachment, TerminalSize
 from loadbalancer.log_codes import LogCode
-from loadbalancer.util.tasks import JobGroup
+from loadbalancer.util.tasks import BackgroundTasks
 from loadbalancer.util.waiting import wait_for_first
 
 ModelT = TypeVar("ModelT", bound=BaseModel)
@@ -173,7 +173,7 @@ def add_job_routes(app: Quart, identify_client: Callable[[], str]) -> None:
 def _add_run_routes(app: Quart, identify_client: Callable[[], str]) -> None:
     """Register the routes that `loadbalancer run` uses (see `fleet.model.job_streams`)."""
     sessions: dict[Job, RunSession] = {}
-    relays = JobGroup()
+    relays = BackgroundTasks()
 
     def find_session(id: str) -> RunSession:
         if (session := sessions.get(_find_job(id))) is None:

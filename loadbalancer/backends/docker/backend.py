@@ -89,7 +89,7 @@ from loadbalancer.fleet.model.backend import Backend, FoundJob, ResourceReading
 from loadbalancer.fleet.model.instance import PRE_DEPLOY_SPEC, Instance, InstanceInspector, ReplicaIdentity
 from loadbalancer.log_codes import LogCode
 from loadbalancer.util.clock_and_random import new_token
-from loadbalancer.util.tasks import JobGroup
+from loadbalancer.util.tasks import BackgroundTasks
 
 CONTAINER_NAME_PATTERN = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+")
 MAX_HOSTNAME_LENGTH = 63
@@ -159,7 +159,7 @@ class DockerBackend(Backend):
         self._volumes: ComposeVolumeResolver
         self._anonymous_volumes: AnonymousVolumes
         self._found_jobs: list[FoundJob] = []
-        self._job_cleanups = JobGroup()
+        self._job_cleanups = BackgroundTasks()
         """Tasks that stop the containers of jobs that are left over from an earlier run."""
         self._start_cleanup = FailedStartCleanup(self._remove_failed_start)
         self.log_folder = get_log_folder(fleet)

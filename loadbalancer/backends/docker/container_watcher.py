@@ -31,7 +31,7 @@ from loadbalancer.fleet.model.instance import Instance, OutputSource
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.log_codes import LogCode
 from loadbalancer.util.clock_and_random import wall_time
-from loadbalancer.util.tasks import JobGroup, SupervisedTask, run_with_helpers
+from loadbalancer.util.tasks import BackgroundTasks, SupervisedTask, run_with_helpers
 
 RECONNECT_DELAY_SECONDS = 0.5
 
@@ -110,7 +110,7 @@ class ContainerWatcher:
         self._health_evaluator = HealthcheckEvaluator()
         self._health_task: asyncio.Task[None] | None = None
         self._should_recheck_health = False
-        self._reports = JobGroup()
+        self._reports = BackgroundTasks()
         self._listener = SupervisedTask(self._listen, "docker events")
         self._last_event_at = wall_time()
         self._connectivity = connectivity

@@ -14,7 +14,7 @@ import structlog
 from loadbalancer.backends.docker.client import CALL_TIMEOUT_SECONDS
 from loadbalancer.errors import BackendError
 from loadbalancer.log_codes import LogCode
-from loadbalancer.util.tasks import JobGroup, retry_attempts
+from loadbalancer.util.tasks import BackgroundTasks, retry_attempts
 
 LABEL_START_ID = "loadbalancer.start"
 """The label with the unique ID of the start attempt that created a container or Swarm service."""
@@ -32,7 +32,7 @@ class FailedStartCleanup:
 
     def __init__(self, remove: Callable[[str], Coroutine[Any, Any, None]]) -> None:
         self._remove = remove
-        self._removals = JobGroup()
+        self._removals = BackgroundTasks()
         self._closing = asyncio.Event()
 
     async def clean_up(self, create_task: "asyncio.Future[Any]", start_id: str, hostname: str) -> None:

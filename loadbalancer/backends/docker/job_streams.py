@@ -18,7 +18,7 @@ from aiodocker.containers import DockerContainer
 from loadbalancer.backends.docker.client import engine_call
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.job_streams import Attachment, TerminalSize
-from loadbalancer.util.tasks import JobGroup
+from loadbalancer.util.tasks import BackgroundTasks
 from loadbalancer.util.waiting import WakeupEvent
 
 READ_AHEAD_BYTES, STALLED_READ_AHEAD_BYTES = 256 * 1024, 16 * 1024 * 1024
@@ -62,7 +62,7 @@ class ContainerStreams:
         self._read_count = 0
         self._has_ended = False
         self._changed = WakeupEvent()
-        self._tasks = JobGroup()
+        self._tasks = BackgroundTasks()
 
     async def open(self) -> None:
         """Attach to the container. This must precede its start, or the first output would be lost."""

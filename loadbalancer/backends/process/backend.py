@@ -46,7 +46,7 @@ from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.model.shared_secret import TOKEN_ENV_VAR
 from loadbalancer.util import private_files
 from loadbalancer.util.clock_and_random import new_token
-from loadbalancer.util.tasks import JobGroup
+from loadbalancer.util.tasks import BackgroundTasks
 
 EARLIER_OUTPUT_NOTE = "(the load balancer was killed meanwhile; `loadbalancer logs` has any earlier output)"
 """The first line of an adopted job's output, if its earlier lines are unknown."""
@@ -115,7 +115,7 @@ class ProcessBackend(Backend):
         self._exited_jobs: dict[Instance, ReplicaProcess] = {}
         """The adoptable jobs whose exit status the shim keeps until `stop` is called."""
         self._found_jobs: dict[Instance, FoundJob] = {}
-        self._job_cleanups = JobGroup(BackendError)
+        self._job_cleanups = BackgroundTasks(BackendError)
         """Tasks that stop the jobs of an earlier run that cannot be adopted."""
         self._folders = FolderManager(file.with_suffix(".folders"), self._folders_in_use) if file else None
 
@@ -185,7 +185,7 @@ class ProcessBackend(Backend):
         """
         if self._folders is None:
             raise BadRequestError(
-                "this fleet stores nothing on disk, so it does not support folders",
+                "this load balancer stores nothing on disk, so it does not support folders",
                 code=ErrorCode.UNSUPPORTED_BY_BACKEND,
             )
         return self._folders

@@ -23,7 +23,7 @@ from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.job_streams import STDERR, STDOUT, TerminalSize
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
-from loadbalancer.util.tasks import JobGroup
+from loadbalancer.util.tasks import BackgroundTasks
 from loadbalancer.util.waiting import wait_for_first
 
 LOSSLESS_LOG_DRIVER = {
@@ -159,7 +159,7 @@ class TaskStreams:
         self._may_drop_newlines = drops_newlines(engine_version)
         self._delivered = {STDOUT: DeliveredOutput(), STDERR: DeliveredOutput()}
         self._chunks: asyncio.Queue[tuple[int, bytes] | None] = asyncio.Queue()
-        self._tasks = JobGroup()
+        self._tasks = BackgroundTasks()
         self.task_exited: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         """The caller resolves this with the task's exit reason."""
 

@@ -23,7 +23,7 @@ from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model import exit_reasons
 from loadbalancer.fleet.model.instance import Instance, InstancePhase, OutputSource, empty_output
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
-from loadbalancer.util.tasks import JobGroup
+from loadbalancer.util.tasks import BackgroundTasks
 
 COMPLETE = "complete"
 """The state of a task that exited with code 0."""
@@ -120,7 +120,7 @@ class TaskWatcher:
         """The IDs of the tasks that someone else was stopping at the last poll, and whose exit has not been
         reported yet. See `_report_exits`.
         """
-        self._reports = JobGroup()
+        self._reports = BackgroundTasks()
 
     def start(self) -> None:
         """Start following the polls of the Swarm, until `close` is called."""

@@ -333,7 +333,7 @@ def _build_settings(
     settings = middleware_checks.resolve_middleware_options(settings, provided, origin)
     errors: list[str] = []
     try:
-        # Read the files once, now: they may be gone by the time a worker or a replica starts.
+        # Read the files once, now: they may be gone by the time a proxy process or a replica starts.
         replica_env = settings.read_environment(environ, notices, errors)
     except ValueError as error:
         raise SettingsError(
@@ -452,13 +452,13 @@ def _check_combinations(settings: Settings, origin: DescribeOrigin) -> None:
         )
     if settings.workers > 1 and (settings.lane == "asgi" or sys.platform != "linux"):
         raise SettingsError(
-            f"{origin('workers')}: multiple workers require --lane fast and Linux",
+            f"{origin('workers')}: multiple proxy processes require --lane fast and Linux",
             code=ErrorCode.CONFLICTING_OPTIONS,
         )
     if 0 < settings.max_concurrency < settings.workers:
         raise SettingsError(
             f"{origin('max_concurrency')}: {settings.max_concurrency} is less than --workers "
-            f"{settings.workers}, and each worker needs a share",
+            f"{settings.workers}, and each proxy process needs a share",
             code=ErrorCode.CONFLICTING_OPTIONS,
         )
     if settings.upstream_protocol == "h2c" and settings.members_path:

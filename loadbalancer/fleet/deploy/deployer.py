@@ -43,7 +43,7 @@ from loadbalancer.fleet.state.store import StateStore
 from loadbalancer.fleet.static_files import MISSING_STATIC_FILES_ERRORS
 from loadbalancer.log_codes import LogCode
 from loadbalancer.util.clock_and_random import WallClock, to_datetime
-from loadbalancer.util.tasks import JobGroup, get_task_result
+from loadbalancer.util.tasks import BackgroundTasks, get_task_result
 from loadbalancer.util.waiting import wait_for_first
 
 RESPONSE_TIMEOUT_SECONDS = 3.0
@@ -103,7 +103,7 @@ class Deployer:
         """
         self._announced: dict[int, DeploymentStage] = {}
         """The last stage that was reported to the observer, by deployment id."""
-        self._jobs = JobGroup(LoadBalancerError)
+        self._tasks = BackgroundTasks(LoadBalancerError)
 
     @property
     def version(self) -> ServiceVersion:
@@ -269,7 +269,7 @@ class Deployer:
 
     async def close(self) -> None:
         """Wait for any image pull or pre-deploy command in progress to finish."""
-        await self._jobs.join()
+        await self._tasks.join()
 
     def describe(self, record: Deployment | None = None) -> DeploymentState:
         """Return the admin API's view of the deployment `record`, or of the latest deployment if no record is
@@ -348,10 +348,10 @@ class Deployer:
             if preparation.deployment_id:
                 await self._prepare(preparation, request)
 
-        job = self._jobs.start(record_and_prepare(), "prepare deployment")
-        await wait_for_first(job, preparation.responded)
-        if job.done():
-            get_task_result(job)
+        task = self._tasks.start(record_and_prepare(), "prepare deployment")
+        await wait_for_first(task, preparation.responded)
+        if task.done():
+            get_task_result(task)
         return preparation.deployment_id or None
 
     async def _prepare(self, preparation: VersionPreparation, request: DeploymentRequest) -> None:

@@ -16,7 +16,7 @@ from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.lock import FifoReadWriteLock
 from loadbalancer.log_codes import LogCode
-from loadbalancer.util.tasks import JobGroup
+from loadbalancer.util.tasks import BackgroundTasks
 from loadbalancer.util.waiting import wait_shielded
 
 WRITE_TIMEOUT_SECONDS = 1.0
@@ -92,7 +92,7 @@ class StateStore(Generic[StateT]):
         self._failure: BackendError | None = None
         self._is_open = False
         self._write_lock = asyncio.Lock()
-        self._jobs = JobGroup(LoadBalancerError)
+        self._tasks = BackgroundTasks(LoadBalancerError)
         self._clock = asyncio.get_running_loop().time
         self._maintenance_due_at = 0.0
         """The event loop time at which `maintain` next retries a write or checks the saved state."""
@@ -122,7 +122,7 @@ class StateStore(Generic[StateT]):
         saved, because another load balancer has taken over.
         """
         self._is_open &= not lost_leadership
-        await self._jobs.join()
+        await self._tasks.join()
         if self._is_open:
             await self._verify_and_persist()
         self._is_open = False
@@ -139,7 +139,7 @@ class StateStore(Generic[StateT]):
         Raises:
             BackendError: A strict update could not be persisted.
         """
-        await wait_shielded(self._jobs.start(self._update(change, strict), "update desired state"))
+        await wait_shielded(self._tasks.start(self._update(change, strict), "update desired state"))
 
     async def maintain(self) -> float:
         """Retry a failed write, or save the state again if someone has deleted it. Return the seconds until
@@ -157,7 +157,7 @@ class StateStore(Generic[StateT]):
             if desired is self.desired or desired == self.desired:
                 return
             self._latest = desired
-            write_task = self._jobs.start(self._persist(), "persist desired state")
+            write_task = self._tasks.start(self._persist(), "persist desired state")
             await update.wait_for(write_task, timeout=None if strict else WRITE_TIMEOUT_SECONDS)
             if strict and self._is_open and self._persisted is not desired:
                 self._latest = self.desired

@@ -1,6 +1,6 @@
 """Sticky sessions (`--sticky`): a cookie or a session ID header pins a client to one replica.
 
-The cookie value is a truncated SHA-256 of the replica's hostname. Every worker, and a restarted load
+The cookie value is a truncated SHA-256 of the replica's hostname. Every proxy process, and a restarted load
 balancer, can therefore map the value to a replica without shared state. A client can neither learn an address
 from the cookie nor use it to reach an arbitrary one. A replacement replica with the same hostname inherits
 the clients. The cookie is forwarded to the replica like any other cookie. A value that matches no replica in

@@ -55,8 +55,8 @@ class Http3Endpoint:
         port: The UDP port. The caller passes its datagrams to `receive`.
         certificate: Selects the certificate for each connection.
         reset_key: The secret from which stateless reset tokens are derived (RFC 9000, section 10.3). All
-            workers share it.
-        id_prefix: The prefix of all QUIC connection IDs, which identifies this worker.
+            proxy processes share it.
+        id_prefix: The prefix of all QUIC connection IDs, which identifies this proxy process.
         allows_early_data: Whether GET, HEAD and OPTIONS requests are served before the handshake is complete
             (0-RTT).
     """
@@ -134,7 +134,7 @@ class Http3Endpoint:
             header.packet_type is packet.QuicPacketType.HANDSHAKE
             and len(destination_id) == CONNECTION_ID_BYTES
         ):
-            self._send_stateless_reset(data, path)  # Its worker exited during the handshake.
+            self._send_stateless_reset(data, path)  # Its proxy process exited during the handshake.
         if len(data) < 1200 or not header.version or header.packet_type is not packet.QuicPacketType.INITIAL:
             return None  # See RFC 9000, section 14.1.
         address, token_args = normalize_ip(path[0][0]), {"address": path[0], "now": now}

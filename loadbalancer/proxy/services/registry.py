@@ -1,8 +1,9 @@
-"""Registry of the services that this process proxies. The main process, workers and standbys each have one.
+"""Registry of the services that this process proxies. The main process, proxy processes and standbys each
+have one.
 
 Each service has its own metrics and a routing snapshot, which lists the replicas that may receive requests.
-In the active load balancer's main process, the service's fleet publishes the snapshots. Workers and standbys
-receive copies of them.
+In the active load balancer's main process, the service's `Fleet` publishes the snapshots. Proxy processes and
+standbys receive copies of them.
 """
 
 import asyncio
@@ -122,8 +123,8 @@ class ServiceRegistry:
         self.on_change: list[Callable[[], None]] = []
         """Callbacks that run after `set_services`."""
         self.pause_ack_waiters: list[Callable[[], Awaitable[None]]] = []
-        """One function for each running worker pool. It waits until the pool's workers have confirmed which
-        services are paused.
+        """One function for each supervisor of proxy processes. It waits until those proxy processes have
+        confirmed which services are paused.
         """
         self._snapshot_changed = asyncio.Event()
         """Set whenever the snapshot of any service changes."""

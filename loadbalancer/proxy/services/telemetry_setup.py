@@ -1,4 +1,4 @@
-"""Sets up the access log and trace export, in the main process and in each worker."""
+"""Sets up the access log and trace export, in the main process and in each proxy process."""
 
 import os
 from collections.abc import AsyncIterator

@@ -20,7 +20,7 @@ from loadbalancer.proxy.message.response import encode_closing_response
 from loadbalancer.proxy.message.trusted_proxies import TrustedProxies
 from loadbalancer.proxy.transport.acceptor import Acceptor, HandshakeOptions
 from loadbalancer.proxy.transport.lingering_close import LINGER_SECONDS
-from loadbalancer.util.tasks import JobGroup
+from loadbalancer.util.tasks import BackgroundTasks
 
 ACME_CHALLENGE_PATH = "/.well-known/acme-challenge/"
 
@@ -86,7 +86,7 @@ async def serve_https_redirects(
         timeout: Maximum seconds to receive a request head.
         proxies: The peers that must send a PROXY header, or None to disable the PROXY protocol.
     """
-    jobs = JobGroup()
+    tasks = BackgroundTasks()
     open_connections = 0
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -103,12 +103,12 @@ async def serve_https_redirects(
             writer.transport.abort()
 
     def on_connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        jobs.start(serve(reader, writer), "plain HTTP connection")
+        tasks.start(serve(reader, writer), "plain HTTP connection")
 
     acceptor = Acceptor(
         listener,
         lambda _: asyncio.StreamReaderProtocol(asyncio.StreamReader(), on_connected),
-        lambda coroutine: jobs.start(coroutine, "connection setup"),
+        lambda coroutine: tasks.start(coroutine, "connection setup"),
         HandshakeOptions(None, timeout=timeout, shutdown_timeout=LINGER_SECONDS, proxies=proxies),
     )
     acceptor.start(LISTEN_BACKLOG)
@@ -116,7 +116,7 @@ async def serve_https_redirects(
         yield acceptor.stop
     finally:
         acceptor.abort()
-        await jobs.cancel()
+        await tasks.cancel()
 
 
 async def _handle_connection(

@@ -181,7 +181,7 @@ async def test_cleanup_keeps_folders_in_use(tmp_path: Path) -> None:
     running.add(first.name)
     waiting = await folders.copy(tmp_path / "source")
     folders.retain({third.name})
-    await folders._cleanup_jobs.join()
+    await folders._cleanup_tasks.join()
     assert {*FolderStore(folders.root).list_names()} == {first.name, third.name, waiting}
     assert {one.read_text() for one in folders.root.glob("contents/*")} == {"same", "sent", "0", "2"}
     with expect_error(BackendError, ErrorCode.FOLDER_NOT_FOUND, second.name):

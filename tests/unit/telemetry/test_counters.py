@@ -1,4 +1,4 @@
-"""The counts of worker processes add up to those of one process."""
+"""The counts of proxy processes add up to those of one process."""
 
 from typing import Any
 

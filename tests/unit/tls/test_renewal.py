@@ -20,7 +20,7 @@ from loadbalancer.tls.sni import SniSelector
 from loadbalancer.tls.status import CertificateState
 from loadbalancer.tls.storage import CertificateStorage
 from loadbalancer.util.clock_and_random import wall_time
-from loadbalancer.util.tasks import JobGroup
+from loadbalancer.util.tasks import BackgroundTasks
 from tests.harness import WAIT_TIMEOUT, wait_until
 
 HOURS = 3600.0
@@ -57,18 +57,18 @@ class RenewalRig:
             raise self.refusal
         return self.issued or create_self_signed(host, wall_time)
 
-    def make_renewal(self) -> tuple[CertificateRenewer, JobGroup]:
+    def make_renewal(self) -> tuple[CertificateRenewer, BackgroundTasks]:
         """Start a renewer whose only state is what the directory contains."""
-        jobs = JobGroup()
+        tasks = BackgroundTasks()
         rng = random.Random(1)
         return CertificateRenewer(
-            lambda: self.hosts, CertificateCache(self.folder), lambda: self, self.clock, rng, jobs
-        ), jobs
+            lambda: self.hosts, CertificateCache(self.folder), lambda: self, self.clock, rng, tasks
+        ), tasks
 
     async def run_once(self) -> None:
-        renewal, jobs = self.make_renewal()
+        renewal, tasks = self.make_renewal()
         await renewal.check()
-        await jobs.join()
+        await tasks.join()
 
 
 async def test_restarts_do_not_repeat_orders(tmp_path: Path) -> None:
@@ -86,7 +86,7 @@ async def test_restarts_do_not_repeat_orders(tmp_path: Path) -> None:
 
 async def test_slow_order_is_not_blocking_or_duplicated(tmp_path: Path) -> None:
     orders = RenewalRig(tmp_path, "slow", "a.example")
-    (first, jobs), (second, others) = orders.make_renewal(), orders.make_renewal()
+    (first, tasks), (second, others) = orders.make_renewal(), orders.make_renewal()
     await first.check()
 
     async def issued() -> bool:
@@ -97,13 +97,13 @@ async def test_slow_order_is_not_blocking_or_duplicated(tmp_path: Path) -> None:
     await others.join()
     assert sorted(orders.ordered) == [("a.example", 0), ("slow", 0)]
     orders.held.set()
-    await jobs.join()
+    await tasks.join()
     assert orders.folder.get_certificate_path("slow").exists()
 
 
 async def test_interrupted_order_counts_as_failure(tmp_path: Path) -> None:
     orders = RenewalRig(tmp_path, "slow")
-    renewal, jobs = orders.make_renewal()
+    renewal, tasks = orders.make_renewal()
     await renewal.check()
 
     async def begun() -> bool:
@@ -111,7 +111,7 @@ async def test_interrupted_order_counts_as_failure(tmp_path: Path) -> None:
 
     await wait_until(begun)
     assert orders.folder.load_attempts("slow").failures == 1
-    await jobs.cancel()
+    await tasks.cancel()
     orders.held.set()
     assert orders.folder.load_attempts("slow").failures == 0, "an orderly end does not count"
 

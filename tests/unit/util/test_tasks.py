@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 
 from loadbalancer.log_codes import LogCode
 from loadbalancer.util.tasks import (
-    JobGroup,
+    BackgroundTasks,
     SupervisedTask,
     TaskCancelledError,
     retry_attempts,
@@ -114,16 +114,16 @@ def test_jobs_log_only_unexpected_errors() -> None:
         raise KeyError
 
     async def main() -> None:
-        jobs = JobGroup(KeyError)
-        jobs.start(fail(), "failing")
-        jobs.start(refuse(), "refusing")
-        jobs.start(forever(), "cancelled by another")
+        tasks = BackgroundTasks(KeyError)
+        tasks.start(fail(), "failing")
+        tasks.start(refuse(), "refusing")
+        tasks.start(forever(), "cancelled by another")
         await advance_time(0)
         find_task("cancelled by another").cancel()
-        await jobs.join()
-        jobs.start(forever(), "cancelled by its owner")
+        await tasks.join()
+        tasks.start(forever(), "cancelled by its owner")
         await advance_time(0)
-        await jobs.cancel()
+        await tasks.cancel()
 
     with capture_logs() as logs:
         run(main())

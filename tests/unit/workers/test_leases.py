@@ -1,4 +1,4 @@
-"""The counts of the control plane agree with those of a worker, after any sequence of events."""
+"""The counts of the control plane agree with those of a proxy process, after any sequence of events."""
 
 import itertools
 import random
@@ -44,7 +44,9 @@ STEPS = st.lists(
 
 
 class WorkerRig:
-    """A worker's follower and the control plane's leases of this worker, connected without sockets."""
+    """A proxy process's follower and the control plane's leases of this proxy process, connected without
+    sockets.
+    """
 
     def __init__(self) -> None:
         self.fleet, self.total = FakePublisher(), ServiceMetrics()
@@ -57,7 +59,7 @@ class WorkerRig:
         self.failed: list[tuple[str, int]] = []
 
     def receive(self, message: messages.ControlMessage) -> None:
-        """Deliver a message from the worker to the control plane."""
+        """Deliver a message from the proxy process to the control plane."""
         notice = messages.WORKER_MESSAGE_ADAPTER.validate_json(messages.encode_message(message))
         if isinstance(notice, messages.WorkerReport):
             self.leases.apply_report(notice)
@@ -65,7 +67,7 @@ class WorkerRig:
             self.leases.release(notice.id)
 
     def send_rotation(self) -> None:
-        """Pass the rotation to the worker, if the rotation has changed."""
+        """Pass the rotation to the proxy process, if the rotation has changed."""
         if (rotation := self.leases.get_changed_rotation()) is not None:
             command = messages.COMMAND_ADAPTER.validate_json(messages.encode_message(rotation))
             assert isinstance(command, messages.RotationUpdate)
@@ -86,7 +88,7 @@ class WorkerRig:
         self.send_rotation()
 
     def first(self) -> Upstream:
-        """Put replicas in rotation, and return the first as the worker knows it."""
+        """Put replicas in rotation, and return the first as the proxy process knows it."""
         choices = itertools.count()
         while not self.fleet.snapshot.upstreams:
             self.rotate(next(choices))
@@ -101,7 +103,7 @@ class WorkerRig:
 
 
 class Requests:
-    """The requests in flight in the worker of a pair, and the number of results."""
+    """The requests in flight in the proxy process of a pair, and the number of results."""
 
     def __init__(self, pair: WorkerRig) -> None:
         self._pair = pair

@@ -1,4 +1,4 @@
-"""Every listening socket is assigned to a serving worker, if there is one."""
+"""Every listening socket is assigned to a serving proxy process, if there is one."""
 
 from hypothesis import given
 from hypothesis import strategies as st
