@@ -47,7 +47,7 @@ MAX_COMPILER_JOBS = 8
 
 
 def version_of_code() -> str:
-    """Return the release version, or a version such as `1.0.0.post812+g00453e4` for an untagged commit.
+    """Return the release version, or a version such as `1.1.0.post1500+g1a2b3c4` for an untagged commit.
 
     `pip install --upgrade git+URL` does nothing unless the version changes. hatch-vcs would need tags,
     which forks and shallow clones lack.

@@ -20,6 +20,6 @@ The modules, in reading order:
 
 from loadbalancer import compat
 
-__version__ = "1.0.0"
+__version__ = "1.1.0"
 
 compat.install(__name__)

@@ -10,19 +10,19 @@ import pytest
 ROOT = Path(__file__).parent.parent
 
 BEFORE_1_0 = "4f5ee20"
-"""The last release that stored its deployments in containers that are never started."""
+"""0.2.0, the last release that stored its deployments in containers that are never started."""
 
 BEFORE_GLOBAL_STATE = "00453e4"
-"""The last release that stored the state of each service, but not the list of services."""
+"""1.0.0, the last release that stored the state of each service, but not the list of services."""
 
 FIRST_RELEASE = "6762202"
-"""The first release. It has no deployments."""
+"""0.1.0, the first release. It has no deployments."""
 
 WITH_MIDDLEWARE = "dea37d5"
-"""The first release with middleware and HTTP/3."""
+"""1.0.1, the first release with middleware and HTTP/3."""
 
 WITH_PROCESS_TYPES = "6d56b850"
-"""The first release with process types, cron jobs and static files."""
+"""1.0.2, the first release with process types, cron jobs and static files."""
 
 WITH_IMPORT_ALIASES = (WITH_MIDDLEWARE, WITH_PROCESS_TYPES)
 """The releases whose internal names stay importable, oldest first. Append the commit of each new release."""

@@ -1,4 +1,4 @@
-"""Log codes for releases up to commit dea37d5, whose records have none.
+"""Log codes for releases up to 1.0.1, whose records have none.
 
 Upgrade tests and benchmarks run those releases. The messages below are theirs, so never reword them.
 """

@@ -1,6 +1,6 @@
 """Converts a fleet's saved state, as JSON values, from and to the format of earlier releases. No I/O.
 
-Releases up to commit dea37d5 stored the keys `good`, `since`, `told`, `bringing`, `asked` and `deployment`.
+Releases up to 1.0.1 stored the keys `good`, `since`, `told`, `bringing`, `asked` and `deployment`.
 Those keys are still written, because such a release may take over as a standby or after a downgrade. When it
 saves the state, it drops the keys that it does not know, including `format`. This release then upgrades the
 state again.

@@ -1,6 +1,6 @@
 """Gives the versions that an earlier release has saved their request headers. No I/O.
 
-Releases up to commit 6d56b850 stored no headers with a version, and sent the configured ones to every server.
+Releases up to 1.0.2 stored no headers with a version, and sent the configured ones to every server.
 """
 
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
