@@ -6,7 +6,7 @@ import socket
 from collections.abc import Iterator
 
 import pytest
-from playwright.async_api import Page, expect
+from playwright.async_api import Page, Route, expect
 
 from loadbalancer.log_codes import LogCode
 from tests.browser.conftest import check_layout_and_accessibility, in_order
@@ -89,6 +89,23 @@ async def test_shows_and_controls_workers_and_cron_jobs(page: Page, lb: LoadBala
 
     await worker.locator("[data-act=output]").click()
     await expect(page.locator("#output-lines")).to_contain_text("waiting for jobs")
+
+
+async def test_names_the_node_in_a_swarm(page: Page, lb: LoadBalancer) -> None:
+    async def place_on_node(route: Route) -> None:
+        response = await route.fetch()
+        body = re.sub(r'"node": ?null', '"node": "rack-2"', await response.text())
+        await route.fulfill(response=response, body=body)
+
+    await page.route(re.compile(r"/(status|replicas)$"), place_on_node)
+    await open_service(page, lb, "shop")
+    await expect(page.locator("[data-name=shop-worker-1] th")).to_have_text("shop-worker-1 on rack-2")
+    # The page fetches the replicas again after a restart.
+    await replica_row(page, "shop-1").locator("[data-act=restart]").click()
+    await confirm_dialog(page)
+    await expect_success(page)
+    await expect(replica_row(page, "shop-1").locator("th")).to_have_text("shop-1 on rack-2")
+    await page.unroute_all(behavior="wait")
 
 
 @pytest.mark.parametrize(

@@ -98,3 +98,8 @@ export function setChildren(target, children) {
 export function toSentence(text) {
   return text.replace(/^[a-z](?=[a-z]* )/, (first) => first.toUpperCase()).replace(/[^.!?…]$/, "$&.");
 }
+
+/** Return the text that follows a replica's name in a Swarm. Other backends have no nodes. */
+export function onNode(node) {
+  return node ? ` on ${node}` : "";
+}

@@ -1,7 +1,7 @@
 // The panels for a service's workers and cron jobs, from its entry in /lb/status.
 
 import { act } from "./actions.js";
-import { dateTime, duration, element, setChildren, usage } from "./format.js";
+import { dateTime, duration, element, onNode, setChildren, usage } from "./format.js";
 import { showCronOutput, showReplicaOutput } from "./output.js";
 
 const workers = document.getElementById("workers");
@@ -47,14 +47,14 @@ function renderType({ name, up, desired }) {
   return element("li", {}, element("b", { text: name }), ` ${up} of ${desired} up `, button("scale", name, "Scale…", `Scale ${name}…`));
 }
 
-function renderWorker(type, { hostname, state, version, restarts, since, reason }, resources) {
+function renderWorker(type, { hostname, node, state, version, restarts, since, reason }, resources) {
   const actions = [
     button("output", hostname, "Logs", `Logs of ${hostname}`),
     button("restart-worker", hostname, "Restart…", `Restart ${hostname}…`, state === "starting" || state === "draining"),
   ];
   const badge = element("span", { class: "badge", "data-state": state, text: state });
   const age = duration((Date.now() - Date.parse(since)) / 1000);
-  const cells = [hostname, badge, type.name, version, restarts, ...usage(resources), age, actions];
+  const cells = [[hostname, element("small", { class: "node", text: onNode(node) })], badge, type.name, version, restarts, ...usage(resources), age, actions];
   return renderRow(WORKER_TITLES, cells, reason && `${state === "up" ? "Earlier: " : ""}${reason}`);
 }
 
@@ -82,7 +82,7 @@ function renderRow(titles, contents, reason) {
   const cells = titles.map((title, index) =>
     element(index ? "td" : "th", { scope: !index && "row", "data-title": title, class: getClass(title) }, ...[contents[index]].flat()),
   );
-  return element("tr", { "data-name": contents[0] }, ...cells, element("td", { class: "reason", text: reason ?? "" }));
+  return element("tr", { "data-name": [contents[0]].flat()[0] }, ...cells, element("td", { class: "reason", text: reason ?? "" }));
 }
 
 function showTable(section, titles, rows) {

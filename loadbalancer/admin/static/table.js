@@ -1,7 +1,7 @@
 // The replica table. Only changed cells are updated, and sparklines are drawn only for visible rows.
 
 import { Sparkline } from "./charts.js";
-import { colour, duration, element, milliseconds, number, percent, setText, usage } from "./format.js";
+import { colour, duration, element, milliseconds, number, onNode, percent, setText, usage } from "./format.js";
 
 const NO_TRAFFIC = [0, 0, 0, null, null];
 
@@ -160,7 +160,8 @@ class Row {
       this.element.append(cell);
     }
     this.swatch = element("span", { class: "swatch", "aria-hidden": "true" });
-    this.cells.hostname.append(this.swatch, hostname);
+    this.node = element("small", { class: "node" });
+    this.cells.hostname.append(this.swatch, hostname, this.node);
     this.cells.state.append((this.badge = element("span", { class: "badge" })));
     for (const [act, title] of [["output", "Logs"], ["restart", "Restart…"], ["remove", "Remove…"]]) {
       const label = title.endsWith("…") ? `${title.slice(0, -1)} ${hostname}…` : `${title} of ${hostname}`;
@@ -187,6 +188,7 @@ class Row {
     setText(cells.version, String(record.version ?? "–"));
     cells.version.title = record.image ?? "";
     if (cells.hostname.title !== (record.address ?? "")) cells.hostname.title = record.address ?? "";
+    setText(this.node, onNode(record.node));
     setText(cells.share, percent(share));
     setText(cells.inFlight, number(inFlight));
     setText(cells.rate, number(rate));
