@@ -71,10 +71,12 @@ def test_restarted_replica_has_new_incarnation(lb: LoadBalancer) -> None:
     eventually(lambda: bool(entry()["state"] == "up"), "Server-1 knows Server-2")
     before = entry()
     os.kill(lb.pid("Server-2"), signal.SIGKILL)
-    eventually(
-        lambda: entry()["state"] == "up" and entry()["incarnation"] != before["incarnation"],
-        "Server-1 knows the next incarnation",
-    )
+
+    def knows_next_incarnation() -> bool:
+        member = entry()  # Both fields must come from the same list.
+        return bool(member["state"] == "up" and member["incarnation"] != before["incarnation"])
+
+    eventually(knows_next_incarnation, "Server-1 knows the next incarnation")
     assert entry()["number"] == before["number"]
     assert entry()["address"] == lb.state()["Server-2"]["address"]
 

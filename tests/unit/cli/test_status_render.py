@@ -34,7 +34,8 @@ def render_replicas(replicas: list[dict[str, Any]], slow: str = "") -> str:
                 "level": "good",
                 "verdict": "Serving",
                 "problems": [],
-                "services": [],
+                "service": "shop",
+                "services": [{"service": "shop", "certificate": None}],
                 "replicas": traffic,
             },
         }
