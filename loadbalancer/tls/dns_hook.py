@@ -165,12 +165,16 @@ async def _run_process_group(argv: Sequence[str], output: IO[bytes], timeout: fl
     Raises:
         OSError: The program cannot be started.
     """
-    process = await asyncio.create_subprocess_exec(
-        *argv, stdin=asyncio.subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True
+    starting = asyncio.create_task(
+        asyncio.create_subprocess_exec(
+            *argv, stdin=asyncio.subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True
+        )
     )
     try:
-        return await _wait_for_exit(process, timeout)
+        # A cancelled start would kill only the program, which may already have children.
+        return await _wait_for_exit(await asyncio.shield(starting), timeout)
     finally:
+        process = await starting
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(process.pid, signal.SIGKILL)
         await _wait_for_exit(process, KILL_WAIT_SECONDS)

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -116,6 +117,20 @@ async def test_next_session_removes_record_that_a_shutdown_left(
     for _ in range(2):
         async with rig.make_hook().open_session("shop.example"):
             assert rig.calls == [*before, CLEANUP]
+
+
+async def test_cancellation_during_the_start_kills_the_children(rig: HookRig) -> None:
+    rig.storage.save_dns_record(WILDCARD, "-value")
+    hook = rig.make_hook(cleanup="test -e started && exit; sleep 600 & touch started; wait")
+    task = asyncio.create_task(order(hook))
+    async with asyncio.timeout(WAIT_TIMEOUT):
+        while not (rig.folder / "started").exists():
+            await asyncio.sleep(0)
+            time.sleep(0.05)  # noqa: ASYNC251 - The program runs while the event loop stands still.
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+    await wait_until(rig.have_all_exited)
 
 
 async def test_abandoned_order_publishes_nothing(rig: HookRig) -> None:
