@@ -42,5 +42,7 @@ The modules, in reading order:
 - `admin_proxy`: forwards admin requests to the leader.
 - `local_admin`: the admin routes that a standby handles itself.
 - `certificates`: decides which load balancer orders certificates, and shares them.
-- `certificate_messages`, `certificate_server`, `certificate_client`: the connection that carries them.
+- `certificate_messages`: the encrypted messages that carry certificates and challenges.
+- `certificate_server`: the leader's end of the connection for certificates.
+- `certificate_client`: the standby's end of that connection.
 """
