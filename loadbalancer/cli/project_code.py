@@ -32,25 +32,39 @@ _Patterns = Annotated[tuple[str, ...], BeforeValidator(split_lines)]
 _Table = TypeVar("_Table", bound=BaseModel)
 
 
-class _BuildTable(BaseModel):
-    """The table form of `build`. An error message says that a key must be its `description`."""
+class BuildTable(BaseModel):
+    """The table form of `build`. An error message says that a key must be its `title`."""
 
     model_config = ConfigDict(extra="forbid")
 
-    context: str = Field(".", description="a path")
-    dockerfile: str | None = Field(None, description="a path")
-    target: str | None = Field(None, description="the name of a stage")
-    args: dict[str, str] = Field({}, description='a table of strings, such as { VERSION = "3" }')
+    context: str = Field(".", title="a path", description="directory to build the image from")
+    dockerfile: str | None = Field(
+        None, title="a path", description="Dockerfile, relative to the context; default: Dockerfile"
+    )
+    target: str | None = Field(
+        None, title="the name of a stage", description="stage to build; default: the last one"
+    )
+    args: dict[str, str] = Field(
+        {}, title='a table of strings, such as { VERSION = "3" }', description="table of build arguments"
+    )
 
 
-class _FolderTable(BaseModel):
-    """The table form of `folder`, with descriptions as in `_BuildTable`."""
+class FolderTable(BaseModel):
+    """The table form of `folder`, with titles as in `BuildTable`."""
 
     model_config = ConfigDict(extra="forbid")
 
-    path: str = Field(".", description="a path")
-    include: _Patterns = Field((), description="a pattern or a list of patterns")
-    exclude: _Patterns = Field((), description="a pattern or a list of patterns")
+    path: str = Field(".", title="a path", description="directory to upload")
+    include: _Patterns = Field(
+        (),
+        title="a pattern or a list of patterns",
+        description="glob of ignored paths to upload too, with everything in them; it must match something",
+    )
+    exclude: _Patterns = Field(
+        (),
+        title="a pattern or a list of patterns",
+        description=".gitignore pattern of paths to leave out, even if they are included",
+    )
 
 
 class Code(ABC):
@@ -147,7 +161,7 @@ def read_code(
 
 
 def _read_build(value: object, resolve: Resolve, secrets: Sequence[Path]) -> ImageCode:
-    table = _validate(_BuildTable, {"context": value} if isinstance(value, str) else value)
+    table = _validate(BuildTable, {"context": value} if isinstance(value, str) else value)
     context = _check_directory(resolve(table.context))
     dockerfile = context / (table.dockerfile or "Dockerfile")  # Compose looks for it there too.
     if not dockerfile.is_file():
@@ -163,7 +177,7 @@ def _read_build(value: object, resolve: Resolve, secrets: Sequence[Path]) -> Ima
 
 def _read_folder(options: dict[str, Any], resolve: Resolve, withheld: Sequence[Path]) -> FolderCode:
     value = options.pop("folder")
-    table = _validate(_FolderTable, {"path": value} if isinstance(value, str) else value)
+    table = _validate(FolderTable, {"path": value} if isinstance(value, str) else value)
     folder = _check_directory(resolve(table.path))
     include = [*table.include]
     mounts = {}
@@ -214,7 +228,7 @@ def _validate(model: type[_Table], value: object) -> _Table:
         return model.model_validate(value)
     except ValidationError as error:
         key = str(error.errors()[0]["loc"][0])
-        raise ValueError(f"{key} must be {model.model_fields[key].description}") from None
+        raise ValueError(f"{key} must be {model.model_fields[key].title}") from None
 
 
 def _check_directory(path: Path) -> Path:

@@ -15,10 +15,21 @@ class CronOptions(BaseModel):
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
-    schedule: Annotated[str, AfterValidator(check_schedule)]
-    timezone: Annotated[str, AfterValidator(check_timezone)] = "UTC"
-    command: StrictCommandLine
-    timeout: float = Field(default=0.0, ge=0, allow_inf_nan=False)
+    schedule: Annotated[str, AfterValidator(check_schedule)] = Field(
+        description="minute, hour, day of month, month and day of week as in a crontab, with names such as "
+        "MON-SUN; or @hourly, @daily, @weekly, @monthly or @yearly"
+    )
+    timezone: Annotated[str, AfterValidator(check_timezone)] = Field(
+        default="UTC", description="IANA time zone of the schedule, in upper or lower case"
+    )
+    command: StrictCommandLine = Field(description="command to run, without a shell")
+    timeout: float = Field(
+        default=0.0,
+        ge=0,
+        allow_inf_nan=False,
+        description="seconds after which the command gets SIGTERM, followed by SIGKILL after stop-timeout; "
+        "0 means unlimited",
+    )
 
     def as_spec(self, name: str) -> CronSpec:
         """Build the description of this job that a version stores."""

@@ -22,24 +22,54 @@ class ProcessOptions(BaseModel):
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
-    command: StrictCommandLine | None = None
-    replicas: int = Field(1, ge=0)
-    env: EnvVariables = ()
-    env_file: EnvFiles = ()
-    memory: Annotated[Annotated[str, AfterValidator(validators.check_memory)] | None, NEEDS_CONTAINERS] = None
-    cpus: Annotated[float | None, NEEDS_CONTAINERS] = Field(None, ge=0, le=1_000_000, allow_inf_nan=False)
-    pids_limit: Annotated[int | None, NEEDS_CONTAINERS] = Field(None, ge=0, lt=validators.INT64_LIMIT)
-    start_timeout: Seconds | None = None
-    stop_timeout: SecondsOrZero | None = None
-    health_command: StrictCommandLine | None = None
-    health_interval: Annotated[Seconds, NeedsOption("health_command")] = 10.0
-    health_timeout: Annotated[Seconds, NeedsOption("health_command")] = 10.0
-    update_order: UpdateOrder | None = None
-    stop_signal: StopSignal | None = None
-    entrypoint: Annotated[Entrypoint | None, NEEDS_CONTAINERS] = None
-    init: Annotated[bool | None, NEEDS_CONTAINERS] = None
-    placement: Annotated[Placements | None, NEEDS_SWARM] = None
-    container_template: TemplateOption = None
+    command: StrictCommandLine | None = Field(
+        default=None, description="command that the workers run; required without a Procfile or a template"
+    )
+    replicas: int = Field(1, ge=0, description="number of workers, up to the service's max-replicas")
+    env: EnvVariables = Field(default=(), description="variable that adds to or overrides the service's")
+    env_file: EnvFiles = Field(default=(), description="file of such variables")
+    memory: Annotated[Annotated[str, AfterValidator(validators.check_memory)] | None, NEEDS_CONTAINERS] = (
+        Field(default=None, description="docker: memory limit per worker")
+    )
+    cpus: Annotated[float | None, NEEDS_CONTAINERS] = Field(
+        None, ge=0, le=1_000_000, allow_inf_nan=False, description="docker: CPU limit per worker"
+    )
+    pids_limit: Annotated[int | None, NEEDS_CONTAINERS] = Field(
+        None, ge=0, lt=validators.INT64_LIMIT, description="docker: process and thread limit per worker"
+    )
+    start_timeout: Seconds | None = Field(
+        default=None, description="maximum seconds until health-command first passes"
+    )
+    stop_timeout: SecondsOrZero | None = Field(
+        default=None, description="seconds between the stop signal and SIGKILL"
+    )
+    health_command: StrictCommandLine | None = Field(
+        default=None,
+        description="command that exits with status 0 while the worker is healthy; "
+        "without it, a worker is healthy after 5 s of uptime",
+    )
+    health_interval: Annotated[Seconds, NeedsOption("health_command")] = Field(
+        default=10.0, description="seconds between two runs of health-command"
+    )
+    health_timeout: Annotated[Seconds, NeedsOption("health_command")] = Field(
+        default=10.0, description="seconds after which a run of health-command counts as failed"
+    )
+    update_order: UpdateOrder | None = Field(
+        default=None, description="start-first, or stop-first to stop a worker before its replacement starts"
+    )
+    stop_signal: StopSignal | None = Field(default=None, description="signal that asks a worker to stop")
+    entrypoint: Annotated[Entrypoint | None, NEEDS_CONTAINERS] = Field(
+        default=None, description="docker: command that replaces the image's ENTRYPOINT"
+    )
+    init: Annotated[bool | None, NEEDS_CONTAINERS] = Field(
+        default=None, description="docker: whether Docker's init process is PID 1"
+    )
+    placement: Annotated[Placements | None, NEEDS_SWARM] = Field(
+        default=None, description="swarm: list of placement constraints and preferences; [] allows all nodes"
+    )
+    container_template: TemplateOption = Field(
+        default=None, description="docker: template of the workers, with their own image"
+    )
 
     def as_spec(self, name: str) -> ProcessSpec:
         """Build the `ProcessSpec` of the process type called `name`."""

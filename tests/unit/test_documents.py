@@ -9,8 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.config.settings import FLAG_OPTIONS, list_env_names, to_option_name
+from loadbalancer.config.cron_options import CronOptions
+from loadbalancer.config.loader.service_tables import ROUTE_FIELDS, SERVICE_FIELDS
+from loadbalancer.config.process_options import ProcessOptions
+from loadbalancer.config.settings import FLAG_OPTIONS, GLOBAL_OPTIONS, list_env_names, resolve_field
 from tests.harness import LoadBalancer
+from tools import key_reference
 
 ROOT = Path(__file__).parent.parent.parent
 PACKAGES = [
@@ -23,17 +27,25 @@ PACKAGES = [
 ]
 
 
-def test_options_page_lists_defaults() -> None:
-    rows = re.findall(
-        r"^\| `(--[a-z0-9-]+)` \| ([^|]+?) \|",
-        (ROOT / "docs/reference/configuration.md").read_text(),
-        re.MULTILINE,
-    )
-    defaults = {to_option_name(name): field.default for name, field in FLAG_OPTIONS.items()}
-    labels = {"None": "unset", "": "unset", "()": "unset", "False": "off"}
-    assert dict(rows) == {
-        option: labels.get(str(default), f"`{default}`") for option, default in defaults.items()
-    }
+def test_key_reference_is_current() -> None:
+    text = key_reference.PAGE.read_text(encoding="utf-8")
+    assert key_reference.update_page(text) == text, "run python -m tools.key_reference"
+
+
+def test_key_reference_has_every_key() -> None:
+    documented = re.findall(r"^\| `([a-z0-9-]+)` \|", key_reference.PAGE.read_text(), re.MULTILINE)
+    keys = {*GLOBAL_OPTIONS, *SERVICE_FIELDS, *ROUTE_FIELDS}
+    keys |= {*ProcessOptions.model_fields, *CronOptions.model_fields}
+    assert keys <= {resolve_field(key) for key in documented}
+
+
+def test_key_reference_repairs_a_stale_row_and_needs_every_table() -> None:
+    current = key_reference.update_page(key_reference.PAGE.read_text(encoding="utf-8"))
+    stale = current.replace("| `port` | `5000` |", "| `port` | `80` |")
+    assert stale != current
+    assert key_reference.update_page(stale) == current
+    with pytest.raises(ValueError, match="cron"):
+        key_reference.update_page(current.replace("<!-- keys: cron -->", ""))
 
 
 def test_compose_file_passes_every_option() -> None:

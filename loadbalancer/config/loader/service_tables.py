@@ -6,6 +6,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from pydantic.fields import FieldInfo
 from yarl import URL
 
 from loadbalancer.config.admin_paths import is_admin_target
@@ -38,7 +39,15 @@ names and metric names.
 HOST_PATTERN = re.compile(r"(\*\.)?([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}|\[[0-9a-f:]+\]")
 PATH_PATTERN = re.compile(r"/|(/[A-Za-z0-9._~!$&'()*+,=:@-]+)+/?")
 
-ROUTE_FIELDS = ("host", "path", "strip_path")
+ROUTE_FIELDS = {
+    "host": FieldInfo(
+        default=(), description="host to serve, such as example.org or *.example.org; default: every host"
+    ),
+    "path": FieldInfo(default=(), description="path prefix to serve, such as /api; default: every path"),
+    "strip_path": FieldInfo(
+        default=False, description="remove the prefix from the path, and send it in X-Forwarded-Prefix"
+    ),
+}
 """The keys of a service table that define its routes. They are not fields of `Settings`."""
 
 SERVICE_FIELDS = ServiceOptions.model_fields.keys() - UPLOADED_OPTIONS

@@ -1,6 +1,5 @@
 """The sources of options, options that may be given more than once, and options that need others."""
 
-import re
 from pathlib import Path
 from typing import Any
 
@@ -8,7 +7,7 @@ import pytest
 
 from loadbalancer.config.loader.sources import SettingsError
 from loadbalancer.config.loader.sources import load_settings as load
-from loadbalancer.config.settings import FLAG_OPTIONS, SECRET_OPTIONS, Settings, to_option_name
+from loadbalancer.config.settings import SECRET_OPTIONS, Settings
 from loadbalancer.error_codes import ErrorCode
 from tests.unit.assertions import assert_mentions, expect_error
 
@@ -217,14 +216,6 @@ def test_accepts_valid_webhook_host(tmp_path: Path, host: str) -> None:
 def test_secret_options_are_derived_from_types() -> None:
     expected = {"admin_token", "webhook", "env", "container_template", "basic_auth", "request_header"}
     assert expected == SECRET_OPTIONS
-
-
-@pytest.mark.wording
-def test_options_page_matches_help() -> None:
-    page = (Path(__file__).parents[3] / "docs/reference/configuration.md").read_text()
-    for name, field in FLAG_OPTIONS.items():
-        row = rf"^\| `{to_option_name(name)}` \| .*? \| {re.escape(field.description or '-')}"
-        assert re.search(row, page, re.MULTILINE), f"{to_option_name(name)}: {field.description}"
 
 
 def test_variable_names_are_case_sensitive() -> None:
