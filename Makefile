@@ -9,7 +9,10 @@ BIN    := $(VENV)/bin
 TEST_PROCESSES ?= 4
 PYTEST := $(BIN)/python -m pytest
 PYTEST_PARALLEL = $(PYTEST) -n $(TEST_PROCESSES) --dist loadscope
-MAIN_TESTS := tests/unit tests/integration
+# Naming the files saves the time to import all others.
+MAIN_TESTS = tests/unit $(sort $(shell grep -rlF --include='test_*.py' pytest.mark.smoke tests))
+# Tests that ARGS names run whatever their tier.
+MAIN_TIER = $(if $(filter tests/%,$(ARGS)),,-m 'not long and not slow')
 DATA_PATH_TOPICS := http1 http2 http3 lane grpc websocket front compression tls workers static_files skew_protection external_servers
 DATA_PATH_TESTS := $(wildcard tests/*/proxy tests/unit/routing/test_ring_lookup.py $(patsubst %,tests/*/test_%.py,$(DATA_PATH_TOPICS)))
 DATA_PATH_TESTS := $(filter-out tests/browser/% tests/docker/% tests/swarm/%,$(DATA_PATH_TESTS))
@@ -39,16 +42,16 @@ run: $(VENV)/.installed$(if $(findstring server/,$(ARGS) $(LB_CONFIG)),-server) 
 load: $(VENV)/.installed ## send 10,000 requests to the running load balancer, and print the count for each replica (ARGS=URL)
 	@$(BIN)/python -m analysis requests-per-replica $(ARGS)
 
-quick: $(VENV)/.installed-dev ## run the unit tests and the contract test
-	$(PYTEST_PARALLEL) tests/unit tests/integration/test_contract.py $(ARGS)
+quick: $(VENV)/.installed-dev ## run the quick unit tests and the contract test
+	$(PYTEST_PARALLEL) $(MAIN_TIER) tests/unit tests/integration/test_contract.py $(ARGS)
 
 # Every process collects all tests, so a fourth process costs this tier more than it gains.
 test: TEST_PROCESSES = 3
 test: $(VENV)/.installed-dev ## run the main test tier (needs only Python and Git)
-	$(PYTEST_PARALLEL) -o testpaths="$(MAIN_TESTS)" $(ARGS)
+	$(PYTEST_PARALLEL) $(MAIN_TIER) -o testpaths="$(MAIN_TESTS)" $(ARGS)
 
 test-extended: $(VENV)/.installed-dev ## run the extended test tier; tests are skipped if Docker or another program is missing
-	$(PYTEST_PARALLEL) $(addprefix --ignore=,$(MAIN_TESTS)) $(ARGS)
+	$(PYTEST_PARALLEL) -m 'slow and not long' $(ARGS)
 
 test-all: $(VENV)/.installed-dev ## run both test tiers
 	$(PYTEST_PARALLEL) $(ARGS)

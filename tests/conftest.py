@@ -1,4 +1,4 @@
-"""Fixtures, options and hooks for all tests: the event loop, the order, the log check and the CPU report."""
+"""Fixtures, options and hooks for all tests: the event loop, tiers, order, log check and CPU report."""
 
 import gc
 import os
@@ -115,6 +115,9 @@ def pytest_collection() -> Iterator[None]:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Iterator[None]:
+    for item in items:
+        if not item.nodeid.startswith("tests/unit/") and not item.get_closest_marker("smoke"):
+            item.add_marker("slow")
     if (seed := config.getoption("shuffle")) is not None:
         # This comes first, so that pytest can still group the tests that share a parametrized fixture.
         items.sort(key=lambda item: [_rank(seed, item.nodeid.partition("::")[0]), _rank(seed, item.nodeid)])

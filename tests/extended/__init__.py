@@ -1,1 +1,1 @@
-"""Tests that `make test` leaves out, because they are expensive or need a program besides Python."""
+"""End-to-end tests that are expensive or need a program besides Python."""

@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from loadbalancer.log_codes import LogCode
 from tests.harness import PYTHON, LoadBalancer, loadbalancer
 
@@ -22,6 +24,7 @@ command = "sh -c 'cat public/index.html; exit $STATUS'"
 """
 
 
+@pytest.mark.smoke
 def test_commands_run_in_the_deployed_folder(tmp_path: Path) -> None:
     (site := tmp_path / "site" / "public").mkdir(parents=True)
     (site / "other.txt").touch()

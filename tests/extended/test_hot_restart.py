@@ -157,6 +157,7 @@ def test_waits_for_a_deployment_and_refuses_a_second_restart(tmp_path: Path) -> 
         assert lb.state()["Server-1"]["version"] == 2
 
 
+@pytest.mark.smoke
 def test_rereads_options_that_need_a_restart(tmp_path: Path) -> None:
     file, admin_socket = tmp_path / "lb.toml", tmp_path / "admin"
     file.write_text("")

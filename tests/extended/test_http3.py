@@ -110,6 +110,7 @@ def timed() -> Iterator[tuple[LoadBalancer, ManualClock]]:
 # -- requests ------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.smoke
 async def test_forwards_request(client: Http3Client, access_log: Path) -> None:
     fields = [(b"cookie", b"a=1"), (b"cookie", b"b=2"), (b"x-forwarded-for", b"10.0.0.1")]
     response = await client.request("/a?b=1", fields=fields)

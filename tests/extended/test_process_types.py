@@ -6,6 +6,8 @@ import shlex
 import sys
 from pathlib import Path
 
+import pytest
+
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.log_codes import LogCode
 from tests.harness import LoadBalancer, loadbalancer, replica_command
@@ -22,6 +24,7 @@ signal.pause()
 """
 
 
+@pytest.mark.smoke
 def test_life_of_a_worker(tmp_path: Path) -> None:
     with LoadBalancer("--config", write_config(tmp_path), "--command", "true", replicas=0) as lb:
         check_worker(lb, outlives_load_balancer=False)

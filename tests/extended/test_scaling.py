@@ -39,6 +39,7 @@ def wait_until_asleep(lb: LoadBalancer) -> None:
     eventually(lambda: get_scaling(lb)["state"] == "asleep" and not lb.state(), "the service sleeps")
 
 
+@pytest.mark.smoke
 def test_a_request_wakes_the_service(lb: LoadBalancer) -> None:
     wait_until_asleep(lb)
     assert lb.call("GET", "/lb/health").json["message"] == "asleep: a request wakes the service"

@@ -241,6 +241,7 @@ def test_static_service_is_healthy_without_replicas(lb: LoadBalancer) -> None:
     assert lb.logged(LogCode.STATIC_LINKS_SKIPPED, links=1)
 
 
+@pytest.mark.smoke
 def test_pipelined_and_abandoned_downloads(lb: LoadBalancer) -> None:
     def count_sockets() -> int:
         return sum(path.is_socket() for path in Path(f"/proc/{lb.process.pid}/fd").iterdir())

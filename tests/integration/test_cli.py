@@ -30,6 +30,7 @@ def starts_nothing() -> Iterator[None]:
         yield
 
 
+@pytest.mark.smoke
 def test_rep_add_rm_and_get(lb: LoadBalancer) -> None:
     env = {"LB_URL": f"http://127.0.0.1:{lb.port}", "LB_ADMIN_TOKEN": "sesame"}
     assert loadbalancer("rep", env=env).stdout.split() == ["Server-1", "Server-2"]

@@ -107,6 +107,7 @@ def test_incompressible_responses(lb: MultiServiceLoadBalancer, lines: list[str]
     assert (reply.body, reply.headers["Vary"]) == (b"x" * 1000, None)
 
 
+@pytest.mark.smoke
 def test_compressed_etag_matches_conditional_requests(lb: MultiServiceLoadBalancer) -> None:
     tag = lb.get("shop", "/text/900", GZIP).headers["ETag"]
     fresh = lb.get("shop", "/text/900", {**GZIP, "If-None-Match": f'"other", {tag}'})

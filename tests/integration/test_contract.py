@@ -11,6 +11,8 @@ from loadbalancer.error_codes import ErrorCode
 from loadbalancer.log_codes import LogCode
 from tests.harness import HttpResponse, LoadBalancer, replica_command
 
+pytestmark = pytest.mark.smoke
+
 JSON = {"Content-Type": "application/json"}
 
 TOO_MANY_FOR_ADD = "<Error> Length of hostname list is more than newly added instances"

@@ -74,6 +74,7 @@ def get_rollback_cause(lb: LoadBalancer) -> RollbackCause:
     return RollbackCause(lb.call("GET", "/lb/deploy").json["message"]["cause"])
 
 
+@pytest.mark.smoke
 def test_deploy_and_rollback_commands(lb: LoadBalancer) -> None:
     status = run_cli(lb, "deploy", "--status")
     assert (status.returncode, find_numbers(status.stdout)) == (0, [1])

@@ -77,6 +77,7 @@ def send(lb: MultiServiceLoadBalancer, *headers: bytes, body: bytes = b"") -> di
     return received
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize(
     "headers",
     [

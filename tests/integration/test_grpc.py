@@ -55,6 +55,7 @@ def call_unary(channel: grpc.Channel, message: bytes, timeout: float = WAIT_TIME
     return response
 
 
+@pytest.mark.smoke
 def test_unary_call_with_metadata(channel: grpc.Channel) -> None:
     call = channel.unary_unary("/test.Calls/One")
     response, outcome = call.with_call(b"hello", timeout=WAIT_TIMEOUT, metadata=(("x-asked", "!"),))

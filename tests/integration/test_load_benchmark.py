@@ -21,6 +21,7 @@ main()
 """
 
 
+@pytest.mark.smoke
 def test_counts_add_up_without_the_optional_packages() -> None:
     with LoadBalancer(replicas=2) as lb:
         url = f"http://127.0.0.1:{lb.port}"

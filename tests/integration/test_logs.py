@@ -38,6 +38,7 @@ def lb() -> Iterator[LoadBalancer]:
         yield running
 
 
+@pytest.mark.smoke
 def test_shows_logs_of_all_or_one_replica(lb: LoadBalancer) -> None:
     url = ("--url", f"http://127.0.0.1:{lb.port}")
 

@@ -128,6 +128,7 @@ def test_address_list_precedes_basic_auth(lb: MultiServiceLoadBalancer) -> None:
     lb.wait_for_rejection("office", "allow")
 
 
+@pytest.mark.smoke
 def test_rate_limit_sets_retry_after(lb: MultiServiceLoadBalancer) -> None:
     request = b"GET / HTTP/1.1\r\nHost: slow.example\r\n\r\n"
     responses = send_and_read_all(
@@ -169,6 +170,7 @@ def test_rejects_invalid_credentials(lb: MultiServiceLoadBalancer, headers: dict
     assert b"<title>401" in page.body
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize(
     ("name", "password"), [("ann", "sesame"), ("jörg", "pä:ss"), ("long", LONG_PASSWORD)]
 )

@@ -52,6 +52,7 @@ def get_forwarded_headers(reply: HttpResponse) -> list[tuple[str, str]]:
 # Requests
 
 
+@pytest.mark.smoke
 def test_forwards_method_and_target_unchanged(lb: LoadBalancer) -> None:
     for method in ("PUT", "PATCH", "DELETE", "OPTIONS", "TRACE", "PROPFIND"):
         assert lb.call(method, "/any").json["method"] == method
@@ -113,6 +114,7 @@ def test_adds_only_forwarding_headers(lb: LoadBalancer) -> None:
     }
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("size", [0, 3_000_000])
 def test_request_body_is_intact(lb: LoadBalancer, size: int) -> None:
     body = bytes(range(256)) * (size // 256 + 1)

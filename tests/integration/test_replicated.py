@@ -104,6 +104,7 @@ def unused_pair() -> Iterator[list[ReplicaProcess]]:
         yield running
 
 
+@pytest.mark.smoke
 def test_likes_over_http(unused_pair: list[ReplicaProcess]) -> None:
     a, b = unused_pair
     assert a.send("GET", "/").json["message"].startswith("Hello. This is ")
@@ -178,6 +179,7 @@ def test_interactive_likes_client(pair: list[ReplicaProcess]) -> None:
         assert part in done.stdout
 
 
+@pytest.mark.smoke
 def test_ratings_over_http(tmp_path: Path) -> None:
     file = tmp_path / "ratings.csv"
     file.write_text("userId,movieId,rating,timestamp\n1,31,2.5,1260759144\n2,31,4.0,1260759179\n")

@@ -91,6 +91,7 @@ def get_session_replica(browser: Browser, number: int) -> str:
 # Sticky sessions
 
 
+@pytest.mark.smoke
 def test_thirty_users_stay_logged_in(lb: LoadBalancer) -> None:
     browsers = log_in(lb, 30)
     with ThreadPoolExecutor(3) as three:

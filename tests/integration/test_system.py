@@ -60,6 +60,7 @@ async def send_load(lb: LoadBalancer, requests: int, in_flight: int) -> Counter[
     return outcomes
 
 
+@pytest.mark.smoke
 def test_health_state_metrics_and_openapi(lb: LoadBalancer) -> None:
     assert lb.call("GET", "/lb/health").json == {"message": "serving", "status": "successful"}
     lb.call("GET", "/home")
@@ -109,6 +110,7 @@ def test_bounded_loads_keep_the_requests_in_flight_even(held: Path) -> None:
         assert {one.result().status for one in futures} == {200}
 
 
+@pytest.mark.smoke
 def test_killed_replica_keeps_name_and_number(lb: LoadBalancer) -> None:
     before = lb.state()
     mark = lb.mark()

@@ -107,6 +107,7 @@ def request_over_http2(
     return {target: (status[stream], bodies[stream]) for stream, target in streams.items()}
 
 
+@pytest.mark.smoke
 def test_http1_over_tls(lb: LoadBalancer, issued: CertificateFiles) -> None:
     response = get_over_http1(issued.connect(lb.port, "http/1.1"), "/x?y=1")
     assert response.startswith("HTTP/1.1 200")
@@ -115,6 +116,7 @@ def test_http1_over_tls(lb: LoadBalancer, issued: CertificateFiles) -> None:
     assert get_over_http1(issued.connect(lb.port), "/rep").startswith("HTTP/1.1 200"), "also without ALPN"
 
 
+@pytest.mark.smoke
 def test_http2_by_alpn(lb: LoadBalancer, issued: CertificateFiles) -> None:
     connection = issued.connect(lb.port, "h2", "http/1.1")
     assert connection.selected_alpn_protocol() == "h2"

@@ -123,6 +123,7 @@ async def test_invalid_host_counts_as_unreachable(host: str, capsys: pytest.Capt
     assert "secret" not in logged
 
 
+@pytest.mark.smoke
 async def test_delivers_lifecycle_events_until_shutdown() -> None:
     receiver = Receiver()
     url = f"http://127.0.0.1:{receiver.port}/hook"

@@ -25,6 +25,7 @@ def url(lb: LoadBalancer) -> str:
     return f"ws://127.0.0.1:{lb.port}/chat?room=1"
 
 
+@pytest.mark.smoke
 async def test_echoes_text_and_binary(lb: LoadBalancer) -> None:
     async with connect(url(lb)) as connection:
         for message in ("text: äöü", b"\x00\xffbytes", "", "x" * 1_000_000):

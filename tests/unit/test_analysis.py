@@ -51,6 +51,7 @@ def test_chi_square_bound_matches_tables(degrees: int, expected: float) -> None:
     assert chi_square_critical_value(degrees) == pytest.approx(expected, rel=0.02)
 
 
+@pytest.mark.slow
 def test_chi_square_false_positive_rate() -> None:
     rng = random.Random(1)
     beyond = 0
@@ -101,6 +102,7 @@ def test_random_ids_match_ring_command() -> None:
     assert all(len(one) == 6 for one in ids)
 
 
+@pytest.mark.slow
 def test_noise_distinguishes_published_counts(monkeypatch: pytest.MonkeyPatch) -> None:
     """The classic rings give each replica what the coursework published, within the noise of random ids."""
     monkeypatch.setattr(coursework_results, "IDS", coursework_results.IDS[::11])
@@ -139,6 +141,7 @@ def test_load_bound_matches_paper() -> None:
     assert [bounded.in_flight_limit(factor) for factor in (0, 2, 1.5, 1.25, 1.1)] == [None, 26, 20, 16, 15]
 
 
+@pytest.mark.slow
 def test_default_ring_moves_fewer_keys_than_modulo(tmp_path: Path) -> None:
     result = asyncio.run(disruption.run(ExperimentContext(tmp_path, quick=True, show=False)))
     rows = {(row["hash"], row["size"]): row for row in result["rows"]}
@@ -165,6 +168,7 @@ def test_all_varied_requests_differ() -> None:
 # -- commands and scripts -------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_reports_missing_extra() -> None:
     """`make run` installs no extra."""
     extras = ("asyncpg", "matplotlib", "msgspec", "numpy", "sqlalchemy", "trustme", "uvicorn")
@@ -184,6 +188,7 @@ main()
     assert_mentions(done.stderr, "matplotlib", "make .venv/.installed-dev")
 
 
+@pytest.mark.slow
 def test_a1_draws_every_case() -> None:
     names = [case.label for case in a1.build_cases(ExperimentContext(Path()))]
     cases = [{"label": name, "counts": [1, 2, 3], "mean": 2, "peak_to_mean": 1.5} for name in names]
@@ -197,6 +202,7 @@ def test_http2_benchmark_handles_many_requests() -> None:
     assert all(micros > 0 for micros in http2_layers.measure_layers(requests).values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "argv", "sizes"),
     [

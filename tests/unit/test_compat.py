@@ -52,6 +52,7 @@ def find_offered_names(parent: ast.AST) -> Iterator[str]:
                 yield from find_offered_names(node)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
 def test_every_released_name_is_importable(tmp_path: Path) -> None:
     missing = set()
@@ -93,6 +94,7 @@ def test_unknown_names_fail_as_usual() -> None:
     assert not hasattr(import_module("loadbalancer.errors"), "NoSuchError")
 
 
+@pytest.mark.slow
 def test_current_names_do_not_load_the_table() -> None:
     run_python(
         "import sys\n"

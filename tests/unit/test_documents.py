@@ -108,6 +108,7 @@ def test_example_policy_passes_policy_tests(patched_project: Path) -> None:
     )
 
 
+@pytest.mark.slow
 def test_example_policy_serves_requests(patched_project: Path) -> None:
     lb = LoadBalancer("--policy", "modulo", replicas=2)
     lb.wrap("env", "--chdir", str(patched_project))

@@ -27,6 +27,7 @@ def test_check_finds_call_without_code() -> None:
     assert [*calls_without_code("log.info('a', code=c)\nself._log.error('b', reason=r)")] == [2]
 
 
+@pytest.mark.slow
 def test_every_log_call_has_a_code() -> None:
     logging_sources = {path: source for path, source in SOURCES.items() if re.search(r"log(ger)?\.", source)}
     missing = [f"{path}:{n}" for path, source in logging_sources.items() for n in calls_without_code(source)]

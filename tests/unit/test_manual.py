@@ -122,6 +122,7 @@ def test_ring_examples_match_output(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         assert loadbalancer(*command.split()).stdout == output
 
 
+@pytest.mark.slow
 def test_troubleshooting_quotes_real_messages() -> None:
     nodes = [
         node

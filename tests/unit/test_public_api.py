@@ -47,6 +47,7 @@ def assert_same_interface(released: ast.stmt, current: object) -> None:
         assert {argument.arg for argument in released.args.kwonlyargs} <= set(parameters), current
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("error::DeprecationWarning")
 @pytest.mark.parametrize("commit", WITH_IMPORT_ALIASES)
 def test_public_api_is_unchanged(tmp_path: Path, commit: str) -> None:

@@ -44,6 +44,7 @@ def patterns() -> Iterator[tuple[str, re.Pattern[str] | re.Pattern[bytes]]]:
                         yield f"{file.name}:{node.lineno}", re.compile(text)
 
 
+@pytest.mark.slow
 def test_no_pattern_takes_exponential_time() -> None:
     checked = 0
     for place, pattern in patterns():

@@ -125,6 +125,7 @@ def test_allows_cross_site_reads(path: str) -> None:
     )
 
 
+@pytest.mark.slow
 @given(st.text(max_size=10), st.sampled_from(["/add", "/rm", "/rep", "/lb/deploy"]))
 def test_unsafe_methods_count_as_changes(method: str, path: str) -> None:
     assert is_mutating(method, path) or method in ("GET", "HEAD", "OPTIONS")

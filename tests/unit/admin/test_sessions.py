@@ -176,6 +176,7 @@ async def test_login_sets_scoped_cookie() -> None:
     assert (await client.get("/lb/replicas")).status_code == 401
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("headers", "status"),
     [

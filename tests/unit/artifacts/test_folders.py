@@ -108,6 +108,7 @@ def test_rejects_unsafe_manifest(tmp_path: Path, lines: list[dict[str, Any]]) ->
     assert os.listdir(tmp_path) == ["uploads"]
 
 
+@pytest.mark.slow
 def test_symlink_pairs_cannot_escape(tmp_path: Path) -> None:
     targets = ["/".join(parts) for n in (1, 2, 3) for parts in product(("..", ".", "a", "b", "d"), repeat=n)]
 

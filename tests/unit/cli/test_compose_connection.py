@@ -210,6 +210,7 @@ def serve(docker: FakeDocker) -> Iterator[None]:
             server.shutdown()
 
 
+@pytest.mark.slow
 def test_sequential_calls_share_processes(docker: FakeDocker) -> None:
     url = admin_client.build_service_url(URL, "web")
     with serve(docker):
@@ -239,6 +240,7 @@ def test_truncated_response_is_an_error(docker: FakeDocker) -> None:
         assert admin_client.call(URL, "GET", "/next", None) == "/next"
 
 
+@pytest.mark.slow
 def test_ended_process_is_replaced(docker: FakeDocker) -> None:
     docker.answer("exec")
     with expect_error(NotRunningError, ErrorCode.NOT_RUNNING, "shop-web-1"):

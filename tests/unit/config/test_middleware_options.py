@@ -174,6 +174,7 @@ def test_password_output_is_valid_basic_auth() -> None:
     assert verify_password(" pä ss".encode(), line.partition(":")[2].encode())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "typed"), [("a:b", b"x"), ("ann", b"\n"), ("ann", b"x" * 73)])
 def test_password_rejects_invalid_input(name: str, typed: bytes) -> None:
     done = run_password_command(name, typed)

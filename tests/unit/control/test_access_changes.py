@@ -46,6 +46,7 @@ async def reload(world: ControlPlaneRig, how: str, text: str | None = None) -> N
     await world.settle()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["apply", "sighup", "reboot", "takeover"])
 @pytest.mark.parametrize("option", TIGHTENED)
 @scenario
@@ -139,6 +140,7 @@ async def test_users_file_removes_user_added_by_apply(world: ControlPlaneRig, ho
     assert (active.basic_auth, active.compress) == ((ANN_ENTRY,), True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_config_valid", [True, False])
 @pytest.mark.parametrize("how", ["sighup", "stop"])
 @scenario

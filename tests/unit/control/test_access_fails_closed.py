@@ -15,6 +15,7 @@ AUTH: dict[str, Any] = {"forward_auth": "http://auth.example/"}
 EXEMPTIONS = ["skip_auth_preflight", "forward_auth_ignores_path"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("image", ["nosuch", "bad"])
 @pytest.mark.parametrize("exemption", EXEMPTIONS)
 @scenario
@@ -50,6 +51,7 @@ async def test_exemption_alone_applies_without_deployment(world: ControlPlaneRig
     assert get_active_settings(world).skip_auth_preflight
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", ["config", "apply"])
 @pytest.mark.parametrize("how", ["sighup", "stop"])
 @pytest.mark.parametrize(
@@ -96,6 +98,7 @@ def is_private(world: ControlPlaneRig, path: bytes) -> bool:
     return service.private_paths is not None and service.private_paths.covers(path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("image", ["nosuch", "bad"])
 @pytest.mark.parametrize("options", [{}, {"members_path": "/peers/list"}])
 @scenario
@@ -112,6 +115,7 @@ async def test_old_members_path_stays_private_until_deployed(
     assert (is_private(world, b"/cluster/state"), is_private(world, b"/peers/list")) == (False, bool(options))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("image", ["nosuch", "bad"])
 @pytest.mark.parametrize(
     ("option", "old", "new", "meanwhile"),

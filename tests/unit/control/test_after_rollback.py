@@ -75,6 +75,7 @@ async def abort_unprotected_version(world: ControlPlaneRig) -> None:
     await world.call("DELETE", "/shop/deploy")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0, 10], ids=["during the rollback", "after the rollback"])
 @pytest.mark.parametrize("how", ["kill", "stop", "takeover", "apply"])
 @scenario
@@ -86,6 +87,7 @@ async def test_aborted_change_keeps_access_control(world: ControlPlaneRig, how: 
     assert (list_middleware(world), world.running_images()) == (["basic-auth"], {"shop": ["shop:1"] * 2})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("failures", [1, MAX_DEPLOYMENTS + 1])
 @scenario
 async def test_aborted_change_keeps_access_control_after_failed_changes(

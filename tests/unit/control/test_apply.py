@@ -24,6 +24,7 @@ every_restart = pytest.mark.parametrize("how", ["stop", "kill", "reboot", "takeo
 # -- what was applied stays --------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @every_restart
 @scenario
 async def test_applied_config_persists_until_file_changes(world: ControlPlaneRig, how: str) -> None:
@@ -63,6 +64,7 @@ async def test_reverted_file_takes_effect_at_next_start(
     assert world.running_images() == {"shop": ["shop:1"]}
 
 
+@pytest.mark.slow
 @every_restart
 @pytest.mark.parametrize("after", [0.03, 0.3, 0.6, 5])
 @scenario
@@ -166,6 +168,7 @@ async def test_broken_stored_ring_does_not_block_start(world: ControlPlaneRig) -
     assert "needed" in world.logged(LogCode.STORED_RING_FAILED)[-1]["reason"]
 
 
+@pytest.mark.slow
 @every_restart
 @scenario
 async def test_zero_replicas_survive_restart(world: ControlPlaneRig, how: str) -> None:
@@ -181,6 +184,7 @@ async def test_zero_replicas_survive_restart(world: ControlPlaneRig, how: str) -
 # -- addresses ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("by", ["apply", "kill", "reboot"])
 @pytest.mark.parametrize("image", ["nosuch", "bad"])
 @scenario
@@ -288,6 +292,7 @@ async def test_service_returns_while_draining(world: ControlPlaneRig) -> None:
 # -- nothing that runs is touched --------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("by", ["apply", "SIGHUP"])
 @pytest.mark.parametrize("options", [{"drain_timeout": 3}, {"env": ["A=1"]}], ids=str)
 @scenario
@@ -342,6 +347,7 @@ async def test_options_reverted_during_deployment_are_dropped(world: ControlPlan
 # -- mistakes ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text", ["[service", service_table("shop", replica=2), service_table("shop", env_file="/no"), ""]
 )

@@ -12,5 +12,6 @@ def check_sequences(seed: int, count: int) -> None:
             pytest.fail("\n".join([*steps, error]))
 
 
+@pytest.mark.slow
 def test_random_sequences_agree_with_the_model() -> None:
     check_sequences(0, 8)

@@ -45,6 +45,7 @@ async def abort_takeover_of_live_host(world: ControlPlaneRig) -> None:
     assert (await applying)["failures"]
 
 
+@pytest.mark.slow
 @every_repetition
 @scenario
 async def test_aborted_change_never_gets_the_live_host(world: ControlPlaneRig, how: str) -> None:
@@ -54,6 +55,7 @@ async def test_aborted_change_never_gets_the_live_host(world: ControlPlaneRig, h
     assert (await world.apply(world.file.read_text()))["failures"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("edit", [{"hsts": 5}, {"env": ["A=1"]}], ids=str)
 @scenario
 async def test_unrelated_edit_does_not_finish_an_aborted_change(world: ControlPlaneRig, edit: Any) -> None:
@@ -77,6 +79,7 @@ async def test_aborted_change_of_an_earlier_release_stays_aborted(world: Control
     assert (await world.request("www"), await get_stage(world, "next")) == ("site", "aborted")
 
 
+@pytest.mark.slow
 @every_repetition
 @scenario
 async def test_retry_waits_for_a_hotfix(world: ControlPlaneRig, how: str) -> None:
@@ -100,6 +103,7 @@ async def test_only_the_later_of_two_applies_succeeds(world: ControlPlaneRig) ->
     assert (stages, world.running_images()) == (["failed", "done"], {"shop": ["c"]})
 
 
+@pytest.mark.slow
 @every_repetition
 @scenario
 async def test_rollback_holds_against_a_file_that_arrived_during_the_deploy(
@@ -123,6 +127,7 @@ async def roll_back_to_protected_code(world: ControlPlaneRig) -> None:
     await world.settle()
 
 
+@pytest.mark.slow
 @every_repetition
 @scenario
 async def test_old_code_returns_with_its_controls(world: ControlPlaneRig, how: str) -> None:
@@ -137,6 +142,7 @@ async def test_old_code_returns_with_its_controls(world: ControlPlaneRig, how: s
     assert (result["changes"], result["failures"]) == ([], [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("edits", "is_held"),
     [
@@ -174,6 +180,7 @@ async def test_revoked_password_is_never_rolled_back(world: ControlPlaneRig) -> 
     assert get_active_settings(world).basic_auth == (changed,)
 
 
+@pytest.mark.slow
 @scenario
 async def test_change_is_done_only_when_a_removed_control_is_gone(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", private=["/debug"]))
@@ -200,6 +207,7 @@ async def test_versions_of_an_earlier_release_remember_the_enforced_controls(wor
     assert get_active_settings(world).private == ("/debug",)
 
 
+@pytest.mark.slow
 @every_repetition
 @scenario
 async def test_new_service_that_never_served_keeps_failing_apply(world: ControlPlaneRig, how: str) -> None:

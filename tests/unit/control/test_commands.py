@@ -153,6 +153,7 @@ async def test_purged_service_leaves_no_state(world: ControlPlaneRig) -> None:
     assert not [name for name, engine in world.engines.items() if "secret" in engine.saved_state]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "request_line", "named"),
     [

@@ -35,6 +35,7 @@ def get_images(world: ControlPlaneRig) -> dict[str, str]:
     return {name: version.spec.templates[0].image_id for name, version in running}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["", "stop", "kill", "reboot"])
 @scenario
 async def test_rollback_restores_each_types_template(world: ControlPlaneRig, how: str) -> None:

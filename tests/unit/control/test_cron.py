@@ -118,6 +118,7 @@ def _images(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ServiceBackend, "copy_from_image", copy)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_images")
 @scenario
 async def test_each_version_runs_its_own_procfile(world: ControlPlaneRig) -> None:

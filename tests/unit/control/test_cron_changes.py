@@ -49,6 +49,7 @@ async def test_adding_changing_and_removing_a_job_restarts_nothing(world: Contro
     assert list_containers(world) == containers
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["kill", "takeover"])
 @pytest.mark.parametrize("delay", [0.0, 5.0], ids=["during", "after"])
 @scenario
@@ -80,6 +81,7 @@ async def test_adoption_does_not_need_the_version_that_started_the_replicas(worl
     assert list_containers(world) == containers
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["deploy", "option"])
 @scenario
 async def test_any_other_change_still_replaces_the_replicas(world: ControlPlaneRig, change: str) -> None:

@@ -11,6 +11,7 @@ from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
 from tests.unit.control.test_process_types import process_table, running, start, watch_overlap
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("service", "process", "peak"),
     [

@@ -60,6 +60,7 @@ async def test_nothing_starts_before_its_dependency_is_healthy(world: ControlPla
     assert len(world.migrations) == bool(release)
 
 
+@pytest.mark.slow
 @scenario
 async def test_apply_reports_a_dependency_that_keeps_failing(world: ControlPlaneRig) -> None:
     await world.start(service_table("blog"))
@@ -87,6 +88,7 @@ async def test_running_replicas_are_adopted_while_their_dependency_is_down(world
     assert [*world.engines["shop"].running] == containers
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_database_first", [False, True])
 @scenario
 async def test_migration_waits_for_the_deployment_of_its_database(

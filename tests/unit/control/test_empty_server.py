@@ -24,6 +24,7 @@ async def remove_last_service(world: ControlPlaneRig) -> None:
     assert not world.running_images()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["", "stop", "kill", "takeover"])
 @scenario
 async def test_stays_healthy_and_accepts_up(world: ControlPlaneRig, how: str) -> None:

@@ -94,6 +94,7 @@ async def test_changing_the_list_is_a_deployment(world: ControlPlaneRig) -> None
         assert not world.running_images()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hosts", [[C], [A, C], [A, B, C], ["unknown.test"]])
 @scenario
 async def test_unreachable_server_rolls_the_change_back(world: ControlPlaneRig, hosts: list[str]) -> None:
@@ -162,6 +163,7 @@ async def test_address_that_is_not_ready_gives_way_to_a_healthy_one(world: Contr
         await wait_until(lambda: in_rotation(world) == [A], within=10)
 
 
+@pytest.mark.slow
 @scenario
 async def test_moves_between_own_replicas_and_external_servers(world: ControlPlaneRig) -> None:
     with simulate_network(world) as network:
@@ -180,6 +182,7 @@ async def test_moves_between_own_replicas_and_external_servers(world: ControlPla
         assert all(seen)
 
 
+@pytest.mark.slow
 @scenario
 async def test_commands_for_own_replicas_do_not_apply(world: ControlPlaneRig) -> None:
     with simulate_network(world):

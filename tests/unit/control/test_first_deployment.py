@@ -59,6 +59,7 @@ async def test_deploy_follows_a_failed_first_command(world: ControlPlaneRig) -> 
     assert (world.running_images()["shop"], await world.get_config_errors()) == (["shop:2"], "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["stop", "kill", "takeover"])
 @pytest.mark.parametrize("others", ["", service_table("blog")], ids=["alone", "beside another"])
 @scenario

@@ -169,6 +169,7 @@ def test_table_covers_every_option() -> None:
     )
 
 
+@pytest.mark.slow
 @every_config_path
 @scenario
 async def test_each_option_is_applied_and_reverted(world: ControlPlaneRig, by: str) -> None:
@@ -184,6 +185,7 @@ async def test_each_option_is_applied_and_reverted(world: ControlPlaneRig, by: s
     assert not [at for at, value in left.items() if attrgetter(at)(seen) == value]
 
 
+@pytest.mark.slow
 @every_config_path
 @scenario
 async def test_policy_interval_and_peer_list_change_live(world: ControlPlaneRig, by: str) -> None:
@@ -208,6 +210,7 @@ async def test_policy_interval_and_peer_list_change_live(world: ControlPlaneRig,
         assert (send_mock.called, seen.backend.token) == (False, None)
 
 
+@pytest.mark.slow
 @every_config_path
 @scenario
 async def test_env_file_reaches_replicas(world: ControlPlaneRig, by: str) -> None:

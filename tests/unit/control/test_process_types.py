@@ -130,6 +130,7 @@ async def test_health_command_gates_the_start_and_replaces_a_sick_worker(world: 
     assert await describe() == ("starting", 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["stop", "kill", "reboot", "takeover"])
 @scenario
 async def test_scale_and_deployment_survive_a_restart(world: ControlPlaneRig, how: str) -> None:
@@ -166,6 +167,7 @@ async def test_configured_count_scales_without_a_new_version(world: ControlPlane
     assert world.lb.backends["shop"].container("shop-worker-1") is not old
 
 
+@pytest.mark.slow
 @scenario
 async def test_web_process_comes_and_goes_with_a_version(world: ControlPlaneRig) -> None:
     await start(world, JOBS)

@@ -33,6 +33,7 @@ async def down(world: ControlPlaneRig, project: str) -> None:
     await world.settle()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["", "kill"])
 @scenario
 async def test_last_version_stays_down_while_new_code_is_uploaded(world: ControlPlaneRig, how: str) -> None:

@@ -108,6 +108,7 @@ def state_after_start(text: str) -> dict[str, Any]:
     return state
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_change_and_its_reversal_leave_no_stale_state(variant: str) -> None:
     original, changed = service_table("shop", **FULL), service_table("shop", **VARIANTS[variant])

@@ -40,6 +40,7 @@ async def test_status_warns_after_a_failed_rollback_to_a_number(world: ControlPl
     assert await list_problems(world) == []
 
 
+@pytest.mark.slow
 @pytest.mark.wording
 @scenario
 async def test_rollback_names_the_variables_that_it_changes(world: ControlPlaneRig) -> None:

@@ -159,6 +159,7 @@ class CommandSequence:
         self.is_listening = True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seed", [seed if seed < 10 else pytest.param(seed, marks=pytest.mark.long) for seed in range(200)]
 )

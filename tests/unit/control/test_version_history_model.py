@@ -21,6 +21,7 @@ from tests.unit.fleet.fakes import MISSING_IMAGE
 LATEST = TAGS[0]
 
 
+@pytest.mark.slow
 def test_random_sequences_agree_with_the_model() -> None:
     options = settings(stateful_step_count=8)
     run_state_machine_as_test(VersionHistoryMachine, settings=options)
@@ -89,6 +90,7 @@ def test_unchanged_file_can_be_applied_during_its_rollback(machine: VersionHisto
     assert machine.histories[0].observe().drift == ["env.A"]
 
 
+@pytest.mark.slow
 def test_retention_goes_by_the_last_time_that_a_version_served(machine: VersionHistoryMachine) -> None:
     for _ in range(RETAINED_VERSIONS - 1):
         machine.deploy(Deploy())
@@ -132,6 +134,7 @@ def test_file_that_matches_a_running_rollback_is_applied(machine: VersionHistory
     assert machine.histories[0].observe().drift == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["kill", "stop"])
 @pytest.mark.parametrize("changes", [{}, {"env.A": "3"}, {"image": MISSING_IMAGE}], ids=str)
 def test_apply_follows_its_change_if_a_restart_ends_its_release_command(how: str, changes: Changes) -> None:

@@ -80,6 +80,7 @@ async def test_reused_key_is_rejected_after_restart(world: ControlPlaneRig, meth
     assert world.running_images() == {"shop": ["shop:2"]}
 
 
+@pytest.mark.slow
 @scenario
 async def test_failed_change_keeps_its_reason_through_many_deployments(world: ControlPlaneRig) -> None:
     await world.start(SHOP)

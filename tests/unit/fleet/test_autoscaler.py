@@ -1,5 +1,7 @@
 """The scaler changes the fleet: it grows, shrinks, sleeps and wakes, on a virtual clock."""
 
+import pytest
+
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
@@ -59,6 +61,7 @@ async def test_replica_count_follows_load() -> None:
         assert recorder.scalings[-1][1:] == (1, state.reason)
 
 
+@pytest.mark.slow
 @scenario
 async def test_scale_in_removes_down_then_newest() -> None:
     load, backend = FakeDemand(20), FakeBackend()
@@ -116,6 +119,7 @@ async def test_manual_removal_holds_for_window() -> None:
         assert fleet.size == 1
 
 
+@pytest.mark.slow
 @scenario
 async def test_manual_changes_respect_limits() -> None:
     load = FakeDemand(3)

@@ -114,6 +114,7 @@ def list_expected_times() -> dict[str, list[datetime]]:
     }
 
 
+@pytest.mark.slow
 def test_a_year_fires_or_reports_each_time_exactly_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(store, "VERIFY_INTERVAL_SECONDS", 1e8)
     rng, expected = random.Random(SEED), list_expected_times()

@@ -100,6 +100,7 @@ async def test_two_load_balancers_write_at_once(tmp_path: Path) -> None:
         assert await archive.read_jobs() == ["49", "49"]
 
 
+@pytest.mark.slow
 def test_flood_evicts_only_its_own_output_and_stays_within_the_limit(tmp_path: Path) -> None:
     folder = tmp_path / "logs"
     database = LogDatabase(folder)

@@ -1,5 +1,6 @@
 """A service that never starts: retry rate, logging and recovery."""
 
+import pytest
 from structlog.testing import capture_logs
 
 from loadbalancer.fleet.deploy.request import DeploymentRequest
@@ -15,6 +16,7 @@ from tests.error_assertions import assert_mentions, get_reason_code
 from tests.unit.fleet.fakes import FakeBackend, advance_time, make_fleet, scenario, upstream_names, wait_until
 
 
+@pytest.mark.slow
 @scenario
 async def test_outage_retry_rate_is_independent_of_fleet_size() -> None:
     backend = FakeBackend()
@@ -38,6 +40,7 @@ async def test_outage_retry_rate_is_independent_of_fleet_size() -> None:
     await fleet.close()
 
 
+@pytest.mark.slow
 @scenario
 async def test_retry_rate_holds_after_scaling_down() -> None:
     backend = FakeBackend()

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+import pytest
 from structlog.testing import capture_logs
 
 from loadbalancer.fleet.model.reason_codes import ReasonCode
@@ -40,6 +41,7 @@ async def test_slow_starter_can_be_deployed_restarted_and_added() -> None:
     await fleet.close()
 
 
+@pytest.mark.slow
 @scenario
 async def test_deployment_start_timeout_persists() -> None:
     backend = FakeBackend()

@@ -165,6 +165,7 @@ def kill_at_each_moment(
 INITIAL_MEMBERS = ["Server-1", "Server-2", "Server-3"]
 
 
+@pytest.mark.slow
 @every_kill_method
 def test_add_is_atomic_under_task_failure(kill: Kill) -> None:
     def begin(fleet: Fleet, backend: FakeBackend) -> "asyncio.Task[Any]":
@@ -180,6 +181,7 @@ def test_add_is_atomic_under_task_failure(kill: Kill) -> None:
     assert kill_at_each_moment(begin, check, kill, (0.0, 0.1, 0.2005, 0.3)) > 40
 
 
+@pytest.mark.slow
 @every_kill_method
 def test_removal_survives_task_failure(kill: Kill) -> None:
     def begin(fleet: Fleet, backend: FakeBackend) -> "asyncio.Task[Any]":
@@ -195,6 +197,7 @@ def test_removal_survives_task_failure(kill: Kill) -> None:
     assert kill_at_each_moment(begin, check, kill, (0.01, 0.5, 1.005)) > 25
 
 
+@pytest.mark.slow
 @every_kill_method
 def test_replacement_survives_task_failure(kill: Kill) -> None:
     def begin(fleet: Fleet, backend: FakeBackend) -> None:
@@ -206,6 +209,7 @@ def test_replacement_survives_task_failure(kill: Kill) -> None:
     assert kill_at_each_moment(begin, check, kill, (0.0, 0.1, 0.3, 0.35)) > 35
 
 
+@pytest.mark.slow
 @every_kill_method
 def test_close_survives_task_failure(kill: Kill) -> None:
     """`running` closes the fleet again, which must have no effect, and checks that nothing is left."""

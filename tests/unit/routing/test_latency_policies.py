@@ -75,6 +75,7 @@ class Simulation:
         return Counter(number for _, number in self.latencies)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", LATENCY_POLICIES)
 def test_slow_replica_does_not_raise_tail_latency(policy: str) -> None:
     world = Simulation(policy, factors={5: 10.0})
@@ -99,6 +100,7 @@ def test_equal_replicas_get_equal_shares(policy: str) -> None:
     assert max(shares.values()) < 2 * min(shares.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", LATENCY_POLICIES)
 def test_avoids_slow_replica_until_it_recovers(policy: str) -> None:
     world = Simulation(policy)

@@ -51,6 +51,7 @@ def test_pick_without_upstreams_returns_none(name: str) -> None:
     assert make(name, []).pick("key") is None
 
 
+@pytest.mark.slow
 @every_policy
 @given(
     loads=st.lists(st.integers(0, 50), min_size=1, max_size=12),

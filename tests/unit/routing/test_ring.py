@@ -114,6 +114,7 @@ def slot_owners(ring: Ring) -> list[int]:
     return [ring.slot_owner(slot) for slot in range(ring.slots)]
 
 
+@pytest.mark.slow
 @given(rings(), st.lists(keys, min_size=1, max_size=5))
 def test_owner_matches_reference(spec: tuple[str, set[int], Probing], some_keys: list[str]) -> None:
     name, numbers, probing = spec
@@ -163,6 +164,7 @@ def test_updated_ring_equals_rebuilt_ring(spec: tuple[str, set[int], Probing], d
         assert rings_equal(ring, Ring.build(spec[0], numbers, spec[2]))
 
 
+@pytest.mark.slow
 @given(st.sets(st.integers(245, 260), min_size=5), st.data())
 def test_incremental_updates_handle_shared_home_slots(numbers: set[int], data: st.DataObject) -> None:
     ring = Ring.build("default", numbers)
@@ -171,6 +173,7 @@ def test_incremental_updates_handle_shared_home_slots(numbers: set[int], data: s
     assert rings_equal(ring, Ring.build("default", ring.numbers))
 
 
+@pytest.mark.slow
 @given(DEFAULT_RING_MEMBERS, st.lists(keys, min_size=1, max_size=50))
 def test_owner_cache_does_not_change_results(numbers: set[int], some_keys: list[str]) -> None:
     asked, fresh = Ring.build("default", numbers), Ring.build("default", numbers)
@@ -192,6 +195,7 @@ def test_slot_shares_are_exact_and_sum_to_one(spec: tuple[str, set[int], Probing
         assert shares == {number: Fraction(owners.count(number), 512) for number in shares}
 
 
+@pytest.mark.slow
 def test_first_251_members_have_distinct_home_slots() -> None:
     wanted = [slots_of(number) for number in range(1, 252)]
     for stratum, slots in enumerate(zip(*wanted, strict=True)):
@@ -222,6 +226,7 @@ print("contended", hashlib.sha256(owners.encode()).hexdigest()[:16])
 """
 
 
+@pytest.mark.slow
 def test_ring_is_stable_across_processes() -> None:
     environment = {**os.environ, "PYTHONHASHSEED": "12345"}
     run = subprocess.run(

@@ -30,6 +30,7 @@ def test_rejects_unknown_service() -> None:
         create_service_app("hotel", "a")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SERVICES)
 def test_every_service_has_heartbeat_route(name: str) -> None:
     rules = {rule.rule for rule in create_service_app(name, "a").url_map.iter_rules()}
@@ -65,6 +66,7 @@ def test_invalid_arguments_exit_with_one_line_error(
     assert stderr.count("\n") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("service", "library", "pattern"),
     [

@@ -11,6 +11,7 @@ from analysis.simulation.settings import Settings
 from tests.fuzzing import EXAMPLES, FUZZ_FACTOR
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("algorithm", "nodes"),
     [

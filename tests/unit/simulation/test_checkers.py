@@ -97,6 +97,7 @@ def is_sequentially_consistent(history: Sequence[Operation], specification: Spec
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MODELS)
 @given(data=st.data())
 def test_checkers_agree_with_brute_force(name: str, data: st.DataObject) -> None:
@@ -130,6 +131,7 @@ def register_history(operations: int, clients: int, seed: int) -> list[Operation
     return history
 
 
+@pytest.mark.slow
 def test_finds_single_bad_read_in_long_history() -> None:
     history = register_history(10_000, 10, 1)
     assert linearizability.check(history, RegisterModel())

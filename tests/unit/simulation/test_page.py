@@ -78,6 +78,7 @@ def test_page_run_matches_cli_run(player: SimulationPlayer) -> None:
     assert reply["verdict"]["sentence"] == json.loads(result.stdout)["sentence"]
 
 
+@pytest.mark.slow
 def test_finds_and_shrinks_violation(player: SimulationPlayer) -> None:
     search_reply = start(player, do="find", skip=0)
     assert search_reply["tried"] >= 1
@@ -176,6 +177,7 @@ def test_serves_page_until_interrupted(monkeypatch: pytest.MonkeyPatch) -> None:
     assert f"--port {port}: Address already in use" in refused.output
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("package")
 def test_export_is_self_contained(tmp_path: Path) -> None:
     built = CliRunner().invoke(commands, ["simulate", "--export", str(tmp_path / "site")])

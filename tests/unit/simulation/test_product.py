@@ -42,6 +42,7 @@ LENGTH = 20
 Patch = pytest.MonkeyPatch
 
 
+@pytest.mark.slow
 def test_invariants_hold_in_random_schedules() -> None:
     first = 0 if FUZZ_FACTOR == 1 else 1_000_000
     result = search(range(first, first + EXAMPLES), LENGTH, workers=1)
@@ -162,6 +163,7 @@ DEEP_BUGS = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "defect", [*SHALLOW_BUGS, *(pytest.param(defect, marks=pytest.mark.long) for defect in DEEP_BUGS)]
 )
@@ -186,6 +188,7 @@ for seed in range(3):
 """
 
 
+@pytest.mark.slow
 def test_seed_is_deterministic_across_processes() -> None:
     here = [
         hashlib.sha256("\n".join(simulate(generate_schedule(seed)).log).encode()).hexdigest()
@@ -227,6 +230,7 @@ def command(*argv: str) -> Any:
     return CliRunner().invoke(commands, ["product-simulation", *argv])
 
 
+@pytest.mark.slow
 def test_command_replays_seed_and_schedule(tmp_path: Path) -> None:
     assert command("--seed", "3").exit_code == 0
     steps = tmp_path / "steps"

@@ -19,6 +19,7 @@ ROOT = Path(__file__).parents[3]
 ALL_FAULTS = Draws(crashes=2, pauses=1, partitions=1, slows=1, skews=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["write_all", "majority"])
 def test_finds_violations_in_naive_algorithms(algorithm: str) -> None:
     verdicts = [
@@ -46,6 +47,7 @@ def test_majority_works_for_any_cluster_size(nodes: int) -> None:
     assert len(outcome.history) > 5
 
 
+@pytest.mark.slow
 def test_traces_are_deterministic_across_processes() -> None:
     done = subprocess.run(
         [sys.executable, fingerprint.__file__],

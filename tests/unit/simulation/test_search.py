@@ -28,6 +28,7 @@ class Mine(Node):
 """
 
 
+@pytest.mark.slow
 def test_shrinks_majority_violation_to_ten_operations() -> None:
     result = search_seeds(Settings("majority", clients=2), 100, processes=1)
     assert result.violation is not None
@@ -44,6 +45,7 @@ def test_shrinks_majority_violation_to_ten_operations() -> None:
     assert run(outcome.settings).trace[:-1] == outcome.trace[:-1]
 
 
+@pytest.mark.slow
 def test_parallel_search_finds_same_seed() -> None:
     settings = Settings("write_all", clients=2, steps=300)
     one, two = search_seeds(settings, 30, processes=1), search_seeds(settings, 30, processes=2)

@@ -14,6 +14,7 @@ from loadbalancer.standby.leader_client import LeaderClient
 from tests.unit.standby.test_election import make_holder
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_stalled", [False, True])
 async def test_own_stall_is_not_silence_of_leader(monkeypatch: pytest.MonkeyPatch, is_stalled: bool) -> None:
     monkeypatch.setattr(leader_client, "CONNECT_TIMEOUT_SECONDS", 0.3)

@@ -59,6 +59,7 @@ def test_blocked_reader_drops_and_reports_lines(
     assert received.count(b"\n") + sum(lines for lines, _, _ in told) == written
 
 
+@pytest.mark.slow
 def test_drop_report_is_never_dropped(
     pipe: tuple[LogStream, FileIO], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -103,6 +103,7 @@ async def test_failed_cleanup_warns_once(rig: HookRig, capsys: pytest.CaptureFix
     assert capsys.readouterr().out.count(LogCode.DNS_CLEANUP_FAILED) == 1
 
 
+@pytest.mark.slow
 async def test_next_session_removes_record_that_a_shutdown_left(
     rig: HookRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:

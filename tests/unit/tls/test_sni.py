@@ -92,6 +92,7 @@ def test_exact_name_beats_wildcard(tmp_path: Path) -> None:
     assert not served.certificate.has_manual_certificate("example.org")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["damaged", "foreign", "without a key", "removed", "a folder"])
 def test_keeps_last_valid_certificate(served: SniRig, fault: str, capsys: pytest.CaptureFixture[str]) -> None:
     served.folder.save_certificate(HOST, served.issue(HOST))

@@ -314,6 +314,7 @@ async def test_manual_rollback_during_and_after_deployment() -> None:
         assert fleet.deployer.describe().cause == RollbackCause.MANUAL
 
 
+@pytest.mark.slow
 @scenario
 async def test_manual_rollback_at_any_moment() -> None:
     for moment in range(60):
@@ -330,6 +331,7 @@ async def test_manual_rollback_at_any_moment() -> None:
             await asking
 
 
+@pytest.mark.slow
 @scenario
 async def test_manual_rollback_at_completion() -> None:
     for moment in range(20):

@@ -19,6 +19,7 @@ async def list_ejected(replicas: int, broken: int, interval: float, seed: int) -
         return recorder.hostnames_for("ejected")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("replicas", "interval"), [(2, 0.5), (3, 0.5), (5, 0.1), (2, 2.0)])
 def test_outage_ejects_nobody(replicas: int, interval: float) -> None:
     async def body() -> None:

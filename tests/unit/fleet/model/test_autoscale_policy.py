@@ -137,6 +137,7 @@ def test_panic_mode_only_scales_out() -> None:
     assert (simulation.n, simulation.mode) == (1, AutoscaleMode.STABLE)
 
 
+@pytest.mark.slow
 @given(mean=st.floats(0.5, 40), seed=st.integers(0, 1 << 16))
 def test_noise_reverses_at_most_once_per_minute(mean: float, seed: int) -> None:
     rng = random.Random(seed)
@@ -155,6 +156,7 @@ def test_noise_reverses_at_most_once_per_minute(mean: float, seed: int) -> None:
     assert simulation.n <= math.ceil((mean + 5 * math.sqrt(mean)) / 5) + 1
 
 
+@pytest.mark.slow
 @given(
     steps=st.lists(st.tuples(st.floats(0.1, 70), st.integers(0, 200)), min_size=1, max_size=3),
     least=st.integers(0, 3),
@@ -290,6 +292,7 @@ def _poisson(rng: random.Random, mean: float) -> int:
     return count
 
 
+@pytest.mark.slow
 def test_daily_cost_is_near_optimum() -> None:
     """A day of 864 s: two peaks, a quiet night, noise. Replicas serve at most twice their target."""
     rng = random.Random(5)

@@ -31,6 +31,7 @@ def count_requests_until_detected(
     return None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rate", [0.01, 0.3])
 def test_false_positives_are_rare(rate: float) -> None:
     rng = random.Random(1)

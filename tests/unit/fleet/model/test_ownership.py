@@ -10,6 +10,7 @@ from tools.lint.ownership import OWNERS, find_violations
 ROOT = Path(__file__).parents[4]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("statement", "count"),
     [

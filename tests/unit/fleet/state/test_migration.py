@@ -73,6 +73,7 @@ def test_malformed_earlier_state_is_rejected(text: str) -> None:
         DesiredFleet.model_validate_json(text)
 
 
+@pytest.mark.slow
 def test_history_survives_standby_of_previous_release(tmp_path: Path) -> None:
     done = read_earlier("done", 2, 3)
     preparing = done.begin(ServiceVersion(number=5), DeploymentStage.PREPARING, NOW)

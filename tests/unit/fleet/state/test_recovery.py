@@ -75,6 +75,7 @@ async def stop_fleet(fleet: Fleet, how: str, engine: SimulatedEngine) -> None:
         await fleet.close(keep=how == "replaced")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["stopped", "replaced", "killed", "power loss"])
 def test_restores_version_size_and_history(how: str) -> None:
     async def body() -> None:
@@ -139,6 +140,7 @@ def test_changed_options_of_stopped_fleet_apply_at_once() -> None:
     run(body())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_recorded", [True, False], ids=["is_recorded", "by an earlier release"])
 @pytest.mark.parametrize(
     ("field", "right", "wrong"), [("heartbeat_path", "/old", "/new"), ("upstream_protocol", "http1", "h2c")]
@@ -188,6 +190,7 @@ def test_failed_option_change_is_retried_at_next_start() -> None:
     run(body())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("written_by", ["this release", "an earlier one"])
 @pytest.mark.parametrize("how", ["replaced", "power loss"])
 def test_superseding_deployment_resumes(how: str, written_by: str) -> None:
@@ -220,6 +223,7 @@ def test_superseding_deployment_resumes(how: str, written_by: str) -> None:
     run(body())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["replaced", "killed"])
 def test_pending_changes_merge_with_later_ones(how: str) -> None:
     """The deployment of the first changes is rolled back, or ends with the load balancer."""

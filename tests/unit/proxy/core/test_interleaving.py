@@ -8,6 +8,7 @@ import random
 from collections import Counter
 from dataclasses import dataclass, field, replace
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -139,6 +140,7 @@ def simulate(
     return run(main()), seen
 
 
+@pytest.mark.slow
 @given(
     st.integers(1, 4).flatmap(lambda count: st.tuples(*map(scripts, range(count)))),
     st.integers(0, 1 << 30),
@@ -189,6 +191,7 @@ def consume_own_response(expected: ExpectedExchange, data: bytes) -> bytes | Non
     return rest
 
 
+@pytest.mark.slow
 @given(
     st.integers(1, 4).flatmap(lambda count: st.tuples(*map(scripts, range(count)))),
     st.integers(0, 1 << 30),

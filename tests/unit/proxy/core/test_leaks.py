@@ -137,6 +137,7 @@ async def assert_no_leak(phase: str, faults: tuple[str, ...]) -> None:
         assert count_resources(lane) == baseline, (phase, faults)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("phase", PHASES)
 @pytest.mark.parametrize("count", [0, 1, 2], ids=["timeout", "one fault", "two faults"])
 def test_resources_return_to_their_baseline(phase: str, count: int) -> None:

@@ -66,6 +66,7 @@ async def exchange(
     ], got
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["fast", "asgi"])
 @pytest.mark.parametrize("number", range(len(REQUESTS) + len(RESPONSES)))
 def test_result_is_independent_of_split_point(kind: str, number: int) -> None:
@@ -95,6 +96,7 @@ def test_replica_gets_same_request_for_any_split(data: bytes, cuts: list[int], t
     run(main())
 
 
+@pytest.mark.slow
 @given(st.one_of(responses(), mutated_messages(ALL_RESPONSES, most=1)), split_points)
 def test_client_gets_same_response_for_any_split(data: bytes, cuts: list[int]) -> None:
     async def main() -> None:

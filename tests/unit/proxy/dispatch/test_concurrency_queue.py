@@ -280,6 +280,7 @@ async def test_free_slot_bypasses_sticky_waiters() -> None:
     await asyncio.gather(at_one, behind)
 
 
+@pytest.mark.slow
 @given(st.integers(0, 1 << 16))
 def test_slots_are_never_lost_or_duplicated(seed: int) -> None:
     rng = random.Random(seed)

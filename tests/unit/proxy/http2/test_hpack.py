@@ -36,6 +36,7 @@ def decode_with_reader(reader: HpackDecoder, block: bytes) -> list[Header] | Non
         return None
 
 
+@pytest.mark.slow
 @given(st.lists(st.lists(fields, max_size=8), max_size=8), st.booleans(), st.integers(0, 4096))
 def test_decodes_library_output(blocks: list[list[Header]], huffman: bool, table: int) -> None:
     encoder, reader = Encoder(), HpackDecoder(1 << 20)
@@ -82,6 +83,7 @@ def try_decode(by: Callable[[bytes], bytes], coded: bytes) -> bytes | None:
         return None
 
 
+@pytest.mark.slow
 def test_short_huffman_strings_match_library() -> None:
     for coded in [b"", *(number.to_bytes(size) for size in (1, 2) for number in range(256**size))]:
         assert try_decode(decode_string, coded) == try_decode(decode_huffman, coded), coded

@@ -192,6 +192,7 @@ PHASES = [Phase.explicit, Phase.reuse, Phase.generate]
 client_plans = st.integers(1, 3).flatmap(lambda count: st.tuples(*map(request_plans, range(count))))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("http2", [False, True], ids=["http1", "h2c"])
 @settings(phases=PHASES)
 @given(client_plans, st.integers(0, 1 << 30))
@@ -218,6 +219,7 @@ PROXY_ERROR_STATUSES = (b"502", b"503", b"504")
 """Statuses of the load balancer's own responses."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("http2", [False, True], ids=["http1", "h2c"])
 @settings(phases=PHASES)
 @given(client_plans, st.integers(0, 1 << 30))

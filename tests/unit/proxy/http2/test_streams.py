@@ -244,6 +244,7 @@ def _client() -> h2.connection.H2Connection:
     return client
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_interoperates_with_h2_client(data: st.DataObject) -> None:
     """Covers requests with and without bodies, any packet split, any response order and any window size."""

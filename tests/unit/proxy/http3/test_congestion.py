@@ -51,5 +51,6 @@ def test_backs_off_on_congested_link(queue: float, most_lost: float) -> None:
     assert lost < most_lost
 
 
+@pytest.mark.slow
 def test_window_is_limited() -> None:
     assert transfer(rate=1e6, queue=1, loss=0)[2] == MAX_CONGESTION_WINDOW_BYTES

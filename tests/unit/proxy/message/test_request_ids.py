@@ -88,6 +88,7 @@ def test_ignores_duplicate_traceparent() -> None:
     assert get_incoming_traceparent(head([])) == b""
 
 
+@pytest.mark.slow
 def test_respects_sample_rate() -> None:
     for sample in (0.0, 0.1, 1.0):
         ids = RequestIdGenerator(random.Random(1), sample)
