@@ -19,7 +19,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from analysis.bench.nginx_replicas import run_replicas
+from analysis.bench.nginx_replicas import PROBE_PATH, run_replicas
 from loadbalancer.proxy.middleware.compression import MIN_COMPRESS_BYTES
 from loadbalancer.proxy.middleware.encoders import GZIP_LEVEL
 
@@ -38,7 +38,9 @@ NGINX_CONFIG = """
 daemon off; worker_processes 1; pid {home}/lb.pid; error_log /dev/null;
 events {{ worker_connections 20000; }}
 http {{
+  log_format json escape=json '{log_format}';
   access_log {log}; keepalive_requests 100000000;
+  limit_req_zone $binary_remote_addr zone=clients:10m rate={rate}r/s;
   client_body_temp_path {home}; proxy_temp_path {home}; fastcgi_temp_path {home};
   uwsgi_temp_path {home}; scgi_temp_path {home};
   upstream replicas {{ hash {key} consistent; keepalive 256; {servers} }}
@@ -65,12 +67,36 @@ NGINX_GRPC = """
 """
 """The nginx directives for proxying requests to gRPC replicas."""
 
+NGINX_LOG_FORMAT = (
+    '{"timestamp": "$time_iso8601", "event": "request", "level": "info", "method": "$request_method", '
+    '"target": "$request_uri", "protocol": "$server_protocol", "host": "$host", "status": $status, '
+    '"complete": "$request_completion", "received": $request_length, "sent": $body_bytes_sent, '
+    '"seconds": $request_time, "connect_seconds": "$upstream_connect_time", '
+    '"head_seconds": "$upstream_header_time", "replica": "$upstream_addr", "client": "$remote_addr", '
+    '"user_agent": "$http_user_agent", "referer": "$http_referer", "request_id": "$request_id"}'
+)
+"""The nginx equivalent of a record in our JSON access log."""
+
+RATE_LIMIT = 1_000_000
+"""The requests per second that a client may send. Every request is counted, and none is rejected."""
+
+TRUSTED_NETWORKS = (*(f"198.18.{4 * number}.0/22" for number in range(14)), "127.0.0.1")
+"""As many trusted networks as a CDN has. The last entry is the load generator."""
+
+COMPRESSED_TYPES = "text/html text/plain application/json"
+"""The types that nginx and HAProxy compress. They are those of the replicas' responses that we compress."""
+
+NGINX_RATE_LIMIT = f"limit_req zone=clients burst={RATE_LIMIT} nodelay;"
+NGINX_TRUSTED_PROXIES = "real_ip_header X-Forwarded-For; real_ip_recursive on;" + "".join(
+    f"set_real_ip_from {network};" for network in TRUSTED_NETWORKS
+)
+
 NGINX_STRIP_PATH = "rewrite ^/items(/.*) $1 break; proxy_set_header X-Forwarded-Prefix /items;"
 NGINX_STICKY = 'add_header Set-Cookie "home=$upstream_addr; Path=/; HttpOnly; SameSite=Lax";'
 """The nginx equivalents of `strip-path` and of setting the sticky-session cookie."""
 
 NGINX_GZIP = (
-    f"gzip on; gzip_comp_level {GZIP_LEVEL}; gzip_types *; "
+    f"gzip on; gzip_comp_level {GZIP_LEVEL}; gzip_types {COMPRESSED_TYPES}; "
     f"gzip_min_length {MIN_COMPRESS_BYTES}; gzip_vary on;"
 )
 """The nginx equivalent of `--compress` for a client that accepts only gzip."""
@@ -93,6 +119,7 @@ defaults
   http-reuse always
 frontend clients
   bind 127.0.0.1:{port} backlog 4096 {tls}
+{features}
   default_backend replicas
 backend replicas
   {balance}
@@ -100,6 +127,20 @@ backend replicas
 """
 
 HAPROXY_LOG = "  log global\n  option httplog"
+
+HAPROXY_TRUSTED_PROXIES = f"""
+  http-request set-src req.hdr_ip(x-forwarded-for,-1) if {{ src {" ".join(TRUSTED_NETWORKS)} }}
+"""
+HAPROXY_RATE_LIMIT = f"""
+  stick-table type ipv6 size 20k expire 10s store http_req_rate(1s)
+  http-request track-sc0 src
+  http-request deny deny_status 429 if {{ sc_http_req_rate(0) gt {RATE_LIMIT} }}
+"""
+HAPROXY_GZIP = f"""
+  compression algo gzip
+  compression type {COMPRESSED_TYPES}
+"""
+"""Debian's HAProxy compresses with libslz, which takes less time than zlib and saves fewer bytes."""
 
 START_TIMEOUT_SECONDS = 120.0
 
@@ -122,8 +163,12 @@ class ComparisonSetup:
         strips: Whether the named service is routed at `/items`, with that prefix stripped from the path.
         sticky: Whether responses set a sticky-session cookie.
         buffers: Whether nginx buffers request bodies, which is its fastest mode for short bodies.
-        compresses: Whether responses are compressed. Not configured for HAProxy.
+        compresses: Whether responses are compressed.
         static: Whether the load balancer serves the files of `STATIC_BYTES` itself. Not for HAProxy.
+        limits_rate: Whether each client has a rate limit of `RATE_LIMIT`.
+        trusts_proxies: Whether the forwarding headers from `TRUSTED_NETWORKS` name the client.
+        max_concurrency: The requests in flight per replica above which requests are queued, or 0 for no
+            limit. nginx has no queue, so it gets no limit.
     """
 
     replicas: int = 3
@@ -137,6 +182,9 @@ class ComparisonSetup:
     buffers: bool = False
     compresses: bool = False
     static: bool = False
+    limits_rate: bool = False
+    trusts_proxies: bool = False
+    max_concurrency: int = 0
 
 
 @dataclass(frozen=True)
@@ -322,17 +370,23 @@ def _balancer_command(
         service["static"] = f"/static={directory}/static"
     if setup.sticky:
         service["sticky"] = "home"
+    if setup.limits_rate:
+        service["rate-limit"] = f"{RATE_LIMIT}/s"
+    if setup.max_concurrency:
+        service["max-concurrency"] = str(setup.max_concurrency)
     if setup.named:
         service |= {"path": "/items", "strip-path": "true"} if setup.strips else {"host": "127.0.0.1"}
+        service |= {"compress": "true"} if setup.compresses else {}
         lines = [f"{name} = {json.dumps(value)}\n" for name, value in service.items()]
         (directory / "services.toml").write_text("".join(["[service.shop]\n", *lines]))
         options += ["--config", str(directory / "services.toml")]
     else:
         options += [f"--{name}={value}" for name, value in service.items()]
-    if setup.compresses:
-        options.append("--compress")
+        options += ["--compress"] if setup.compresses else []
     if setup.access_log:
-        options += ["--access-log", "--log-format", "json"]
+        options += ["--access-log-file", str(directory / f"{port}-access.log")]
+    if setup.trusts_proxies:
+        options += [f"--trusted-proxies={network}" for network in TRUSTED_NETWORKS]
     if certificate is not None:
         options += ["--tls-cert", str(certificate), "--tls-key", str(certificate)]
     return [sys.executable, "-P", "-m", "loadbalancer", "serve", *options]
@@ -354,9 +408,13 @@ def _write_nginx_config(
             buffers="on" if setup.buffers else "off",
             features=NGINX_STRIP_PATH * setup.strips
             + NGINX_STICKY * setup.sticky
-            + NGINX_GZIP * setup.compresses,
+            + NGINX_GZIP * setup.compresses
+            + NGINX_RATE_LIMIT * setup.limits_rate
+            + NGINX_TRUSTED_PROXIES * setup.trusts_proxies,
+            rate=RATE_LIMIT,
             key=f"$cookie_{setup.cookie}" if setup.cookie else "$request_id",
-            log=directory / "nginx-access.log" if setup.access_log else "off",
+            log=f"{directory}/nginx-access.log json buffer=64k flush=1s" if setup.access_log else "off",
+            log_format=NGINX_LOG_FORMAT,
             tls=f"ssl http2; ssl_certificate {certificate}; ssl_certificate_key {certificate}"
             if certificate
             else "",
@@ -370,10 +428,14 @@ def _write_haproxy_config(
 ) -> Path:
     config = directory / "haproxy.cfg"
     by_cookie = f"balance hash req.cook({setup.cookie})\n  hash-type consistent"
+    limit = f" maxconn {setup.max_concurrency}" if setup.max_concurrency else ""
     config.write_text(
         HAPROXY_CONFIG.format(
             port=port,
-            servers="\n".join(f"  server s{n} {address}" for n, address in enumerate(addresses)),
+            servers="\n".join(f"  server s{n} {address}{limit}" for n, address in enumerate(addresses)),
+            features=HAPROXY_TRUSTED_PROXIES * setup.trusts_proxies
+            + HAPROXY_RATE_LIMIT * setup.limits_rate
+            + HAPROXY_GZIP * setup.compresses,
             connections=_haproxy_connection_limit(),
             balance=by_cookie if setup.cookie else "balance random",
             log=HAPROXY_LOG if setup.access_log else "",
@@ -412,7 +474,7 @@ def _wait_until_responding(peer: ComparedProxy, process: "subprocess.Popen[bytes
     deadline = time.monotonic() + START_TIMEOUT_SECONDS
     while True:
         try:
-            _get(peer, "/items/1")
+            _get(peer, PROBE_PATH)
             return
         except OSError as error:
             if time.monotonic() > deadline or process.poll() is not None:

@@ -19,13 +19,16 @@ from analysis.bench.compared_proxies import (
     running_peers,
 )
 from analysis.bench.traffic import Traffic, send_identical, send_varied
-from analysis.bench.turns import run_in_turns
+from analysis.bench.turns import MAX_PEERS, PAUSE_SECONDS, run_in_turns
 
 REQUIRED_PROGRAMS = {"wrk": "wrk", "nginx": "nginx-light", "taskset": "util-linux"}
 """Programs that every benchmark workload needs, mapped to their Debian packages."""
 
 OPTIONAL_PROGRAMS = {"haproxy": "haproxy", "h2load": "nghttp2-client", "curl": "curl"}
 """Programs that only some benchmark workloads need, mapped to their Debian packages."""
+
+REFERENCE_NAMES = (NGINX_NAME, HAPROXY_NAME)
+"""The load balancers with which the others are compared."""
 
 WARM_UP_CONNECTIONS, WARM_UP_SECONDS = 20, 1
 
@@ -44,6 +47,7 @@ class ProxyMeasurements:
         system: System CPU time per request in each run, in microseconds.
         failures: Total of 4xx and 5xx responses, connection errors and timeouts.
         memory: Resident memory after the last run in MiB, or 0 if unknown.
+        reference_cpu: The `cpu` of nginx and HAProxy in the same runs, by name.
     """
 
     name: str
@@ -53,6 +57,7 @@ class ProxyMeasurements:
     system: list[float] = field(default_factory=list)
     failures: int = 0
     memory: float = 0.0
+    reference_cpu: dict[str, list[float]] = field(default_factory=dict)
 
     @property
     def cpu(self) -> list[float]:
@@ -87,7 +92,7 @@ def compare_peers(
     setup: ComparisonSetup | None = None,
     *,
     builds: Mapping[str, Path] | None = None,
-    pause: float = 0.0,
+    pause: float = PAUSE_SECONDS,
 ) -> list[ProxyMeasurements]:
     """Start the load balancers listed in `names`, and measure each of them at each connection count.
 
@@ -98,23 +103,35 @@ def compare_peers(
         ComparisonError: The machine cannot run the comparison.
     """
     check_prerequisites()
-    results: list[ProxyMeasurements] = []
+    results: dict[tuple[int, str], ProxyMeasurements] = {}
     with (
         tempfile.TemporaryDirectory() as directory,
         running_peers(Path(directory), names, setup, builds=builds) as peers,
     ):
-        for peer in peers:
-            if peer.name not in (NGINX_NAME, HAPROXY_NAME, DIRECT_NAME):
-                # The ring finds the owner of a slot when a request first needs it.
-                (traffic if peer.tls else send_varied)(peer, WARM_UP_CONNECTIONS, WARM_UP_SECONDS)
-        for count in connections:
-            by_peer = {peer: ProxyMeasurements(peer.name, count) for peer in peers}
-            results += by_peer.values()
-            for run in range(runs):
-                _measure_run(by_peer, traffic, count, seconds, pause)
+        for group in split_into_groups(peers):
+            for peer in group:
+                if peer.name not in (*REFERENCE_NAMES, DIRECT_NAME):
+                    # The ring finds the owner of a slot when a request first needs it.
+                    (traffic if peer.tls else send_varied)(peer, WARM_UP_CONNECTIONS, WARM_UP_SECONDS)
+            for count in connections:
+                by_peer = {peer: ProxyMeasurements(peer.name, count) for peer in group}
+                for run in range(runs):
+                    _measure_run(by_peer, traffic, count, seconds, pause)
+                    for result in by_peer.values():
+                        log(f"run {run + 1}: {result.name}, {count}: {result.cpu[-1]:.1f} µs per request")
+                reference_cpu = {one.name: one.cpu for one in by_peer.values() if one.name in REFERENCE_NAMES}
                 for result in by_peer.values():
-                    log(f"run {run + 1}: {result.name}, {count}: {result.cpu[-1]:.1f} µs per request")
-    return results
+                    result.reference_cpu = reference_cpu
+                    results.setdefault((count, result.name), result)
+    return [results[count, peer.name] for count in connections for peer in peers]
+
+
+def split_into_groups(peers: Sequence[ComparedProxy]) -> list[list[ComparedProxy]]:
+    """Return the groups of load balancers that take turns together. nginx and HAProxy are in every group."""
+    references = [peer for peer in peers if peer.name in REFERENCE_NAMES]
+    others = [peer for peer in peers if peer.name not in REFERENCE_NAMES]
+    size = MAX_PEERS - len(references)
+    return [[*others[start : start + size], *references] for start in range(0, len(others), size)]
 
 
 def _measure_run(
@@ -143,9 +160,12 @@ def _measure_run(
         result.memory = peer.memory()
 
 
-def compute_cpu_ratios(result: ProxyMeasurements, reference: ProxyMeasurements) -> list[float]:
-    """Return the CPU time per request of `reference` divided by that of `result`, for each run."""
-    return [theirs / ours for ours, theirs in zip(result.cpu, reference.cpu, strict=True) if ours]
+def compute_cpu_ratios(result: ProxyMeasurements, reference: str) -> list[float]:
+    """Return the CPU time per request of the load balancer named `reference` divided by that of `result`, for
+    each run.
+    """
+    pairs = zip(result.cpu, result.reference_cpu[reference], strict=True)
+    return [theirs / ours for ours, theirs in pairs if ours]
 
 
 def compute_medians(results: Sequence[ProxyMeasurements]) -> list[dict[str, Any]]:
@@ -159,9 +179,7 @@ def compute_medians(results: Sequence[ProxyMeasurements]) -> list[dict[str, Any]
             **asdict(result),
             "rate": median(result.rates),
             "ratio": median(result.rates) / median(reference[result.connections].rates),
-            "cpu_ratio": median(ratios)
-            if (ratios := compute_cpu_ratios(result, reference[result.connections]))
-            else None,
+            "cpu_ratio": median(ratios) if (ratios := compute_cpu_ratios(result, NGINX_NAME)) else None,
             "user_us": median(result.user),
             "system_us": median(result.system),
         }

@@ -27,6 +27,16 @@ http {{
     location = /home {{ return 200 '{answer}'; }}
     location / {{ add_header X-Served $request_id; return 200 '{answer}'; }}
     location /calls/ {{ add_trailer grpc-status 0 always; return 200 '{answer}'; }}
+    location ~ /probe$ {{ keepalive_timeout 0; return 200 '{answer}'; }}
+    location /closing/ {{ keepalive_timeout 0; add_header X-Served $request_id; return 200 '{answer}'; }}
+    location /site/ {{
+      root {home}; add_header X-Served $request_id; {framework_headers}
+      location ~ ^/site/pages/.*(..)$ {{ default_type text/html; try_files /page-$1 =404; }}
+      location ~ ^/site/data/.*(..)$ {{ try_files /data-$1 =404; }}
+      location ~ ^/site/images/.*(..)$ {{ default_type image/webp; try_files /image-$1 =404; }}
+      location /site/cached/ {{ return 304; }}
+      location /site/items/ {{ return 200 '{answer}'; }}
+    }}
     location /chunks/ {{
       gzip on; gzip_comp_level 1; gzip_min_length 1; gzip_types application/json;
       add_header X-Served $request_id; return 200 '{answer}';
@@ -39,8 +49,27 @@ http {{
 """The configuration template of the nginx process that acts as the replicas.
 
 Responses to `/home` differ only in their date. Responses to `/calls/` end with gRPC trailers. Responses to
-`/chunks/` are compressed and therefore chunked. `X-Served`, where it is set, is unique to each response.
+`/chunks/` are compressed and therefore chunked. A response to `/closing/` ends its connection. `/site/` has
+the responses of a real site. `X-Served`, where it is set, is unique to each response.
 """
+
+PROBE_PATH = "/items/probe"
+"""The path that shows whether a load balancer has started. Its response closes the connection. Otherwise the
+start of another replica would close it while it is idle, and the load balancer would infer an idle timeout.
+"""
+
+FRAMEWORK_HEADERS = {
+    "X-Frame-Options": "DENY",
+    "Vary": "Cookie",
+    "X-Content-Type-Options": "nosniff",
+    "Referrer-Policy": "same-origin",
+    "Cross-Origin-Opener-Policy": "same-origin",
+    "Cache-Control": "private, max-age=0, must-revalidate",
+}
+"""The headers that a web framework adds, which the responses to `/site/` have."""
+
+SITE_BYTES = {"page": 20_000, "data": 2_000, "image": 8_000}
+"""The body sizes of the responses to `/site/pages/`, `/site/data/` and `/site/images/`."""
 
 RESPONSE_BODY = '{"message": "Hello from Server: Server-1", "status": "successful"}'
 
@@ -66,10 +95,18 @@ def run_replicas(directory: Path, core: int, *, http2: bool = False) -> Iterator
     ports.mkdir()
     for name, size in PAGE_BYTES.items():
         (directory / name).write_bytes(b"0123456789" * (size // 10))
-    for number, text in enumerate(_collect_texts()):
+    texts = _collect_texts()
+    all_text = b"".join(texts)
+    for number, text in enumerate(texts):
         (directory / f"text-{number:02}").write_bytes(text)
+        for name, size in SITE_BYTES.items():
+            start = number * (len(all_text) - size) // len(texts)
+            (directory / f"{name}-{number:02}").write_bytes(all_text[start : start + size])
+    headers = " ".join(f'add_header {name} "{value}";' for name, value in FRAMEWORK_HEADERS.items())
     configuration = directory / "replicas.conf"
-    configuration.write_text(NGINX_CONFIG.format(home=directory, answer=RESPONSE_BODY))
+    configuration.write_text(
+        NGINX_CONFIG.format(home=directory, answer=RESPONSE_BODY, framework_headers=headers)
+    )
     argv = ["taskset", "-c", str(core), "nginx", "-e", "/dev/null", "-c", str(configuration)]
     with subprocess.Popen(argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as nginx:
         try:

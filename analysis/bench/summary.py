@@ -43,7 +43,7 @@ def format_summary(results: Results) -> list[str]:
     titles += ["µs: ours, nginx, HAProxy", "failures"]
     lines = [f"| Traffic | {' | '.join(titles)} |", "|---" * (len(titles) + 1) + "|"]
     for traffic, by_name in results.items():
-        ratios = compute_cpu_ratios(by_name[first], by_name[NGINX_NAME])
+        ratios = compute_cpu_ratios(by_name[first], NGINX_NAME)
         cells = [f"**{median(ratios):.2f}** ({min(ratios):.2f} to {max(ratios):.2f})"]
         for name, reference in [(first, HAPROXY_NAME), *((name, NGINX_NAME) for name in others)]:
             ratio = _compute_ratio(by_name, name, reference)
@@ -127,7 +127,7 @@ def _list_builds(results: Results) -> list[str]:
 def _compute_ratio(by_name: Mapping[str, ProxyMeasurements], name: str, reference: str) -> float | None:
     if name not in by_name or reference not in by_name:
         return None
-    return median(compute_cpu_ratios(by_name[name], by_name[reference]))
+    return median(compute_cpu_ratios(by_name[name], reference))
 
 
 def _label(name: str) -> str:

@@ -32,6 +32,34 @@ URL_COUNT = 50_000
 STREAMS_PER_CONNECTION = 10
 """Concurrent requests per HTTP/2 connection."""
 
+SITE_FOLDERS = tuple(
+    f"/site/{name}"
+    for name in ("pages", "data", "images", "cached", "items", "data", "images", "cached", "items", "data")
+)
+"""The folders that the requests to a real site cycle through. `nginx_replicas` defines their responses."""
+
+_COOKIE_LENGTHS = {"_ga": 28, "_gid": 28, "_fbp": 36, "csrftoken": 64, "sessionid": 32, "consent": 180}
+
+BROWSER_HEADERS = (
+    'sec-ch-ua: "Google Chrome";v="131", "Chromium";v="131", "Not_A Brand";v="24"',
+    "sec-ch-ua-mobile: ?0",
+    'sec-ch-ua-platform: "Windows"',
+    "user-agent: Mozilla/5.0 (Windows NT 10.0; Win64; x64) AppleWebKit/537.36 (KHTML, like Gecko) "
+    "Chrome/131.0.0.0 Safari/537.36",
+    "accept: */*",
+    "sec-fetch-site: same-origin",
+    "sec-fetch-mode: cors",
+    "sec-fetch-dest: empty",
+    "referer: https://shop.test/products/17",
+    "accept-encoding: gzip, deflate",
+    "accept-language: en-US,en;q=0.9",
+    *(
+        f"cookie: {name}={random.Random(name).randbytes(length // 2).hex()}"
+        for name, length in _COOKIE_LENGTHS.items()
+    ),
+)
+"""The headers of a browser's HTTP/2 request. They offer neither br nor zstd, which nginx and HAProxy lack."""
+
 
 @dataclass(frozen=True)
 class TrafficResult:
@@ -56,27 +84,30 @@ count and the duration in seconds.
 """
 
 
-def send_varied(peer: ComparedProxy, connections: int, seconds: int, folder: str = "items") -> TrafficResult:
+def send_varied(
+    peer: ComparedProxy, connections: int, seconds: int, folder: str = "items", variant: str = ""
+) -> TrafficResult:
     """Send requests that differ in path, query and cookie, on keep-alive connections. `folder` is the first
-    path segment.
+    path segment, and `WRK_SCRIPT` lists the variants.
     """
     return _run_wrk(
-        connections, seconds, ["-s", str(WRK_SCRIPT), peer.url("/"), "--", _random_start(), folder]
+        connections, seconds, ["-s", str(WRK_SCRIPT), peer.url("/"), "--", _random_start(), folder, variant]
     )
 
 
 def send_without_keep_alive(peer: ComparedProxy, connections: int, seconds: int) -> TrafficResult:
     """Send requests that differ in path, query and cookie, each on a new connection."""
-    return _run_wrk(
-        connections, seconds, ["-s", str(WRK_SCRIPT), peer.url("/"), "--", _random_start(), "items", "close"]
-    )
+    return send_varied(peer, connections, seconds, variant="close")
 
 
 def send_sparse(peer: ComparedProxy, connections: int, seconds: int) -> TrafficResult:
     """Send varied requests on keep-alive connections, each of which waits 1 ms after every response."""
-    return _run_wrk(
-        connections, seconds, ["-s", str(WRK_SCRIPT), peer.url("/"), "--", _random_start(), "items", "", "1"]
-    )
+    return send_varied(peer, connections, seconds, variant="sparse")
+
+
+def send_through_proxy(peer: ComparedProxy, connections: int, seconds: int) -> TrafficResult:
+    """Send varied requests as a CDN does, with the forwarding headers of many IPv6 clients."""
+    return send_varied(peer, connections, seconds, variant="proxied")
 
 
 def send_identical(peer: ComparedProxy, connections: int, seconds: int) -> TrafficResult:
@@ -92,6 +123,14 @@ def send_with_h2load(peer: ComparedProxy, connections: int, seconds: int) -> Tra
 def send_http2(peer: ComparedProxy, connections: int, seconds: int) -> TrafficResult:
     """Send multiplexed HTTP/2 requests with distinct paths and queries."""
     return _run_h2load(peer, connections, seconds, f"-m{STREAMS_PER_CONNECTION}")
+
+
+def send_as_browser(peer: ComparedProxy, connections: int, seconds: int) -> TrafficResult:
+    """Send multiplexed HTTP/2 requests with a browser's headers, for the pages, data and images of a site."""
+    headers = [f"--header={header}" for header in BROWSER_HEADERS]
+    return _run_h2load(
+        peer, connections, seconds, f"-m{STREAMS_PER_CONNECTION}", *headers, folders=SITE_FOLDERS
+    )
 
 
 def send_http2_posts(peer: ComparedProxy, connections: int, seconds: int) -> TrafficResult:
@@ -123,18 +162,18 @@ def send_grpc_calls(peer: ComparedProxy, connections: int, seconds: int) -> Traf
             "-d",
             message.name,
             *headers,
-            folder="/calls/Test",
+            folders=["/calls/Test"],
         )
 
 
 def _run_h2load(
-    peer: ComparedProxy, connections: int, seconds: int, *options: str, folder: str = "/items"
+    peer: ComparedProxy, connections: int, seconds: int, *options: str, folders: Sequence[str] = ("/items",)
 ) -> TrafficResult:
     first = random.randrange(1_000_000)
     with tempfile.NamedTemporaryFile("w", suffix=".txt") as urls:
-        urls.writelines(
-            f"{peer.url(f'{folder}/{n}?page={n % 1000}')}\n" for n in range(first, first + URL_COUNT)
-        )
+        for number in range(first, first + URL_COUNT):
+            item, index = divmod(number, len(folders))
+            print(peer.url(f"{folders[index]}/{item:02}?page={number % 1000}"), file=urls)
         urls.flush()
         text = run_generator("h2load", *options, "-t1", f"-c{connections}", f"-D{seconds}", "-i", urls.name)
     rate = float(re.findall(r"finished in .*?, ([\d.]+) req/s", text)[0])

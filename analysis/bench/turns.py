@@ -3,8 +3,12 @@
 The speed of a shared machine changes from second to second. In runs of several seconds, one after the other,
 the ratio of two CPU times spreads by about 40%. In short turns, every load balancer sees the same machine,
 and the spread is about 5%.
+
+The pause between two turns is part of the traffic: caches cool down, and connections become idle. It is
+therefore the same however many load balancers take turns.
 """
 
+import math
 import os
 import signal
 import subprocess
@@ -18,6 +22,11 @@ from typing import Generic, TypeVar
 from analysis.bench.compared_proxies import LOAD_CORE, ComparedProxy, on_load_core
 
 TURN_SECONDS = 0.05
+
+PAUSE_SECONDS, MAX_PEERS = 0.2, 4
+"""The usual pause between two turns of a load balancer, and the number of load balancers whose turns fit into
+one turn and one pause.
+"""
 
 SETTLE_SECONDS, MAX_SETTLE_ROUNDS = 0.008, 50
 """After its turn, a load balancer finishes the requests in flight. Its CPU time is checked at this interval,
@@ -69,17 +78,20 @@ def run_generator(*argv: str) -> str:
 
 
 def run_in_turns(
-    peers: Sequence[ComparedProxy], send: Callable[[ComparedProxy, int], T], seconds: int, pause: float = 0.0
+    peers: Sequence[ComparedProxy],
+    send: Callable[[ComparedProxy, int], T],
+    seconds: int,
+    pause: float = PAUSE_SECONDS,
 ) -> dict[ComparedProxy, Turns[T]]:
-    """Send traffic to all load balancers in turns.
+    """Send traffic to at most `MAX_PEERS` load balancers in turns.
 
     Args:
         send: Sends traffic to one load balancer with `run_generator`, for a number of seconds that includes
             the turns of the others.
-        seconds: The approximate total duration of each load balancer's turns, unless `pause` is set.
-        pause: The minimum seconds between two turns of the same load balancer.
+        seconds: The approximate total duration of each load balancer's turns.
+        pause: The seconds between two turns of the same load balancer.
     """
-    duration = seconds * len(peers)
+    duration = math.ceil(seconds * (TURN_SECONDS + pause) / TURN_SECONDS)
     results: dict[ComparedProxy, Turns[T]] = {peer: Turns() for peer in peers}
 
     def send_in_turns(peer: ComparedProxy) -> None:

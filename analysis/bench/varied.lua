@@ -1,10 +1,12 @@
 -- Generates varied requests for wrk: each has a different path, query and cookie.
 -- The parts are built once and only concatenated per request, so that wrk is not the bottleneck.
--- Arguments: the first request number, the first path segment, and optionally a Connection header value (or an
--- empty one) and the milliseconds to wait before each request. A first segment that starts with `static/` limits
--- the paths to 1,000 files.
+-- Arguments: the first request number, the first path segment, and optionally one variant:
+--   close     each request asks to close its connection
+--   sparse    each request waits 1 ms
+--   proxied   each request comes through a proxy, from one of 10,000 IPv6 networks
+-- A first segment that starts with `static/` limits the paths to 1,000 files.
 
-local digits, number, start, head, tail = {}, 0, "", "", ""
+local digits, number, start, head, tails = {}, 0, "", "", {"\r\n\r\n"}
 
 local is_static = false
 
@@ -19,10 +21,15 @@ function init(args)
       .. "User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:128.0) Gecko/20100101 Firefox/128.0\r\n"
       .. "Accept: text/html,*/*;q=0.8\r\nAccept-Language: en\r\nAccept-Encoding: gzip, deflate\r\n"
       .. "Cookie: theme=dark; sid="
-   if args[4] then
-      delay = function() return tonumber(args[4]) end
+   if args[3] == "close" then
+      tails = {"\r\nConnection: close\r\n\r\n"}
+   elseif args[3] == "sparse" then
+      delay = function() return 1 end
+   elseif args[3] == "proxied" then
+      for n = 1, 10000 do
+         tails[n] = string.format("\r\nX-Forwarded-For: 2001:db8:%x::17\r\nX-Forwarded-Proto: https\r\n\r\n", n)
+      end
    end
-   tail = args[3] and args[3] ~= "" and "\r\nConnection: " .. args[3] .. "\r\n\r\n" or "\r\n\r\n"
 end
 
 function request()
@@ -31,5 +38,5 @@ function request()
    local middle = digits[math.floor(number / 1000) % 1000]
    local high = digits[math.floor(number / 1000000) % 1000]
    return start .. (is_static and low or high .. middle .. low) .. "?page=" .. low .. "&from=" .. middle .. high
-      .. head .. high .. low .. middle .. tail
+      .. head .. high .. low .. middle .. tails[number % #tails + 1]
 end

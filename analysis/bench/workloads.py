@@ -33,6 +33,7 @@ from analysis.bench.compared_proxies import (
     ComparisonSetup,
     running_peers,
 )
+from analysis.bench.turns import PAUSE_SECONDS
 
 PLAIN = ComparisonSetup()
 WITH_TLS = ComparisonSetup(tls=True)
@@ -40,6 +41,7 @@ BY_COOKIE = ComparisonSetup(cookie=traffic.COOKIE)
 WITH_ACCESS_LOG = ComparisonSetup(access_log=True)
 HUNDRED_REPLICAS = ComparisonSetup(replicas=100)
 ALL_FEATURES = ComparisonSetup(replicas=100, cookie=traffic.COOKIE, access_log=True)
+REAL_SITE = ComparisonSetup(tls=True, named=True, access_log=True, compresses=True, limits_rate=True)
 
 BALANCERS = (FAST_LANE_NAME, COMPILED_NAME, NGINX_NAME, HAPROXY_NAME)
 
@@ -60,6 +62,9 @@ SHORT_CONNECTIONS = 64
 
 BURST_PAUSE_SECONDS = 0.4
 """The time without traffic between two bursts of POST requests."""
+
+MAX_CONCURRENCY = 4
+"""The requests in flight per replica in the `queue` workload. Most of its clients have to wait."""
 
 FOLLOW_UP_SECONDS = 2.0
 """How long clients keep sending requests in the "further requests" variant of the `crowd` workload."""
@@ -115,7 +120,7 @@ class ThroughputWorkload:
         title: The caption above the table.
         names: The load balancers to compare.
         connections: The connection counts. If empty, those of the `BenchmarkOptions` apply.
-        pause: The minimum seconds without traffic between two turns.
+        pause: The seconds without traffic between two turns.
     """
 
     title: str
@@ -123,7 +128,7 @@ class ThroughputWorkload:
     names: Sequence[str] = BALANCERS
     setup: ComparisonSetup = PLAIN
     connections: Sequence[int] = ()
-    pause: float = 0.0
+    pause: float = PAUSE_SECONDS
 
     def __call__(self, options: BenchmarkOptions) -> list[str]:
         if not self.can_run:
@@ -323,10 +328,33 @@ def _with_temporary_folder(measure: Callable[[Path], list[str]]) -> BenchmarkWor
 
 
 ROWS: dict[str, BenchmarkWorkload] = {
+    "site": ThroughputWorkload(
+        "A real site: HTTPS, HTTP/2, a host, an access log, gzip, a rate limit and a browser's headers.",
+        traffic.send_as_browser,
+        setup=REAL_SITE,
+        connections=(HTTP2_CONNECTIONS,),
+    ),
     "varied": ThroughputWorkload(
         "Varied traffic: requests differ in path, query and cookie, and responses differ in a header.",
         traffic.send_varied,
         ALL_PEERS,
+    ),
+    "trusted-proxies": ThroughputWorkload(
+        "Varied traffic from IPv6 clients through a trusted proxy, with a rate limit.",
+        traffic.send_through_proxy,
+        setup=ComparisonSetup(trusts_proxies=True, limits_rate=True),
+        connections=(PAGE_CONNECTIONS,),
+    ),
+    "closing": ThroughputWorkload(
+        "Varied traffic to replicas that close the connection after each response.",
+        partial(traffic.send_varied, folder="closing"),
+        connections=(PAGE_CONNECTIONS,),
+    ),
+    "queue": ThroughputWorkload(
+        f"Varied traffic that `max-concurrency = {MAX_CONCURRENCY}` queues. nginx has no queue and no limit.",
+        traffic.send_varied,
+        setup=ComparisonSetup(max_concurrency=MAX_CONCURRENCY),
+        connections=(PAGE_CONNECTIONS,),
     ),
     "laden": ThroughputWorkload(
         "Varied traffic with cookie hashing, an access log (to a file) and 100 replicas.",
@@ -431,6 +459,13 @@ ROWS: dict[str, BenchmarkWorkload] = {
         setup=WITH_TLS,
         connections=(HTTP2_CONNECTIONS,),
     ),
+    "http2-post-bursts": ThroughputWorkload(
+        f"The same HTTP/2 requests in bursts of 50 ms, with pauses of {BURST_PAUSE_SECONDS} s.",
+        traffic.send_http2_posts,
+        setup=WITH_TLS,
+        connections=(HTTP2_CONNECTIONS,),
+        pause=BURST_PAUSE_SECONDS,
+    ),
     "grpc": ThroughputWorkload(
         f"Unary gRPC calls over TLS with short messages, {traffic.STREAMS_PER_CONNECTION} concurrent "
         "streams per connection. h2load is the client and nginx the server, because grpcio would use more "
@@ -459,10 +494,15 @@ ROWS: dict[str, BenchmarkWorkload] = {
 """The workloads that `make bench` measures by default, in the order in which the report lists them."""
 
 SUMMARY_ROWS = {
+    "site": "a real site",
     "varied": "varied GETs",
+    "trusted-proxies": "behind a CDN",
+    "queue": "queued requests",
+    "closing": "the replica closes each connection",
     "tls": "HTTP/1.1 over TLS",
     "http2": "HTTP/2 over TLS, GETs",
     "http2-posts": "HTTP/2 over TLS, POSTs",
+    "http2-post-bursts": "HTTP/2 POSTs in bursts",
     "posts": "POSTs whose body follows",
     "post-bursts": "POSTs in bursts",
     "sparse": "one request at a time",
