@@ -2,6 +2,7 @@
 services:
   lb:
     image: loadbalancer:latest
+    pull_policy: never # No registry has this image, so Compose builds it if it is missing.
     build:
       context: .
       dockerfile: Dockerfile.lb
@@ -176,6 +177,7 @@ services:
   # Compose only builds this image; the load balancer starts the containers.
   server:
     image: loadbalancer-server:latest
+    pull_policy: never
     build:
       context: .
       dockerfile: Dockerfile.server
