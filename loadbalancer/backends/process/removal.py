@@ -1,6 +1,5 @@
 """Lists the kept processes and the files of a fleet of process replicas, for `loadbalancer destroy`."""
 
-import re
 from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, asynccontextmanager
 from functools import partial
@@ -13,7 +12,13 @@ from loadbalancer.backends.fleet_parts import (
     make_running_error,
 )
 from loadbalancer.backends.process.shim_connection import connect_to_shim
-from loadbalancer.backends.process.state_location import StateLocation, StateSlot, list_slots, lock_folder
+from loadbalancer.backends.process.state_location import (
+    StateLocation,
+    StateSlot,
+    list_slot_files,
+    list_slots,
+    lock_folder,
+)
 from loadbalancer.backends.process.supervisor import ProcessSupervisor
 from loadbalancer.config.loader.last_good import get_last_good_path
 
@@ -62,25 +67,12 @@ def _list_parts(
             and (last_good := get_last_good_path(Path(config))).exists()
         ):
             yield make_file_part(last_good)
-        yield from map(make_file_part, _list_files(folder, fleet, slot.name))
+        yield from map(make_file_part, list_slot_files(folder, fleet, slot.name))
 
 
 def _get_port(slot: StateSlot) -> int:
     port = slot.owner.address.rpartition("-")[2]
     return int(port) if port.isdigit() else 0
-
-
-def _list_files(folder: Path, fleet: str, slot: str) -> list[Path]:
-    """Return the files of a slot. The owner file comes last, so that a failed removal can be repeated."""
-    # A digit after the slot's name would make it the name of another slot.
-    pattern = re.compile(rf"\.?({re.escape(fleet)}(?:\.[\w-]+)?)-{re.escape(slot)}\.\D.*")
-    files = []
-    for path in folder.iterdir():
-        match = pattern.fullmatch(path.name)
-        # Services have no owner file, so `shop.eu` with one is a fleet of its own.
-        if match and (match[1] == fleet or not (folder / f"{match[1]}-{slot}.owner").exists()):
-            files.append(path)
-    return sorted(files, key=lambda path: (path.suffix == ".owner", path))
 
 
 async def _stop_shim(address: str, grace: float) -> None:

@@ -13,6 +13,7 @@ import fcntl
 import glob
 import hashlib
 import os
+import re
 import shlex
 import sys
 from collections.abc import Iterator, Sequence
@@ -26,6 +27,8 @@ import structlog
 from pydantic import BaseModel, ConfigDict
 
 from loadbalancer.backends.fleet_parts import is_locked
+from loadbalancer.config.services import is_sample
+from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.log_codes import LogCode
 from loadbalancer.util import private_files
 
@@ -147,6 +150,33 @@ def list_slots(folder: Path, fleet: str) -> list[StateSlot]:
     return [*slots.values()]
 
 
+def list_slot_files(folder: Path, fleet: str, slot: str) -> list[Path]:
+    """Return the files of a slot. The owner file comes last, so that a failed removal can be repeated."""
+    # A digit after the slot's name would make it the name of another slot.
+    pattern = re.compile(rf"\.?({re.escape(fleet)}(?:\.[\w-]+)?)-{re.escape(slot)}\.\D.*")
+    files = []
+    for path in folder.iterdir():
+        match = pattern.fullmatch(path.name)
+        # Services have no owner file, so `shop.eu` with one is a fleet of its own.
+        if match and (match[1] == fleet or not (folder / f"{match[1]}-{slot}.owner").exists()):
+            files.append(path)
+    return sorted(files, key=lambda path: (path.suffix == ".owner", path))
+
+
+def _has_only_the_sample(folder: Path, fleet: str, slot: str) -> bool:
+    """Return whether every version in a slot is the sample service. An unreadable state may have others."""
+    service_list = f"{fleet}._plan-{slot}.json"
+    try:
+        states = [
+            DesiredFleet.model_validate_json(file.read_bytes())
+            for file in list_slot_files(folder, fleet, slot)
+            if file.suffix == ".json" and file.name != service_list
+        ]
+    except (OSError, ValueError):
+        return False
+    return all(is_sample(version.spec) for state in states for version in state.versions)
+
+
 def _find_free_name(address: str, slots: Sequence[StateSlot]) -> str:
     taken = {slot.name for slot in slots}
     names = (f"{address}.{number}" if number > 1 else address for number in count(1))
@@ -160,6 +190,8 @@ def _warn_about_other_states(file: Path, owner: StateOwner, slots: Sequence[Stat
     for slot in slots:
         config = slot.owner.config
         if slot.is_in_use or (config and config != owner.config and os.path.exists(config)):
+            continue
+        if _has_only_the_sample(file.parent, owner.fleet, slot.name):
             continue
         other = file.with_name(f"{owner.fleet}-{slot.name}.owner")
         log.warning(

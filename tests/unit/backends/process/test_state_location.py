@@ -1,8 +1,10 @@
 """Which saved state a load balancer with process replicas resumes."""
 
+import json
 import shlex
 from pathlib import Path
 
+import pytest
 from structlog.testing import capture_logs
 
 from loadbalancer.backends.process.state_location import claim_state
@@ -56,3 +58,24 @@ def test_warning_names_a_command_that_takes_the_state_over(tmp_path: Path) -> No
     assert command == "mv"
     Path(source).rename(target)
     assert start(tmp_path, 81) == legacy
+
+
+@pytest.mark.parametrize(
+    ("fleet", "specs", "warns"),
+    [
+        ("default", [], False),
+        ("default", [{}], False),
+        ("default", [{"command": "shop"}, {}], True),
+        ("default.shop", [{"folder": "abc"}], True),
+    ],
+)
+def test_warning_requires_a_version_other_than_the_sample(
+    tmp_path: Path, fleet: str, specs: list[dict[str, str]], warns: bool
+) -> None:
+    versions = [{"number": number, "spec": spec} for number, spec in enumerate(specs, 1)]
+    with claim_state(tmp_path, "default", "127.0.0.1", 80, None) as location:
+        location.get_file("default._plan").write_text("{}")
+        location.get_file(fleet).write_text(json.dumps({"format": 2, "versions": versions}))
+    with capture_logs() as records:
+        start(tmp_path, 81)
+    assert bool(records) is warns
