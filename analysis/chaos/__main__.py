@@ -40,6 +40,7 @@ from analysis.chaos.faults import (
 )
 from analysis.chaos.faulty_engine_proxy import FaultyEngineProxy
 from analysis.chaos.restarts import RESTART_FAULTS, prepare_restart_fault
+from analysis.context import describe_commit
 from analysis.harness.load_balancer import REPLICA_PROGRAMS, LoadBalancer, replica_command
 from loadbalancer.config.settings import Settings
 
@@ -104,7 +105,9 @@ def format_recovery(outcomes: Sequence[FaultResult]) -> str:
     return f"{median(times):.2f} s ({max(times):.2f} s)" if times else "—"
 
 
-def format_row(fault: str, outcomes: Mapping[str, Sequence[FaultResult]]) -> str:
+def format_row(
+    fault: str, outcomes: Mapping[str, Sequence[FaultResult]], commit: str = "not recorded"
+) -> str:
     """Format the report row for a fault from its results on each backend."""
     requests, failed = Counter[str](), Counter[str]()
     for outcome in chain.from_iterable(outcomes.values()):
@@ -115,25 +118,29 @@ def format_row(fault: str, outcomes: Mapping[str, Sequence[FaultResult]]) -> str
     )
     recoveries = " | ".join(format_recovery(outcomes.get(backend, ())) for backend in BACKENDS)
     runs = sum(map(len, outcomes.values()))
-    return f"| {fault} | {runs} | {requests.total():,} | {failed.total()} | {others or '—'} | {recoveries} |"
+    counts = f"{runs} | {requests.total():,} | {failed.total()} | {others or '—'}"
+    return f"| {fault} | {counts} | {recoveries} | {commit} |"
 
 
 REPORT_TEMPLATE = """# Fault tolerance: chaos test results
 
 The chaos tests inject faults under load and count the failed requests. `make chaos ARGS="--report docs/reference/fault-tolerance.md"`
-generates this page. It runs each fault five times per backend unless you pass `--repeat`; *Runs* is the number of runs summed in a row.
+generates this page. `--only` replaces some of its rows, and `--repeat` sets the number of runs for each backend.
+
+{runs}
 
 The tests ran on {cores} cores ({system}, Python {python}) with three replicas, the default options, and {rate:g} idempotent requests per
 second in an open loop.
 
+- *Runs* is the number of runs that a row sums, over both backends. *Commit* is the commit at which the row was recorded.
 - *Failed* counts the requests that the load balancer should have saved but did not.
 - *Not 200* counts all unsuccessful requests, by status or client error. It includes unavoidable failures: no load balancer was running, or
   no replica was available for longer than `--queue-timeout`.
 - *Recovery* is the median (and maximum) time until all replicas are back in rotation. It starts at the fault, or when an unreachable Docker
   Engine responds again.
 
-| Fault | Runs | Requests | Failed | Not 200 | Recovery, processes | Recovery, containers |
-|---|---|---|---|---|---|---|
+| Fault | Runs | Requests | Failed | Not 200 | Recovery, processes | Recovery, containers | Commit |
+|---|---|---|---|---|---|---|---|
 {rows}
 
 - **SIGSTOP:** requests are retried on another replica once missed heartbeats show that theirs is frozen. They get 504 only if
@@ -160,6 +167,13 @@ def merge_rows(page: Path, rows: list[str]) -> list[str]:
     return [line for line in by_fault.values() if not line.lower().startswith("| fault |")]
 
 
+def describe_runs(rows: Sequence[str]) -> str:
+    """Say how many runs the rows of a report rest on."""
+    rows_by_runs = Counter(int(row.split("|")[2]) for row in rows)
+    counts = ", ".join(f"{runs} for {count} of the rows" for runs, count in sorted(rows_by_runs.items()))
+    return f"The number of runs is {counts}. A rare failure may not show in so few."
+
+
 def format_report(rows: list[str]) -> str:
     """Format the report page from the rows and a description of this machine."""
     return REPORT_TEMPLATE.format(
@@ -167,6 +181,7 @@ def format_report(rows: list[str]) -> str:
         system=f"{platform.system()} {platform.machine()}",
         python=platform.python_version(),
         rate=REQUESTS_PER_SECOND,
+        runs=describe_runs(rows),
         rows="\n".join(rows),
     )
 
@@ -186,6 +201,7 @@ def main() -> int:
     if options.restart_engine:
         faults[f"engine restarted{options.restarted}"] = make_engine_restart_fault(options.restart_engine)
     runs: dict[str, FaultRunner] = {name: partial(run_fault, name, fault) for name, fault in faults.items()}
+    commit = describe_commit() or "not recorded"
     rows, lost = [], 0
     with build_replica_image() if "docker" in backends else contextlib.nullcontext("") as image:
         for fault, run in (runs | RESTARTS).items():
@@ -195,7 +211,7 @@ def main() -> int:
                 if options.only in fault and (backend == "docker" or not fault.startswith(DOCKER_ONLY))
             }
             if outcomes:
-                rows.append(format_row(fault, outcomes))
+                rows.append(format_row(fault, outcomes, commit))
                 lost += sum(outcome.failed.total() for outcome in chain.from_iterable(outcomes.values()))
                 print(rows[-1], flush=True)
     if options.report:

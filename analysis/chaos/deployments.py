@@ -261,7 +261,7 @@ DEPLOY = f"deploy, {REPLICAS} replicas, {REQUESTS_PER_SECOND:g} requests/s, {WEB
 
 DEPLOYMENTS: dict[str, Fault] = {
     DEPLOY: deploy_good,
-    f"{DEPLOY}, two workers": deploy_good,
+    f"{DEPLOY}, two proxy processes": deploy_good,
     f"deploy, {REPLICAS} replicas, ASGI lane, {ASGI_REQUESTS_PER_SECOND:g} requests/s": partial(
         deploy_good, rate=ASGI_REQUESTS_PER_SECOND
     ),
@@ -281,7 +281,7 @@ DEPLOYMENTS: dict[str, Fault] = {
 
 def options_for_row(row: str) -> tuple[str, ...]:
     """Return the load balancer options for the fault with the given name in the report."""
-    if row.endswith("two workers"):
+    if row.endswith("two proxy processes"):
         return (*OPTIONS, "--workers", "2")
     if row.endswith("never gets ready"):
         return (*OPTIONS, "--start-timeout", "8")

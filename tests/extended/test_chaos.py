@@ -1,9 +1,12 @@
 """A short form of `make chaos`, which also measures times: some faults, with replicas that are processes."""
 
+import re
 from collections.abc import Iterator
 
 import pytest
 
+from analysis import CHECKOUT
+from analysis.chaos.__main__ import describe_runs, format_row, merge_rows
 from analysis.chaos.faults import (
     ChaosSystem,
     freeze_process,
@@ -55,3 +58,12 @@ async def test_requests_wait_when_all_replicas_are_killed(system: ChaosSystem) -
     outcome = await kill_all(system)
     assert not outcome.failed
     assert outcome.recovery is not None
+
+
+def test_the_page_states_its_runs_and_commits() -> None:
+    page = CHECKOUT / "docs/reference/fault-tolerance.md"
+    rows = merge_rows(page, [])
+    assert describe_runs(rows) in page.read_text()
+    new_row = format_row("none", {}, "1234abcd")
+    assert {row.count("|") for row in rows} == {new_row.count("|")}
+    assert all(re.search(r"\| [0-9a-f]{8}(-dirty)? \|$", row) for row in [*rows, new_row])
