@@ -21,7 +21,7 @@ COMMAND_PATHS = {
     "likes-rate": "analysis.scenarios.throughput:likes_a_second",
     "product-simulation": "analysis.product_simulation.command:product_simulation",
     "replay": "analysis.simulation.command:replay_command",
-    "requests-per-replica": "analysis.load.command:requests_per_replica",
+    "requests-per-replica": "analysis.requests_per_replica:requests_per_replica",
     "simulate": "analysis.simulation.command:simulate",
 }
 """The import path of each subcommand that is not an experiment."""

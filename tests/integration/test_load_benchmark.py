@@ -1,5 +1,6 @@
 """`make load` counts the requests of each replica, using only the packages that `make run` installs."""
 
+import asyncio
 import re
 import socket
 import subprocess
@@ -9,8 +10,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from analysis.load.command import format_report, requests_per_replica
 from analysis.load.record import LoadRecord
+from analysis.requests_per_replica import format_report, requests_per_replica, send_requests
 from tests.harness import LoadBalancer
 
 WITHOUT_OPTIONAL_PACKAGES = """
@@ -62,3 +63,23 @@ def test_an_invalid_url_is_a_usage_error(url: str) -> None:
     result = CliRunner().invoke(requests_per_replica, [url])
     assert result.exit_code == 2
     assert url in result.output
+
+
+async def test_all_clients_have_a_request_in_flight_at_once() -> None:
+    clients = 150  # aiohttp's default limit is 100 connections.
+    barrier = asyncio.Barrier(clients)
+
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        if await barrier.wait():  # One client gets an invalid response.
+            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+        else:
+            writer.write(b"not HTTP\r\n\r\n")
+        writer.close()
+        await writer.wait_closed()
+
+    async with await asyncio.start_server(respond, "127.0.0.1", backlog=clients) as server:
+        port = server.sockets[0].getsockname()[1]
+        record = await send_requests(f"http://127.0.0.1:{port}/", clients, clients)
+    assert sorted(record.status) == [0, *[200] * (clients - 1)]
+    assert record.errors.total() == 1

@@ -1,18 +1,60 @@
-"""The `requests-per-replica` subcommand, which `make load` runs.
+"""Sends 10,000 requests with aiohttp, and counts them by replica. `make load` runs this script.
 
-It must work with the packages that `make run` installs, so it draws its chart as text.
+To try other keys or another kind of request, change `send_request`.
 """
 
 import asyncio
+import random
 import socket
+import sys
+import time
 
+import aiohttp
 import click
 
-from analysis.load.generator import LoadProfile, LoadTarget, run_load
+from analysis.load.generator import LoadTarget
 from analysis.load.record import LoadRecord, percentile
 
 BAR_WIDTH = 40
 CONNECT_TIMEOUT = 5.0
+REQUEST_TIMEOUT = 60.0
+
+
+async def send_request(session: aiohttp.ClientSession, url: str) -> tuple[int, bytes]:
+    """Send one request. Return its status and body, or 0 and the name of the error."""
+    # The load balancer hashes this ID to choose a replica.
+    headers = {"X-Request-Id": str(random.randint(100_000, 999_999))}
+    try:
+        async with session.get(url, headers=headers, allow_redirects=False) as response:
+            return response.status, await response.read()
+    except OSError as error:  # This includes timeouts.
+        return 0, (error.strerror or type(error).__name__).encode()
+    except aiohttp.ClientError as error:
+        return 0, type(error).__name__.encode()
+
+
+async def send_requests(url: str, requests: int, concurrency: int) -> LoadRecord:
+    """Run `concurrency` clients, each of which sends its next request when it has a response."""
+    record = LoadRecord()
+    numbers = iter(range(requests))  # The clients share this iterator, so each number is taken once.
+    start = time.perf_counter()
+
+    async def run_client(session: aiohttp.ClientSession) -> None:
+        for number in numbers:
+            sent = time.perf_counter()
+            status, body = await send_request(session, url)
+            record.add(number, sent - start, time.perf_counter() - sent, status, body)
+
+    async with aiohttp.ClientSession(
+        # By default, aiohttp opens only 100 connections, and the other requests wait inside the client.
+        connector=aiohttp.TCPConnector(limit=0, ssl=False),
+        # A sticky session's cookie would send all requests to one replica.
+        cookie_jar=aiohttp.DummyCookieJar(),
+        timeout=aiohttp.ClientTimeout(total=REQUEST_TIMEOUT),
+    ) as session:
+        await asyncio.gather(*(run_client(session) for _ in range(min(concurrency, requests))))
+    record.duration = time.perf_counter() - start
+    return record
 
 
 def format_report(record: LoadRecord) -> str:
@@ -65,7 +107,11 @@ def requests_per_replica(url: str, requests: int, concurrency: int) -> None:
             f"cannot connect to {target.host}:{target.port} ({error.strerror or error}); "
             "start the load balancer with `make run` in another terminal, or pass its URL"
         ) from None
-    record = asyncio.run(run_load(target, LoadProfile(requests, concurrency)))
+    if sys.platform != "win32":
+        from loadbalancer.net.fd_limit import raise_fd_limit
+
+        raise_fd_limit()  # Each client needs an open file, and the usual limit is 1,024.
+    record = asyncio.run(send_requests(url, requests, concurrency))
     click.echo(format_report(record))
     if record.errors:
         raise SystemExit(1)
