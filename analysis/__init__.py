@@ -2,6 +2,7 @@
 
 The modules, in reading order:
 
+- `requests_per_replica`: the benchmark of `make load`, a short aiohttp script.
 - `commands`: the experiment subcommands, `report` and `load`.
 - `context`: the options, progress bars and result file of an experiment.
 - `experiment_system`: starts and stops a load balancer with its replicas.
@@ -9,6 +10,7 @@ The modules, in reading order:
 - `request_distribution`: measures how requests with random IDs are distributed over replicas.
 - `plots`: the shared plot style, and SVG and PNG output.
 - `report`: generates the report page from experiment results.
+- `bounded_loads`: the section of the report that compares hashing with and without bounded loads.
 - `coursework_results`: the request distributions that the coursework published.
 """
 

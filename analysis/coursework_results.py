@@ -1,7 +1,8 @@
 """The request counts per server that the coursework published, for 10,000 requests with random 6-digit IDs.
 
-They were measured with the coursework's own hash ring, which uses linear probing. Each server's exact share
-can be computed from the ring, so every published count must match that share to within sampling noise.
+`SOURCE` names their authors, who measured them with their own hash ring, which uses linear probing. Each
+server's exact share can be computed from the ring, so every published count must match that share to within
+sampling noise.
 """
 
 import functools
@@ -9,6 +10,13 @@ from collections import Counter
 
 from loadbalancer.config.loader.custom_ring import parse_ring_option
 from loadbalancer.routing.ring import Ring, preset_of
+
+SOURCE = (
+    "Utsav Basu, Anamitra Mukhopadhyay, Ritwik Ranjan Mallik and Anand Manojkumar Parikh measured the "
+    "*published* counts with their own solution of the course assignment, and published them in January "
+    "2024 ([Distributed-Assignment-1](https://github.com/PhoenixKing2501/Distributed-Assignment-1), "
+    "`plots/plotdata.txt`)."
+)
 
 IDS = range(100_000, 1_000_000)
 """All 6-digit IDs."""

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from analysis import IS_CLONE, plots
+from analysis import IS_CLONE, bounded_loads, plots
 from analysis.experiments import (
     a1,
     a2,
@@ -109,15 +109,17 @@ def write_report(
         for name in module.plot(entry["result"]):
             lines += [f"![{module.TITLE}]({link(folder / name)}.svg)", ""]
         lines += [format_saved_result(entry), "", _format_command(entry), ""]
-    page.write_text("\n".join([*lines, *_format_setups(saved)]))
+    page.write_text("\n".join([*lines, *bounded_loads.format_section(saved), *_format_setups(saved)]))
 
 
 def _format_command(saved: dict[str, Any]) -> str:
     name = saved["experiment"]
+    commit = f"Commit: {saved.get('commit') or 'not recorded'}."
     if name not in _BACKEND_EXPERIMENTS:
-        return f"Command: `python -m analysis {name}`."
+        return f"Command: `python -m analysis {name}`. {commit}"
     backend = " --backend docker" if saved["backend"] == "docker" else ""
-    return f"The replicas ran as {_replica_noun(saved['backend'])}. Command: `python -m analysis {name}{backend}`."
+    replicas = f"The replicas ran as {_replica_noun(saved['backend'])}."
+    return f"{replicas} Command: `python -m analysis {name}{backend}`. {commit}"
 
 
 def _format_setups(saved: Sequence[dict[str, Any]]) -> list[str]:

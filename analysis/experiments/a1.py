@@ -22,6 +22,13 @@ WEIGHTED = DistributionCase(
     "weighted 2:1:1", REPLICAS, ("--policy", "weighted-round-robin", "--weights", "Server-1=2")
 )
 
+SUMMARY_TITLES = {
+    "ring classic": "Coursework's hash functions\n--ring classic --load-factor 0",
+    "ring default": "Default ring\n--load-factor 0",
+    "ring default, bounded": "Default ring with bounded loads\nno options",
+}
+"""The cases of the summary chart, which the project's README shows, with their titles."""
+
 
 def build_cases(context: ExperimentContext) -> list[DistributionCase]:
     """Return one case for each hash ring preset and policy.
@@ -51,7 +58,24 @@ async def run(context: ExperimentContext) -> dict[str, Any]:
 
 
 def plot(result: dict[str, Any]) -> dict[str, Figure]:
-    """Plot a bar chart of the requests per replica for each ring and policy."""
+    """Plot the requests per replica: a summary of the main rings, and then every ring and policy."""
+    return {"a1-summary": _plot_summary(result), "a1": _plot_all(result)}
+
+
+def _plot_summary(result: dict[str, Any]) -> Figure:
+    cases = [case for case in result["cases"] if case["label"] in SUMMARY_TITLES]
+    title = f"Requests per replica, out of {result['requests']:,}"
+    figure, axes = plots.create_panels(1, len(cases), title, height=2.6)
+    top = max(max(case["counts"]) for case in cases)
+    for axis, case in zip(axes, cases, strict=True):
+        plots.draw_bars(axis, [f"Server-{replica + 1}" for replica in range(REPLICAS)], case["counts"])
+        axis.set_title(SUMMARY_TITLES[case["label"]], fontsize=10)
+        axis.set_ylim(0, top * 1.15)
+        axis.set_yticks([])
+    return figure
+
+
+def _plot_all(result: dict[str, Any]) -> Figure:
     title = f"{result['requests']:,} requests on {REPLICAS} replicas (dotted line: the mean)"
     figure, axes = plots.create_panels(
         math.ceil(len(result["cases"]) / COLUMNS), min(len(result["cases"]), COLUMNS), title, height=2.6
@@ -66,7 +90,7 @@ def plot(result: dict[str, Any]) -> dict[str, Figure]:
             axis.tick_params(labelleft=False)
     for axis in axes[len(result["cases"]) :]:
         axis.set_axis_off()
-    return {"a1": figure}
+    return figure
 
 
 def format_result(result: dict[str, Any]) -> str:

@@ -7,7 +7,7 @@ from matplotlib.figure import Figure
 
 from analysis import plots, request_distribution
 from analysis.context import ExperimentContext
-from analysis.coursework_results import PUBLISHED_COUNTS, REQUESTS, exact_share
+from analysis.coursework_results import PUBLISHED_COUNTS, REQUESTS, SOURCE, exact_share
 from analysis.request_distribution import DistributionCase
 from loadbalancer.config.loader.custom_ring import parse_ring_option
 from loadbalancer.routing.ring import Ring
@@ -99,6 +99,8 @@ def plot(result: dict[str, Any]) -> dict[str, Figure]:
 
 def format_result(result: dict[str, Any]) -> str:
     lines = [
+        SOURCE,
+        "",
         f"Each case has {result['requests']:,} requests and `--load-factor 0`. *ids* is the exact share of all 6-digit ids "
         "that hash to each server. *slots* is the exact share of the ring's slots that belong to each server. The two differ "
         "on the rings that hash with squares, because squares modulo 512 are not spread evenly. "

@@ -10,10 +10,14 @@ from analysis.context import ExperimentContext
 from analysis.experiment_system import run_system
 from analysis.load.generator import LoadProfile, LoadTarget, run_load
 from analysis.load.record import PERCENTILES, percentile
+from loadbalancer.net.fd_limit import raise_fd_limit
 
 TITLE = "Load: closed loops and an open loop"
 
 CLOSED_LOOP_CLIENTS, OPEN_RATE = (100, 1_000), 500.0
+
+ALL_AT_ONCE_TIMEOUT = 120.0
+"""If all requests are sent at once, the last one waits for the whole run."""
 
 
 async def measure(
@@ -34,7 +38,7 @@ async def measure(
 
 
 async def run(context: ExperimentContext) -> dict[str, Any]:
-    """Measure three sample replicas under two closed-loop loads and one open-loop load, for the report."""
+    """Measure three sample replicas in closed loops, in an open loop, and with all requests at once."""
     async with run_system(context.backend, 3) as system:
         target = LoadTarget.parse(system.url("/home"))
         runs = [
@@ -50,6 +54,9 @@ async def run(context: ExperimentContext) -> dict[str, Any]:
             context.requests // 2, 1_000, OPEN_RATE, warm_up=context.requests // 20, seed=context.seed
         )
         runs.append(await measure(context, target, load, f"open loop, {OPEN_RATE:g} requests/s"))
+        raise_fd_limit()
+        load = LoadProfile(context.requests, context.requests, timeout=ALL_AT_ONCE_TIMEOUT, together=True)
+        runs.append(await measure(context, target, load, f"all {context.requests:,} in flight"))
         await system.warn_about_outages(context, "load")
     return {"url": "/home, three sample replicas", "runs": runs}
 
@@ -73,7 +80,7 @@ def plot(result: dict[str, Any]) -> dict[str, Figure]:
     plots.use_log_scale(left)
     left.set_xlabel("percentile")
     left.set_title("Latency, ms")
-    figure.legend(*left.get_legend_handles_labels(), fontsize=8, loc="outside lower center", ncols=3)
+    figure.legend(*left.get_legend_handles_labels(), fontsize=8, loc="outside lower center", ncols=2)
     right.set_xlabel("seconds")
     right.set_ylim(bottom=0)
     right.set_title("Responses per second")
@@ -95,8 +102,15 @@ def format_result(result: dict[str, Any]) -> str:
             f"| {measurement['label']} | {measurement['requests']:,} | {measurement['rate']:,.0f} | {measurement['failed']:,} "
             f"| {' | '.join(cells)} | {_format_ms(measurement['max'])} | {counts} |"
         )
+    for measurement in result["runs"]:
+        if measurement["load"].get("together"):
+            lines += [
+                "",
+                f"In the row *{measurement['label']}*, each request has its own connection. All connections "
+                "are opened first, and then all requests are sent at once.",
+            ]
         for kind, count in measurement["errors"].items():
-            lines += ["", f"{count:,} × {kind}"]
+            lines += ["", f"Failed in *{measurement['label']}*: {count:,} × {kind}"]
     return "\n".join(lines)
 
 

@@ -1,5 +1,6 @@
 """The report page, its conclusions, and the sections of `python -m analysis --help`."""
 
+import copy
 import json
 import re
 from pathlib import Path
@@ -8,7 +9,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from analysis import CHECKOUT, report
+from analysis import CHECKOUT, bounded_loads, report
 from analysis.__main__ import COMMAND_PATHS, EXPERIMENTS, commands
 from analysis.commands import choose_report_backend, whole_report
 from analysis.context import ExperimentContext
@@ -65,6 +66,19 @@ def test_repeating_one_experiment_keeps_the_others(tmp_path: Path, monkeypatch: 
     assert all(
         text in page for text in ("| a2 | 11111111 |", "| cache | 22222222 |", "(a2.svg)", "(cache.svg)")
     )
+    assert re.findall(r"Commit: (\w+)", page) == ["11111111", "22222222"]
+
+
+def test_the_case_for_bounded_loads_follows_the_data() -> None:
+    saved = copy.deepcopy(STORED)
+    section = "\n".join(bounded_loads.format_section([*saved.values()]))
+    assert section in (CHECKOUT / "analysis/results/report/README.md").read_text()
+    assert "outweigh" in section
+    for case in saved["bounded"]["result"]["cases"]:
+        case["peak_to_mean"] = 1.5
+    assert "**not**" in "\n".join(bounded_loads.format_section([*saved.values()]))
+    del saved["policies"]
+    assert bounded_loads.format_section([*saved.values()]) == []
 
 
 @pytest.mark.parametrize(("arguments", "status"), [(["--redraw"], 1), (["--redraw", "a1"], 2), (["a9"], 2)])
