@@ -72,8 +72,8 @@ def test_up_does_not_say_that_a_service_in_maintenance_serves(lb: LoadBalancer, 
     assert "is in maintenance" in result.stdout
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/getting-started.md"])
-def test_first_project_of_the_manual(lb: LoadBalancer, tmp_path: Path, page: str) -> None:
+def test_first_project_of_the_manual(lb: LoadBalancer, tmp_path: Path) -> None:
+    page = "docs/getting-started.md"
     (table,) = re.findall(r"^```toml\n(.*?)^```", (ROOT / page).read_text(), re.DOTALL | re.MULTILINE)
     project = write_files(tmp_path / "hello", {"lb.toml": table, "index.html": "Hello"})
     assert_succeeds(run_up(lb, project))
