@@ -111,7 +111,7 @@ tests:
       - {series: 'lb_pause_left_seconds{instance="a"}', values: '900-15x60'}
     alert_rule_test:
       - {eval_time: 10m, alertname: RequestsWait, exp_alerts: []}
-  - name: a deployment is rolled back, and a worker is short of CPU time
+  - name: a deployment is rolled back, and a proxy process is short of CPU time
     interval: 15s
     input_series:
       - {series: 'lb_deployments_total{instance="a", state="rolled-back"}', values: '0x20 1x40'}

@@ -1,4 +1,4 @@
-"""Lets a test list and kill the tasks of a load balancer and of its workers.
+"""Lets a test list and kill the tasks of a load balancer and of its proxy processes.
 
 The text of this module is a `sitecustomize` module for them. In each such process, a thread serves a Unix
 socket in the folder `AGENT`. The command `list` returns the names of all tasks of the event loop, one a line.

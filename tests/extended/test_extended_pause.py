@@ -1,4 +1,4 @@
-"""A request that waits at a worker while its pause is extended."""
+"""A request that waits at a proxy process while its pause is extended."""
 
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -20,6 +20,7 @@ def test_request_times_out_with_its_first_pause() -> None:
             was_extended_in_time = time.monotonic() - began < FIRST_PAUSE
             reply = waiting.result()
             assert time.monotonic() - began >= FIRST_PAUSE
-    # No test controls a worker's clock. If the first pause ran out before the extension, 200 is right too.
+    # No test controls a proxy process's clock. If the first pause ran out before the extension, 200 is right
+    # too.
     if was_extended_in_time or reply.status != 200:
         assert (reply.status, reply.error_code) == (503, ErrorCode.PAUSED)

@@ -87,12 +87,13 @@ async def test_balances_over_http_and_https(tmp_path: Path, options: tuple[str, 
             common = {"X-Forwarded-Host": "shop.test", "X-Added": "1", "length": 500_000}
             seen: list[dict[str, object]] = []
             async with asyncio.timeout(WAIT_TIMEOUT):
-                while len({reply["scheme"] for reply in seen}) < 2:  # A worker may learn of one server first.
+                # A proxy process may learn of one server first.
+                while len({reply["scheme"] for reply in seen}) < 2:
                     async with client.post("/", data=b"x" * 500_000) as response:
                         seen.append(await response.json())
             assert {**common, "Host": "shop.test", "scheme": "http"} in seen
             assert {**common, "Host": f"localhost:{secure}", "scheme": "https"} in seen
-            for _ in range(3):  # One of the two workers gets two, and so uses both servers.
+            for _ in range(3):  # One of the two proxy processes gets two, and so uses both servers.
                 async with client.ws_connect("/socket") as socket:
                     await socket.send_str("hello")
                     assert await socket.receive_str() == "hello"

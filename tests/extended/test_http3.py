@@ -647,7 +647,8 @@ async def test_request_survives_control_plane_restart(tmp_path: Path) -> None:
             mark = lb.mark()
             await asyncio.to_thread(lb.start)
             await asyncio.to_thread(lb.wait_for, LogCode.WORKERS_READY, after=mark)
-            for client, exchange in zip(clients, begun, strict=True):  # Half come to the new workers now.
+            # Half come to the new proxy processes now.
+            for client, exchange in zip(clients, begun, strict=True):
                 client.quic.send_stream_data(exchange.stream, head[1:], True)
                 client.transmit()
                 assert (await exchange.wait_finished()).status == 200

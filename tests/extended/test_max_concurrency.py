@@ -1,4 +1,4 @@
-"""`--max-concurrency` with real requests, in both lanes and with workers."""
+"""`--max-concurrency` with real requests, in both lanes and with proxy processes."""
 
 import time
 from collections import Counter
@@ -30,7 +30,8 @@ def test_queues_requests_beyond_limit(variant: str, held: Path) -> None:
             lb.wait_for(LogCode.WORKERS_READY)
         futures = [clients.submit(lb.call, "GET", f"/hold?while={held}") for _ in range(24)]
         eventually(lambda: metric(lb, "lb_requests_in_flight") == 24, "all are there")
-        if variant != "workers":  # One worker may have so few requests that it needs not all its slots.
+        # One proxy process may have so few requests that it needs not all its slots.
+        if variant != "workers":
             eventually(lambda: metric(lb, "lb_requests_waiting") == 20, "all but four wait")
         held.unlink()
         replies = [future.result() for future in futures]

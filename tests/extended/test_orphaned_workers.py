@@ -1,4 +1,4 @@
-"""Workers continue after their control plane is killed, and end when the next one starts.
+"""Proxy processes continue after their control plane is killed, and end when the next one starts.
 
 They do so when replicas go on without it, as containers do.
 """

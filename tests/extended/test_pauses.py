@@ -1,4 +1,4 @@
-"""Pauses of all requests, in both lanes and with workers."""
+"""Pauses of all requests, in both lanes and with proxy processes."""
 
 import socket
 import struct

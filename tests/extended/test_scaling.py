@@ -1,4 +1,4 @@
-"""Autoscaling and scale to zero with real requests, on both lanes and with workers."""
+"""Autoscaling and scale to zero with real requests, on both lanes and with proxy processes."""
 
 import asyncio
 import time

@@ -1,4 +1,4 @@
-"""Several services behind one address, in both lanes and with workers."""
+"""Several services behind one address, in both lanes and with proxy processes."""
 
 import json
 import re

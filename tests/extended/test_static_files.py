@@ -1,4 +1,4 @@
-"""Static files in a running load balancer: versions, workers, protocols, and a comparison with nginx."""
+"""Static files end to end: versions, proxy processes, protocols, and a comparison with nginx."""
 
 import asyncio
 import gzip

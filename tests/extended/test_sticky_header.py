@@ -1,4 +1,4 @@
-"""Session affinity by a header, on both lanes and with workers."""
+"""Session affinity by a header, on both lanes and with proxy processes."""
 
 from collections.abc import Iterator
 
@@ -32,7 +32,7 @@ def post(lb: LoadBalancer, session: str | None = None) -> HttpResponse:
 
 
 def test_session_stays_on_its_replica(lb: LoadBalancer) -> None:
-    """Each request comes on a new connection, so any worker may get it."""
+    """Each request comes on a new connection, so any proxy process may get it."""
     sessions = {}
     for _ in range(6):
         opened = post(lb)

@@ -1,4 +1,4 @@
-"""Silent workers: a stuck worker is killed. A pause of the control plane does not count as silence."""
+"""A stuck proxy process is killed, but a pause of the control plane does not count as its silence."""
 
 import os
 import signal
@@ -12,7 +12,8 @@ from tests.harness import LoadBalancer, eventually
 from tests.integration.test_workers import WORKER_OPTIONS, get_request_count, get_worker_pids
 
 STUCK_AFTER = 6
-"""Seconds of silence after which `impatient` kills a worker: more than a busy machine may stand still."""
+"""Seconds of silence after which `impatient` kills a proxy process: more than a busy machine may stand still.
+"""
 
 SHORT_TIMEOUT_PROGRAM = f"""\
 import signal, sys
@@ -30,7 +31,7 @@ main()
 
 @pytest.fixture
 def impatient() -> Iterator[LoadBalancer]:
-    """Run a load balancer that kills silent workers sooner, once all workers have started."""
+    """Run a load balancer that kills silent proxy processes sooner, once all proxy processes have started."""
     lb = LoadBalancer(*WORKER_OPTIONS, replicas=1)
     lb.replace_program("-c", SHORT_TIMEOUT_PROGRAM)
     with lb:

@@ -36,7 +36,7 @@ class Outcome(Enum):
     IDLE = auto()
     """The task limits the idle time of one connection. The kill has no visible effect."""
     REPLACED = auto()
-    """The worker process ends, and another one replaces it."""
+    """The proxy process ends, and another one replaces it."""
     ENDED = auto()
     """The program ends with status 1 and a sentence."""
 

@@ -1,4 +1,4 @@
-"""Workers and clients see a stricter access control at once."""
+"""Proxy processes and clients see a stricter access control at once."""
 
 import signal
 from pathlib import Path

@@ -20,7 +20,7 @@ def test_api_clients_do_not_prefer_html(accept: str) -> None:
 
 
 def test_browsers_get_html_and_other_clients_json(lane: str, tmp_path: Path) -> None:
-    """`test_generated_responses.py` also checks error pages with workers."""
+    """`test_generated_responses.py` also checks error pages with proxy processes."""
     (tmp_path / "lb.toml").write_text('[service.shop]\nhost = "shop.example"\nreplicas = 0')
     with LoadBalancer("--config", str(tmp_path / "lb.toml"), "--lane", lane, replicas=None) as lb:
         page = lb.call("GET", "/", None, {"Host": "shop.example", "Accept": BROWSER})

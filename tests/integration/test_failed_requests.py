@@ -1,4 +1,4 @@
-"""`/lb/events` reports response counts and failed requests, in both lanes and with workers."""
+"""`/lb/events` reports response counts and failed requests, in both lanes and with proxy processes."""
 
 import http.client
 import json

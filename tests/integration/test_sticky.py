@@ -1,4 +1,4 @@
-"""Sticky sessions and private paths, in both lanes and with workers."""
+"""Sticky sessions and private paths, in both lanes and with proxy processes."""
 
 import asyncio
 import socket

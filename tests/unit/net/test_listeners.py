@@ -102,7 +102,7 @@ def test_early_port_error_is_deferred() -> None:
 def test_old_workers_keep_clients_only_if_awaiting_successor(
     waits: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Workers that were still starting when their control plane exited accept nothing, and exit soon."""
+    """Proxy processes that were still starting when their control plane exited accept nothing, and exit."""
     number = free_port()
     waiting = threading.Thread(target=wait_for_successor, args=(number,))
     with socket.socket() as former:
@@ -130,7 +130,7 @@ def test_old_workers_keep_clients_only_if_awaiting_successor(
 
 
 def wait_for_successor(port: int) -> None:
-    """Connect to the port's lock socket, as the workers that serve the port do."""
+    """Connect to the port's lock socket, as the proxy processes that serve the port do."""
 
     def connects() -> bool:
         with socket.socket(socket.AF_UNIX) as worker:
