@@ -30,6 +30,7 @@ from loadbalancer.backends.process.state_location import claim_state
 from loadbalancer.backends.process.supervisor import ProcessSupervisor
 from loadbalancer.backends.swarm.backend import SwarmBackend
 from loadbalancer.backends.swarm.config_leader_lock import open_config_lock
+from loadbalancer.backends.swarm.peer_engines import PeerEngines
 from loadbalancer.backends.swarm.poller import SwarmPoller
 from loadbalancer.backends.swarm.scheduler import SwarmScheduler
 from loadbalancer.config.global_options import GlobalOptions
@@ -68,6 +69,7 @@ from loadbalancer.proxy.services.telemetry_setup import LogFileError, open_reque
 from loadbalancer.proxy.transport.lingering_close import LINGER_SECONDS
 from loadbalancer.routing.upstream import authority
 from loadbalancer.standby.election import ElectionRole, LeaderElection
+from loadbalancer.standby.engine_tunnel import TunnelServer, offer_engine_to_leaders
 from loadbalancer.standby.failover import FailoverManager
 from loadbalancer.standby.leader_client import LeaderClient
 from loadbalancer.standby.leader_server import LeaderServer
@@ -80,6 +82,7 @@ from loadbalancer.util.clock_and_random import new_rng, new_token
 from loadbalancer.util.gc_tuning import schedule_gc
 from loadbalancer.util.libc import tune_malloc
 from loadbalancer.util.shutdown import ShutdownController
+from loadbalancer.util.tasks import SupervisedTask
 from loadbalancer.util.time_slicing import enable_time_slicing
 
 log = structlog.get_logger("loadbalancer")
@@ -497,6 +500,7 @@ async def _run_with_failover(
         )
 
         control_plane: ControlPlane | None = None
+        peers = PeerEngines()
 
         def get_demand(service: str) -> RequestDemand:
             standbys, predecessor = leader_server.get_demand(service), predecessor_demand(service)
@@ -506,7 +510,7 @@ async def _run_with_failover(
 
         def new_term(fence: Fence) -> ControlPlane:
             nonlocal control_plane
-            control_plane = _create_control_plane(node, fence, get_demand, in_container=in_container)
+            control_plane = _create_control_plane(node, fence, get_demand, peers, in_container=in_container)
             return control_plane
 
         def is_gone(holder: LockHolder) -> bool:
@@ -529,8 +533,11 @@ async def _run_with_failover(
             )
             sharing.start()
         closed = asyncio.Event()
-        peer_app = sharing or leader_server
-        server = create_internal_server(settings, peer_app, listener, closed.wait, "server for standbys")
+        tunnel_server = TunnelServer(sharing or leader_server, identity, peers)
+        engine_offer = SupervisedTask(partial(offer_engine_to_leaders, failover), "engine offer")
+        if is_swarm:
+            engine_offer.start()
+        server = create_internal_server(settings, tunnel_server, listener, closed.wait, "server for standbys")
         server.start()
         try:
             # A standby may have taken over during a hot restart.
@@ -550,6 +557,8 @@ async def _run_with_failover(
             finally:
                 if sharing is not None:
                     await sharing.close()
+                await engine_offer.stop()
+                tunnel_server.close()
                 closed.set()
                 await server.stop()
 
@@ -558,6 +567,7 @@ def _create_control_plane(
     node: BalancerProcessContext,
     fence: Fence,
     standby_demand: Callable[[str], RequestDemand],
+    peers: PeerEngines,
     *,
     in_container: bool,
 ) -> ControlPlane:
@@ -569,6 +579,7 @@ def _create_control_plane(
         fence: Called before each change to the replicas, to verify that this load balancer is still the
             leader.
         standby_demand: Returns the load that standbys send to a service, for autoscaling.
+        peers: The engines of the standbys in a Swarm.
         in_container: Whether this load balancer runs in a container on the same Docker Engine as the
             replicas.
     """
@@ -586,6 +597,7 @@ def _create_control_plane(
                 fence=fence,
                 poller=poller,
                 scheduler=scheduler,
+                peers=peers,
             )
         return DockerBackend(
             fleet=settings.fleet,

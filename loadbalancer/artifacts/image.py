@@ -10,7 +10,7 @@ import io
 import json
 import tarfile
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import IO, Annotated, Any, Literal, Protocol
 
 from pydantic import AfterValidator, AliasPath, BaseModel, ConfigDict, Field, ValidationError
@@ -59,12 +59,14 @@ class ImageUpload(BaseModel):
 @dataclass(frozen=True)
 class ImageUploadResult:
     """The response to an `ImageUpload`. `missing` lists the digests of the layers that must still be
-    uploaded. If none is missing, `image` and `image_id` are the name and ID of the loaded image.
+    uploaded. If none is missing, `image` and `image_id` are the name and ID of the loaded image. `warnings`
+    names the nodes of a Swarm that did not get it.
     """
 
     missing: list[str]
     image: str | None = None
     image_id: str | None = None
+    warnings: list[str] = field(default_factory=list)
 
 
 class ImageImporter(Protocol):

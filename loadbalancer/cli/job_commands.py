@@ -44,7 +44,7 @@ class _NotExecutableError(admin_client.CommandError):
     metavar="NAME=VALUE",
     help="Set a variable for this command only. NAME alone copies the value from this shell. Repeatable.",
 )
-@click.option("--no-input", "-n", is_flag=True, help="Do not pass on standard input. A Swarm requires this.")
+@click.option("--no-input", "-n", is_flag=True, help="Do not pass on standard input.")
 @click.option(
     "--timeout",
     type=click.FloatRange(0, min_open=True),

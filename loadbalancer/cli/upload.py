@@ -361,6 +361,9 @@ async def _transfer_image(
     for _ in range(MAX_UPLOAD_ATTEMPTS):
         result = await transfer.post("/lb/images", image.model_dump())
         if not (missing := result["missing"]):
+            if image.name is None:  # The request that only adds a name would repeat the warnings.
+                for warning in result.get("warnings", ()):
+                    click.echo(f"warning: {warning}", err=True)
             return {"image": result["image"], "image_id": result["image_id"]}
         await transfer.upload(
             {layer: files[layer.digest] for layer in image.layers if layer.digest in missing},

@@ -38,6 +38,7 @@ The modules, in reading order:
 - `leader_server`: the leader's end of the peer connection.
 - `leader_client`: the standby's end of the peer connection.
 - `static_files`: copies the static files that the leader serves.
+- `engine_tunnel`: gives the leader of a Swarm access to the Docker Engine of each standby.
 - `fallback_discovery`: finds replicas through the engine while the leader is unreachable.
 - `admin_proxy`: forwards admin requests to the leader.
 - `local_admin`: the admin routes that a standby handles itself.

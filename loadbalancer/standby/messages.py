@@ -20,6 +20,9 @@ from loadbalancer.workers.messages import (
 FOLLOW_PATH = "/follow"
 """The path of the leader's WebSocket endpoint, from which standbys receive updates."""
 
+ENGINE_PATH = "/engine"
+"""The path of the WebSocket endpoint at which a standby offers its Docker Engine (see `engine_tunnel`)."""
+
 KEY_HEADER = "x-loadbalancer-key"
 """The header that carries the key from the leader lock."""
 
@@ -60,6 +63,30 @@ StandbyMessage = StandbyStatus | WorkerReport | LeaseEnded
 STANDBY_MESSAGE_ADAPTER: TypeAdapter[StandbyMessage] = TypeAdapter(
     Annotated[StandbyMessage, Field(discriminator="kind")]
 )
+
+
+class EngineOffer(ControlMessage):
+    """Tells the leader on which Swarm node a standby runs.
+
+    Args:
+        nonce: A random value for this connection, which makes the signatures of other connections useless.
+    """
+
+    node_id: str
+    node_name: str
+    nonce: str
+
+
+class TunnelRequest(ControlMessage):
+    """Asks a standby to connect its Docker Engine to a port of the leader, and to send `token` first.
+
+    Args:
+        signature: Proves that the sender has read `LockHolder.signing_key`.
+    """
+
+    port: int = Field(gt=0, lt=65536)
+    token: str = Field(repr=False)
+    signature: str
 
 
 def shift_pause_deadline(rotation: RotationUpdate, seconds: float) -> RotationUpdate:

@@ -171,20 +171,28 @@ def host_pid(container: str) -> int:
 
 
 class SwarmLoadBalancer(LoadBalancer):
-    """A load balancer whose replicas are services of a Swarm. It runs in the network of an anchor."""
+    """A load balancer whose replicas are services of a Swarm. It runs in the network of an anchor.
+
+    Args:
+        node: The manager whose engine it uses; by default, the first.
+        command: The command of the replicas; by default, they run `REPLICA` from a config.
+    """
 
     wait_timeout = WAIT_TIMEOUT_SECONDS
 
-    def __init__(self, anchor: OverlayNetwork, *options: str, replicas: int = 3) -> None:
+    def __init__(
+        self, anchor: OverlayNetwork, *options: str, replicas: int = 3, node: str = "", command: str = ""
+    ) -> None:
+        config = () if command else ("--swarm-config", f"{anchor.name}:/replica.py")
         super().__init__(
             *("--backend", "swarm", "--fleet", anchor.name, "--network", anchor.name, "--image", IMAGE),
-            *("--swarm-config", f"{anchor.name}:/replica.py", "--command", "python /replica.py"),
+            *(*config, "--command", command or "python /replica.py"),
             *("--env", "HOST=0.0.0.0", "--start-timeout", "60", "--connect-timeout", "5"),
             *("--drain-timeout", "1", "--stop-timeout", "5", "--heartbeat-timeout", "5", *options),
             replicas=replicas,
         )
         self.anchor = anchor
-        host = f"DOCKER_HOST={anchor.engines.nodes[anchor.engines.manager]}"
+        host = f"DOCKER_HOST={anchor.engines.nodes[node or anchor.engines.manager]}"
         self.wrap("nsenter", f"--net=/proc/{anchor.pid}/ns/net", "env", host)
         self._threads = ThreadPoolExecutor(8, initializer=enter_network, initargs=(anchor.pid,))
 

@@ -185,14 +185,7 @@ def _add_run_routes(app: Quart, identify_client: Callable[[], str]) -> None:
     async def run() -> Response:
         parsed = await _parse_body(_RunRequest)
         terminal = TerminalSize(**dict(parsed.terminal)) if parsed.terminal else None
-        if (terminal or parsed.input) and not current_service().fleet.jobs.can_attach:
-            raise BadRequestError(
-                "a Swarm cannot connect standard input or a terminal to a task, which may run on another "
-                "node; pass --no-input to get the output and the exit status only, or use `docker exec` on "
-                "the node of a replica",
-                code=ErrorCode.UNSUPPORTED_BY_BACKEND,
-            )
-        attachment = Attachment(terminal, parsed.term)
+        attachment = Attachment(terminal, parsed.term, parsed.input)
         job = _start(parsed, attachment, identify_client(), "terminal" if terminal else "attached")
         try:
             await _wait_until_started(job)
@@ -223,7 +216,8 @@ def _add_run_routes(app: Quart, identify_client: Callable[[], str]) -> None:
     async def control(id: str) -> Response:
         parsed, session = await _parse_body(_ControlRequest), find_session(id)
         session.acknowledge(parsed.received)
-        if session.streams is not None and current_service().fleet.jobs.can_attach:
+        is_interactive = session.attachment is not None and session.attachment.is_interactive
+        if session.streams is not None and (is_interactive or current_service().fleet.jobs.can_attach):
             if parsed.terminal:
                 await session.streams.resize(TerminalSize(**dict(parsed.terminal)))
             if parsed.interrupt:

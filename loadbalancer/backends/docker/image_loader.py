@@ -5,7 +5,7 @@
 import asyncio
 import json
 from collections import deque
-from collections.abc import AsyncIterator, Collection, Iterator, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 
@@ -117,17 +117,13 @@ class ImageLoader:
             files = await run_disk_io(
                 uploads.folder, lambda: {blob: stack.enter_context(uploads.open(blob)) for blob in blobs}
             )
-            try:
-                output = await self._send_archive(
-                    build_load_archive(image, files), sum(blob.size for blob in blobs)
-                )
-            except BackendError as error:
-                if "no space left" in str(error):
-                    raise DiskFullError(
-                        "the disk of the server's Docker Engine is full; free up space (see docker system "
-                        "df) and deploy again"
-                    ) from None
-                raise
+            archive = build_load_archive(image, files)
+
+            async def read_archive() -> AsyncIterator[bytes]:
+                while block := await asyncio.to_thread(next, archive, b""):
+                    yield block
+
+            output = await self.load_archive(read_archive(), sum(blob.size for blob in blobs))
         # The containerd store may have an omitted layer in a different compression. Engine 26 then runs the
         # image but does not list it, so it could never be removed and its layers could not be reused.
         for image_id in {*get_image_ids(image)} & {*await self._list_image_ids(intermediate=True)}:
@@ -138,17 +134,25 @@ class ImageLoader:
             code=ErrorCode.IMAGE_LOAD_FAILED,
         )
 
-    async def _send_archive(self, archive: Iterator[bytes], size: int) -> str:
-        """Send an archive to the engine and return the engine's output, or raise `BackendError`."""
+    async def load_archive(self, archive: AsyncIterator[bytes], size: int) -> str:
+        """Send an archive of about `size` bytes to the engine, and return the engine's output. May raise
+        `BackendError`.
+        """
+        try:
+            return await self._send_archive(archive, size)
+        except BackendError as error:
+            if "no space left" in str(error):
+                raise DiskFullError(
+                    "the disk of the server's Docker Engine is full; free up space (see docker system df) "
+                    "and deploy again"
+                ) from None
+            raise
 
-        async def body() -> AsyncIterator[bytes]:
-            while block := await asyncio.to_thread(next, archive, b""):
-                yield block
-
+    async def _send_archive(self, archive: AsyncIterator[bytes], size: int) -> str:
         options = {"params": {"quiet": "1"}, "headers": {"Content-Type": "application/x-tar"}}
         async with (
             engine_call("load the image", timeout=LOAD_TIMEOUT_SECONDS + size // MIN_LOAD_BYTES_PER_SECOND),
-            self._docker._query("images/load", "POST", data=body(), **options) as response,  # type: ignore[arg-type]
+            self._docker._query("images/load", "POST", data=archive, **options) as response,  # type: ignore[arg-type]
         ):
             lines = (await response.text()).splitlines()
         output = " ".join(map(_extract_message, lines))

@@ -39,6 +39,8 @@ class LockHolder:
             read the key.
         encryption_key: The key that encrypts the certificates that it shares, or an empty string if it shares
             none. Unlike `key`, it is never sent to another load balancer.
+        signing_key: The key that signs its requests for a standby's Docker Engine, or an empty string if it
+            makes none. This key is never sent either.
     """
 
     kind: str
@@ -48,6 +50,7 @@ class LockHolder:
     address: str = ""
     key: str = ""
     encryption_key: str = field(default="", repr=False)
+    signing_key: str = field(default="", repr=False)
 
     def to_labels(self) -> dict[str, str]:
         return {f"{_LABEL_PREFIX}{name}": value for name, value in asdict(self).items()}

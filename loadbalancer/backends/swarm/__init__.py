@@ -14,6 +14,9 @@ The modules, in reading order:
 - `poller`: polls the tasks and nodes for all services.
 - `task_watcher`: detects task exits.
 - `task_streams`: relays the output of `loadbalancer run`.
+- `peer_engines`: reaches the Docker Engines of the nodes that have a standby.
+- `image_distribution`: keeps uploaded images on those nodes.
+- `interactive_jobs`: runs the commands that have input or a terminal.
 - `network`: finds the overlay network.
 - `image_and_secret_refs`: resolves images, secrets and configs.
 - `config_leader_lock`: the leader lock, stored as a config.

@@ -20,11 +20,10 @@ from loadbalancer.backends.docker.container_config import LABEL_FLEET, LABEL_HOS
 from loadbalancer.backends.docker.container_watcher import LOG_TAIL_TIMEOUT_SECONDS, collect_log_tail
 from loadbalancer.backends.docker.failed_start_cleanup import LABEL_START_ID, FailedStartCleanup
 from loadbalancer.backends.docker.image_files import copy_from_image
-from loadbalancer.backends.docker.images import read_image_config, retain_images
+from loadbalancer.backends.docker.images import read_image_config
 from loadbalancer.backends.docker.log_feed import EngineLogFeed, get_log_folder
 from loadbalancer.backends.docker.network import ReplicaNetwork, inspect_own_container
 from loadbalancer.backends.docker.state_store import LABEL_DOCUMENT, EngineStateStore
-from loadbalancer.backends.docker.stats import read_container_resources
 from loadbalancer.backends.interrupted_jobs import log_interrupted_job
 from loadbalancer.backends.replica_env import check_env_size
 from loadbalancer.backends.swarm import network, overlaps
@@ -36,8 +35,11 @@ from loadbalancer.backends.swarm.image_and_secret_refs import (
     resolve_image_reference,
     resolve_secrets_and_configs,
 )
+from loadbalancer.backends.swarm.image_distribution import ImageDistributor
+from loadbalancer.backends.swarm.interactive_jobs import InteractiveJobs
 from loadbalancer.backends.swarm.local_volumes import LocalVolumes
-from loadbalancer.backends.swarm.placement import Platform, SwarmNode, supports_any
+from loadbalancer.backends.swarm.peer_engines import NodeEngines, PeerEngines
+from loadbalancer.backends.swarm.placement import Platform, SwarmNode, exclude_nodes, supports_any
 from loadbalancer.backends.swarm.poller import ClusterSnapshot, SwarmPoller
 from loadbalancer.backends.swarm.rebalancer import SwarmRebalancer
 from loadbalancer.backends.swarm.scheduler import Reservation, SuspectNodes, SwarmScheduler
@@ -102,7 +104,7 @@ class SwarmBackend(Backend):
         fence: Called before each request that changes the Swarm, and raises unless this load balancer is the
             leader. None if there is no other load balancer.
         service: The name of the service, or an empty string for the unnamed one.
-        poller: Shared by the backends of all services, like `scheduler`. None creates one.
+        poller: Shared by the backends of all services, like `scheduler` and `peers`. None creates one.
     """
 
     def __init__(
@@ -115,6 +117,7 @@ class SwarmBackend(Backend):
         service: str = "",
         poller: SwarmPoller | None = None,
         scheduler: SwarmScheduler | None = None,
+        peers: PeerEngines | None = None,
     ) -> None:
         self._fence = fence
         self._fleet = fleet
@@ -126,6 +129,7 @@ class SwarmBackend(Backend):
         self._instances: dict[Instance, SwarmService] = {}
         self._poller = poller or SwarmPoller()
         self._scheduler = scheduler or SwarmScheduler()
+        self._peers = peers or PeerEngines()
         self._suspect_nodes = SuspectNodes()
         self._platforms: dict[str, list[Platform]] = {}
         """The platforms of each image that has been started, by its reference."""
@@ -141,6 +145,9 @@ class SwarmBackend(Backend):
         self._closed: asyncio.Future[None]
         self._services: SwarmServiceManager
         self._volumes: LocalVolumes
+        self._engines: NodeEngines
+        self._images: ImageDistributor
+        self._interactive_jobs: InteractiveJobs
         self._rebalancer: SupervisedTask | None = None
         self._leftover_tasks: set[str] = set()
         """The tasks of an earlier run's jobs, which may still be using their grace period."""
@@ -156,6 +163,7 @@ class SwarmBackend(Backend):
         """Connect to the Docker Engine, and check that it is a Swarm manager."""
         async with client.open_client(self._fence) as self._docker, swarm_call("use Docker Swarm"):
             await self._docker.nodes.list()
+            own_node_id = (await self._docker.system.info())["Swarm"]["NodeID"]
             self._own_details = await inspect_own_container(self._docker) if self._in_container else None
         self._own_labels = self._own_details["Config"]["Labels"] if self._own_details else {}
         self._object_store = ConfigObjectStore(self._docker, self._fleet, self._get_stack_label())
@@ -164,6 +172,9 @@ class SwarmBackend(Backend):
         self._services = SwarmServiceManager(self._docker)
         self._scheduler.fleets[self._fleet] = self._services
         self._volumes = LocalVolumes(self._docker, self._fleet, self._poller)
+        self._engines = NodeEngines(own_node_id, self._docker, self._peers)
+        self._images = ImageDistributor(self._fleet, self._engines, self._poller)
+        self._interactive_jobs = InteractiveJobs(self._fleet, self._service, self._engines)
         self._task_watcher = TaskWatcher(self._docker, self._poller)
 
     def start_rebalancing(self, restart: RestartReplica) -> None:
@@ -176,6 +187,7 @@ class SwarmBackend(Backend):
             self._poller,
             self._get_suspect_nodes,
             partial(self._scheduler.is_starting, self._fleet),
+            self._images.find_obstacles,
         )
         self._rebalancer = SupervisedTask(rebalancer.run, "replica rebalancer")
         self._rebalancer.start()
@@ -188,6 +200,8 @@ class SwarmBackend(Backend):
             await self._rebalancer.stop()
         await self._start_cleanup.close()
         await self._task_watcher.close()
+        await self._interactive_jobs.close()
+        await self._images.close()
         if self._scheduler.fleets.get(self._fleet) is self._services:
             del self._scheduler.fleets[self._fleet]
         if not self._closed.done():
@@ -212,6 +226,8 @@ class SwarmBackend(Backend):
             listed = await self._docker.services.list(filters={"label": f"{LABEL_FLEET}={self._fleet}"})
         services = {details["ID"]: dict(details) for details in listed}
         snapshot = await self._poller.fetch_snapshot(self._docker)
+        self._images.record_tasks()
+        self._interactive_jobs.open()
         started = {task["ServiceID"]: task for task in snapshot.tasks.values() if get_container_id(task)}
         tasks = {
             task["ServiceID"]: task
@@ -257,13 +273,19 @@ class SwarmBackend(Backend):
             await self._find_networks(spec)
             await resolve_secrets_and_configs(self._docker, spec)
         build_mounts(spec)
+        await self._images.prepare(spec.image, refresh=True)
         return await resolve_digest(self._docker, spec)
 
+    def image_loader(self) -> ImageDistributor:
+        return self._images
+
     async def read_resources(self, instances: Sequence[Instance]) -> dict[Instance, ResourceReading]:
-        """Read the counters of the containers on this node. The Swarm API has none for other nodes."""
-        return await read_container_resources(self._docker, instances)
+        """Read the counters of the containers on the nodes that have a load balancer."""
+        node_ids = {one: self._instances[one].node_id for one in instances if one in self._instances}
+        return await self._engines.read_resources(node_ids)
 
     async def copy_from_image(self, version: ServiceVersion, path: str, archive: IO[bytes]) -> str | None:
+        await self._images.prepare(version.image_id)
         return await copy_from_image(self._docker, version.spec.image, version.image_id, path, archive)
 
     async def start(self, instance: Instance) -> None:
@@ -284,7 +306,10 @@ class SwarmBackend(Backend):
             ):
                 await self._check_not_being_removed()
                 await self._remove_dead(spec)
+                await self._images.prepare(version.image_id)
+                obstacles = self._find_obstacles(instance)
                 config = await self._build_config(instance, start_id)
+                config["TaskTemplate"]["Placement"]["Constraints"] += exclude_nodes(obstacles)
                 mounts = await self._volumes.find_local(get_mounts(config["TaskTemplate"]))
                 await self._wait_for_predecessors(instance, has_local_data=bool(mounts))
                 with self._scheduler.reserve(
@@ -294,7 +319,14 @@ class SwarmBackend(Backend):
                     mounts,
                     self._get_suspect_nodes(),
                     config["TaskTemplate"]["Placement"]["Platforms"],
+                    obstacles,
                 ) as reservation:
+                    if instance.attachment is not None and instance.attachment.is_interactive:
+                        networks = await self._find_networks(version.spec)
+                        await self._interactive_jobs.start(
+                            instance, instance.attachment, reservation.node_id, config, networks, self.token
+                        )
+                        return
                     create_task = asyncio.ensure_future(
                         self._services.create(spec, config, reservation.node_id)
                     )
@@ -322,6 +354,9 @@ class SwarmBackend(Backend):
         """Remove an instance's Swarm service. If `grace` is positive, also wait for the service's task to
         exit.
         """
+        if instance in self._interactive_jobs:
+            await self._interactive_jobs.stop(instance, grace)
+            return
         swarm_service = self._instances.get(instance)
         if swarm_service is None:
             return  # Another call has already stopped it.
@@ -362,8 +397,8 @@ class SwarmBackend(Backend):
         """Save the desired state, and remove any state that a release before 1.0 saved. Do nothing if Swarm
         is stopping this load balancer.
 
-        The local images among `images` are tagged to protect them from pruning. That works only on this node,
-        because the Swarm API cannot tag an image on another one. A registry image can be pulled again.
+        The local images among `images` are tagged to protect them from pruning, on every node that has a load
+        balancer. A registry image can be pulled again.
         """
         async with swarm_call("save the desired state"):
             if (
@@ -372,7 +407,7 @@ class SwarmBackend(Backend):
                 return
         await self._state_store.write(text)
         if self._retained_images != images:
-            await retain_images(self._docker, self._fleet, images)
+            await self._images.retain(images)
             self._retained_images = images
         if self._is_legacy_state_removed:
             return
@@ -411,7 +446,10 @@ class SwarmBackend(Backend):
 
     async def _build_config(self, instance: Instance, start_id: str) -> SwarmServiceConfig:
         spec, version = instance.spec, instance.version
-        image = await resolve_image_reference(self._docker, version)
+        if version.image_id is not None and self._images.is_uploaded(version):
+            image = version.image_id
+        else:
+            image = await resolve_image_reference(self._docker, version)
         defaults = await read_image_config(self._docker, image)
         # After a failover, this manager may lack the image that declares the replica's volumes.
         declared = defaults.get("Volumes") or () if defaults else self._volumes.list_anonymous_targets(spec)
@@ -452,6 +490,13 @@ class SwarmBackend(Backend):
         platforms = self._platforms[image]
         nodes = self._poller.latest.nodes.values()
         return platforms if any(supports_any(node, platforms) for node in nodes) else []
+
+    def _find_obstacles(self, instance: Instance) -> dict[str, str]:
+        """Return why a node cannot run an instance, by node ID, where Swarm does not know the reason."""
+        obstacles = self._images.find_obstacles(instance.version)
+        if instance.attachment is not None and instance.attachment.is_interactive:
+            return self._interactive_jobs.find_obstacles(self._poller.latest.nodes) | obstacles
+        return obstacles
 
     def _get_suspect_nodes(self) -> set[str]:
         return self._suspect_nodes.select(asyncio.get_running_loop().time())
@@ -556,6 +601,7 @@ class SwarmBackend(Backend):
         if exit_reason is not None and not get_container_id(task):
             # The node may have lost the image, and as the emptiest node it would be chosen for every retry.
             self._suspect_nodes.add(swarm_service.node_id, asyncio.get_running_loop().time())
+            self._images.check_again()
             message = explain_api_error(exit_reason, spec, command_option=swarm_service.spec.command_option)
             raise BackendError(
                 Reason(

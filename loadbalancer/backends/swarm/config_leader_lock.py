@@ -30,6 +30,7 @@ from loadbalancer.backends.swarm.service_spec import LABEL_STACK
 from loadbalancer.backends.swarm.task_watcher import describe_task_exit, get_container_id, is_task_stopping
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.routing.upstream import authority
+from loadbalancer.util.clock_and_random import new_token
 
 HOLDER_TASK = "task"
 """The `LockHolder.kind` of a load balancer that runs as a Swarm task. Any manager can tell whether such a
@@ -75,6 +76,7 @@ async def open_config_lock(
         address=authority(host, port),
         key=key,
         encryption_key=encryption_key,
+        signing_key=new_token(),
     )
     stack = own_details["Config"]["Labels"].get(LABEL_STACK) if own_details else None
     return SwarmLeaderLock(docker, fleet, own_holder, {LABEL_STACK: stack} if stack else {}), own_holder

@@ -84,6 +84,11 @@ def get_constraints(placement: Iterable[str]) -> list[str]:
     return [rule for rule in placement if not rule.startswith(SPREAD_PREFIX)]
 
 
+def exclude_nodes(node_ids: Iterable[str]) -> list[str]:
+    """Return the constraints that keep a task off these nodes."""
+    return [f"node.id!={node_id}" for node_id in node_ids]
+
+
 def supports_any(node: SwarmNode, platforms: Sequence[Platform]) -> bool:
     """Return whether a node can run an image that exists for `platforms`, or for unknown ones."""
     return not platforms or any(

@@ -10,9 +10,10 @@ from collections.abc import Callable, Collection, Mapping
 
 import structlog
 
-from loadbalancer.backends.swarm.placement import SwarmNode, plan_next_move
+from loadbalancer.backends.swarm.placement import SwarmNode, exclude_nodes, plan_next_move
 from loadbalancer.backends.swarm.poller import SwarmPoller
 from loadbalancer.backends.swarm.service_spec import SwarmService
+from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.backend import RestartReplica
 from loadbalancer.fleet.model.instance import Instance, InstancePhase
@@ -40,6 +41,7 @@ class SwarmRebalancer:
         services: The Swarm service of each instance.
         get_suspect_nodes: Returns the IDs of nodes on which a replica recently stopped responding.
         is_starting: Returns whether a replica is being started, and is therefore not yet in `services`.
+        find_excluded: Returns the IDs of the nodes that do not have a version's image and cannot pull it.
     """
 
     def __init__(
@@ -49,11 +51,14 @@ class SwarmRebalancer:
         poller: SwarmPoller,
         get_suspect_nodes: Callable[[], Collection[str]],
         is_starting: Callable[[], bool],
+        find_excluded: Callable[[ServiceVersion], Collection[str]] = lambda version: (),
     ) -> None:
         self._restart = restart
         self._services = services
         self._poller = poller
         self._is_starting = is_starting
+        self._find_excluded = find_excluded
+        self._excluded: set[str] = set()
         self._get_suspect_nodes = get_suspect_nodes
         self._clock = asyncio.get_running_loop().time
         self._nodes: Mapping[str, SwarmNode] = {}
@@ -68,7 +73,10 @@ class SwarmRebalancer:
         """After each poll of the Swarm, move replicas if needed. Runs until cancelled."""
         while True:
             nodes, now = (await self._poller.wait_for_snapshot()).nodes, self._clock()
-            if nodes != self._nodes:
+            versions = {instance.version.number: instance.version for instance in self._services}
+            excluded = {node for version in versions.values() for node in self._find_excluded(version)}
+            if nodes != self._nodes or excluded != self._excluded:
+                self._excluded = excluded
                 self._nodes, self._rebalance_at, self._failures, self._retry_at = (
                     nodes,
                     now + STABLE_NODES_SECONDS,
@@ -119,7 +127,7 @@ class SwarmRebalancer:
         """Return the instance to move among those of one process type, and why."""
         if any(self._services[instance].has_local_data for instance in node_by_instance):
             return None
-        placement = next(iter(node_by_instance)).version.spec.placement
+        placement = [*next(iter(node_by_instance)).version.spec.placement, *exclude_nodes(self._excluded)]
         used = [node.id for node in node_by_instance.values()]
         move = plan_next_move(self._nodes, placement, used, should_spread=should_spread)
         if move is None:

@@ -9,6 +9,7 @@ from loadbalancer.backends.swarm.placement import (
     Platform,
     SwarmNode,
     choose_node,
+    exclude_nodes,
     satisfies_placement,
     supports_any,
 )
@@ -73,14 +74,17 @@ class SwarmScheduler:
         mounts: LocalMounts,
         suspect: Collection[str],
         platforms: Sequence[Platform] = (),
+        obstacles: Mapping[str, str] | None = None,
     ) -> Iterator[Reservation]:
         """Choose an instance's node. Until the block ends, other choices count the instance as being there.
 
         Args:
             platforms: The platforms of the image, or none if they are unknown.
+            obstacles: Why a node cannot run the instance, by node ID, such as an image that it cannot get.
 
         Raises:
-            NoEligibleNodeError: The node that has the instance's data cannot run it.
+            NoEligibleNodeError: The node that has the instance's data cannot run it, or every eligible node
+                has an obstacle.
         """
         replica = instance.spec
         placement = instance.version.spec.placement
@@ -102,6 +106,12 @@ class SwarmScheduler:
             node for node in nodes.values() if supports_any(node, platforms)
         ]
         node_id = choose_node(candidates, placement, siblings, suspect, [*others.values()])
+        if obstacles and node_id is not None and node_id in obstacles:
+            obstacle = obstacles[node_id]
+            narrowed = [*placement, *exclude_nodes(obstacles)]
+            node_id = choose_node(candidates, narrowed, siblings, suspect, [*others.values()])
+            if node_id is None:
+                raise NoEligibleNodeError(f"cannot start {replica.hostname}: {obstacle}")
         if required and node_id is None:
             problem = volume_claims.describe_unavailable(candidates[0], claims, label, mounts)
             raise NoEligibleNodeError(f"cannot start {replica.hostname}: {problem}")

@@ -65,7 +65,7 @@ class Backend(Protocol):
     start the instance.
     """
     can_attach: bool = False
-    """Whether the streams of an `Instance.attachment` have input, a terminal and signals, besides output."""
+    """Whether the streams of an `Instance.attachment` deliver signals even if it is not interactive."""
     can_adopt_jobs: bool = False
     """Whether `start` stores `Instance.job_label`, so that `find_jobs` can return the job."""
     log_folder: Path | None = None
@@ -120,9 +120,7 @@ class Backend(Protocol):
     def image_loader(self) -> ImageImporter:
         """Return the importer for uploaded images, or raise `BadRequestError` if uploads are unsupported."""
         raise BadRequestError(
-            "an uploaded image cannot reach replicas on other machines, as in a Swarm; push it to a "
-            "registry (docker push) and deploy it by that name, without --push or --build",
-            code=ErrorCode.UNSUPPORTED_BY_BACKEND,
+            "this backend does not accept uploaded images", code=ErrorCode.UNSUPPORTED_BY_BACKEND
         )
 
     def folders(self) -> FolderManager:

@@ -64,11 +64,17 @@ class Attachment:
     Args:
         terminal: The size of the pseudo-terminal to allocate, or None for pipes.
         term: The value of `TERM` with a terminal.
+        has_input: Whether the client sends input.
     """
 
     terminal: TerminalSize | None = None
     term: str = "xterm"
+    has_input: bool = False
     streams: JobStreams | None = None
     """Set by the backend when it starts the instance."""
     drained: "asyncio.Future[None]" = field(default_factory=asyncio.Future)
     """Resolved by the client's side when it has read all output."""
+
+    @property
+    def is_interactive(self) -> bool:
+        return self.has_input or self.terminal is not None

@@ -9,10 +9,6 @@ import pytest
 
 from loadbalancer.artifacts.image import count_shared_layers, read_saved_image
 from loadbalancer.artifacts.uploads import compute_blob
-from loadbalancer.backends.swarm.backend import SwarmBackend
-from loadbalancer.error_codes import ErrorCode
-from loadbalancer.errors import BadRequestError
-from tests.unit.assertions import expect_error
 
 PLAIN, GZIPPED = b"layer", gzip.compress(b"layer")
 
@@ -59,8 +55,3 @@ def test_reads_layer_formats(paths: list[str], contents: bytes, format: str) -> 
 )
 def test_layer_is_shared_only_with_same_parents(others: list[str], shared: int) -> None:
     assert count_shared_layers([*"abc"], map(list, others)) == shared
-
-
-async def test_swarm_rejects_image_upload() -> None:
-    with expect_error(BadRequestError, ErrorCode.UNSUPPORTED_BY_BACKEND, "docker push"):
-        SwarmBackend(fleet="shop", in_container=False, grace=1).image_loader()

@@ -137,10 +137,6 @@ async def test_refused_requests_start_nothing(world: ControlPlaneRig) -> None:
             sent: list[Any] = []
             await world.send("POST", path, {"command": ["1"]}, sent, headers)
             assert sent[0]["status"] == 403
-    for unsupported in ({"input": True}, {"terminal": {"rows": 1, "columns": 1}}):  # The rig is a Swarm.
-        status, message = await world.admin_request("POST", "/lb/run", {"command": ["1"], **unsupported})
-        assert (status, world.last_error_code) == (400, ErrorCode.UNSUPPORTED_BY_BACKEND)
-        assert "--no-input" in message
     assert world.migrations == []
 
 

@@ -30,6 +30,7 @@ class Swarm:
         self.nodes = {name: make_node(name) for name in "abc"}
         self.spec = ServiceSpec()
         self.suspect: set[str] = set()
+        self.obstacles: dict[str, str] = {}
 
     def set_attribute(self, node: str, name: str, value: str) -> None:
         self.nodes[node] = replace(self.nodes[node], attributes={**self.nodes[node].attributes, name: value})
@@ -47,7 +48,9 @@ class Swarm:
     ) -> str:
         replica = ReplicaIdentity(f"{process}-{number}", number, process)
         instance = Instance(replica, ServiceVersion(spec=self.spec).for_process(process))
-        reserve = self.scheduler.reserve(fleet, instance, self.nodes, mounts or {}, self.suspect, platforms)
+        reserve = self.scheduler.reserve(
+            fleet, instance, self.nodes, mounts or {}, self.suspect, platforms, self.obstacles
+        )
         return self._stack.enter_context(reserve).node_id
 
 
@@ -138,3 +141,16 @@ def test_only_local_writable_mounts_hold_data() -> None:
     assert not is_shared_volume({"Driver": "local", "Options": None})
     assert is_shared_volume({"Driver": "local", "Options": {"type": "nfs"}})
     assert is_shared_volume({"Driver": "rclone"})
+
+
+async def test_avoids_nodes_with_an_obstacle(swarm: Swarm) -> None:
+    swarm.obstacles = {"a": "a lacks the image"}
+    assert [swarm.place(number) for number in (1, 2, 3)] == ["b", "c", "b"]
+
+
+async def test_obstacle_does_not_separate_a_replica_from_its_data(swarm: Swarm) -> None:
+    swarm.claim("b")
+    swarm.obstacles = {"b": "b lacks the image"}
+    with pytest.raises(NoEligibleNodeError) as raised:
+        swarm.place(mounts=DATA)
+    assert_mentions(str(raised.value), "b lacks the image")
