@@ -24,6 +24,7 @@ def test_containers_and_jobs_continue(fleet: str, tmp_path: Path) -> None:
         with StrictLoad(lb.port) as load:
             (tmp_path / "sitecustomize.py").write_text(FAIL_AFTER_ADOPTION)
             assert b"out of luck" in lb.call("POST", "/lb/hot-restart").body
+            lb.wait_for(LogCode.HOT_RESTART_FAILED)
             (tmp_path / "sitecustomize.py").unlink()
             hot_restart(lb)
         assert [*load.outcomes] == ["200"]
