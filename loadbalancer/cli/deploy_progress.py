@@ -171,7 +171,9 @@ def describe_deployment(state: DeploymentJson) -> str:
         return _format_title(state)
     if _is_pre_deploy_running(state):
         return f"deployment {state['id']}: {_format_title(state)}"
-    progress = f"{state['replaced']} of {state['total']} replicas have {_format_version(state['to'])}"
+    progress = _format_version(state["to"])
+    if state["total"]:
+        progress = f"{state['replaced']} of {state['total']} replicas have {progress}"
     reason = f": {state['reason']}" if state["reason"] else ""
     waiting = f"; waiting until the state can be saved: {state['waiting']}" if "waiting" in state else ""
     return f"deployment {state['id']}: {state['state']}, {progress}{reason}{waiting}"
