@@ -157,7 +157,6 @@ def test_waits_for_a_deployment_and_refuses_a_second_restart(tmp_path: Path) -> 
         assert lb.state()["Server-1"]["version"] == 2
 
 
-@pytest.mark.smoke
 def test_rereads_options_that_need_a_restart(tmp_path: Path) -> None:
     file, admin_socket = tmp_path / "lb.toml", tmp_path / "admin"
     file.write_text("")
@@ -187,10 +186,11 @@ def test_replica_outlives_the_requests_of_the_old_process() -> None:
         assert slow.result().status == 200
 
 
+@pytest.mark.smoke
 def test_request_at_the_old_process_wakes_a_sleeping_service() -> None:
     scaling = ("--target-concurrency", "5", "--min-replicas", "0", "--sleep-after", "0.2")
     windows = ("--scale-window", "0.2", "--panic-window", "0.1", "--queue-timeout", "60")
-    with LoadBalancer(*scaling, *windows, replicas=1) as lb:
+    with LoadBalancer(*scaling, *windows, "--head-timeout", "60", replicas=1) as lb:
         lb.wait_for(LogCode.REPLICA_REMOVED)
         with socket.create_connection(("127.0.0.1", lb.port), WAIT_TIMEOUT) as client:
             client.sendall(b"GET /home HTTP/1.1\r\n")
