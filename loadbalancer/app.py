@@ -24,6 +24,7 @@ from loadbalancer.artifacts.static_manager import StaticCache
 from loadbalancer.backends.docker.backend import DockerBackend
 from loadbalancer.backends.docker.client import Fence
 from loadbalancer.backends.docker.leader_lock import LockHolder
+from loadbalancer.backends.docker.own_container import find_published_hosts
 from loadbalancer.backends.docker.volume_leader_lock import open_volume_lock, resolve_fleet_name
 from loadbalancer.backends.process.backend import ProcessBackend
 from loadbalancer.backends.process.state_location import claim_state
@@ -238,9 +239,10 @@ async def _run(
             on_serving,
             certificates.selector,
         )
+        published_hosts = await _find_published_hosts(settings)
         if not shutdown.requested.is_set():
             _save_last_good_config(configuration)
-            _log_serving(settings)
+            _log_serving(settings, published_hosts)
             async with run_renewal(settings, certificates):
                 await frontend.serve(port.listeners, port.lock, shutdown, admin_listener, udp)
             await lifecycle.wait_for_predecessor()
@@ -313,7 +315,15 @@ def _queue_connections(port: ListeningPort) -> Iterator[None]:
         refuse_timer.cancel()
 
 
-def _log_serving(settings: Settings) -> None:
+async def _find_published_hosts(settings: Settings) -> dict[int, list[str]]:
+    """Ask the Docker Engine where the ports are published, if that could make a warning unnecessary."""
+    in_container = os.environ.get(IN_IMAGE_VARIABLE) == "1"
+    if in_container and settings.effective_backend() == "docker" and describe_admin_exposure(settings):
+        return await find_published_hosts()
+    return {}
+
+
+def _log_serving(settings: Settings, published_hosts: dict[int, list[str]]) -> None:
     scheme = "https" if settings.uses_https else "http"
     url = f"{scheme}://{authority(settings.host, settings.port)}"
     log.info("serving", code=LogCode.SERVING, url=url, backend=settings.effective_backend())
@@ -329,7 +339,7 @@ def _log_serving(settings: Settings) -> None:
                 code=LogCode.CONTAINER_HEALTH_CHECK_MISCONFIGURED,
                 reason=str(error),
             )
-    if reason := describe_admin_exposure(settings):
+    if reason := describe_admin_exposure(settings, published_hosts):
         log.warning(
             "admin API is exposed", code=LogCode.ADMIN_API_EXPOSED, reason=reason, remedy=ADMIN_TOKEN_HINT
         )

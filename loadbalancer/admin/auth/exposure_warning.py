@@ -1,5 +1,7 @@
 """Builds the startup warning about an admin API that is insufficiently protected. No I/O."""
 
+from collections.abc import Mapping, Sequence
+
 from loadbalancer.config.global_options import GlobalOptions
 from loadbalancer.config.option_types import parse_listen
 from loadbalancer.net.hostnames import is_loopback
@@ -12,9 +14,14 @@ ADMIN_TOKEN_HINT = (
 )
 
 
-def describe_admin_exposure(settings: GlobalOptions) -> str:
+def describe_admin_exposure(
+    settings: GlobalOptions, published_hosts: Mapping[int, Sequence[str]] | None = None
+) -> str:
     """Return a warning if the admin token is short, or if there is no token and other machines can reach the
     admin API. Otherwise, return an empty string.
+
+    Args:
+        published_hosts: In a container, the host addresses on which each port is published.
     """
     if settings.admin_token is not None:
         if len(settings.admin_token.get_secret_value()) >= STRONG_TOKEN_LENGTH:
@@ -24,5 +31,9 @@ def describe_admin_exposure(settings: GlobalOptions) -> str:
         parse_listen(settings.admin_listen) if settings.admin_listen else (settings.host, settings.port)
     )
     if not port or is_loopback(host):
+        return ""
+    # A port that is not published at all may still be public, through host networking or another proxy.
+    published = (published_hosts or {}).get(port)
+    if published and all(map(is_loopback, published)):
         return ""
     return f"no --admin-token is set, so anyone who can reach port {port} can run programs on this machine"

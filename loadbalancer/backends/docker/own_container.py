@@ -1,5 +1,5 @@
 """Detects when the load balancer's own container is about to be replaced, or when the Docker socket that is
-mounted into it has been deleted on the host.
+mounted into it has been deleted on the host. Also finds out where that container's ports are published.
 """
 
 from collections.abc import Callable
@@ -10,8 +10,9 @@ import structlog
 from aiodocker import Docker
 
 from loadbalancer.backends.docker import compose_labels
-from loadbalancer.backends.docker.client import engine_call, ignore_not_found
+from loadbalancer.backends.docker.client import connect, engine_call, ignore_not_found
 from loadbalancer.backends.docker.container_config import get_container_env, get_labels
+from loadbalancer.backends.docker.network import inspect_own_container
 from loadbalancer.config.global_options import IN_IMAGE_VARIABLE
 from loadbalancer.errors import BackendError
 from loadbalancer.log_codes import LogCode
@@ -26,7 +27,26 @@ STALE_SOCKET_MESSAGE = (
     "mount the socket's directory and point DOCKER_HOST at the socket"
 )
 
+PORT_LOOKUP_SECONDS = 3.0
+"""The lookup of the published ports only decides about a warning, so it must not hold up the start."""
+
 log = structlog.get_logger(__name__)
+
+
+async def find_published_hosts() -> dict[int, list[str]]:
+    """Return the host addresses on which each port of the load balancer's container is published, by TCP or
+    UDP. The result is empty if the Docker Engine cannot tell.
+    """
+    try:
+        async with connect() as docker, engine_call("list the published ports", PORT_LOOKUP_SECONDS):
+            details = await inspect_own_container(docker)
+    except BackendError:
+        return {}
+    hosts: dict[int, list[str]] = {}
+    for name, bindings in (details["NetworkSettings"].get("Ports") or {}).items():
+        port = int(name.partition("/")[0])
+        hosts.setdefault(port, []).extend(binding["HostIp"] for binding in bindings or ())
+    return hosts
 
 
 class OwnContainer:

@@ -24,3 +24,20 @@ from loadbalancer.config.settings import Settings
 )
 def test_warns_when_admin_api_is_exposed(options: dict[str, str], warns: bool) -> None:
     assert ("--admin-token" in describe_admin_exposure(Settings.model_validate(options))) is warns
+
+
+@pytest.mark.parametrize(
+    ("published", "warns"),
+    [
+        ({5000: ["127.0.0.1", "::1"], 80: ["0.0.0.0"]}, False),
+        ({5000: ["127.0.0.1", "0.0.0.0"]}, True),
+        ({5000: [""]}, True),
+        ({5000: [], 80: ["127.0.0.1"]}, True),
+        ({}, True),
+    ],
+)
+def test_a_container_is_exposed_unless_published_on_loopback_only(
+    published: dict[int, list[str]], warns: bool
+) -> None:
+    settings = Settings.model_validate({"host": "0.0.0.0", "port": 5000})
+    assert bool(describe_admin_exposure(settings, published)) is warns
