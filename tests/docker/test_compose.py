@@ -5,14 +5,17 @@ three, except for the last one.
 """
 
 import json
+import subprocess
 from collections.abc import Iterator
 
 import pytest
 
 from loadbalancer.backends.docker.log_limits import DEFAULT_LOG_LIMITS
+from loadbalancer.log_codes import LogCode
 from tests.docker.conftest import docker, list_containers
 from tests.docker.project import ComposeProject
 from tests.harness import eventually
+from tests.readme import run_console_examples
 
 pytestmark = pytest.mark.usefixtures("images")
 
@@ -74,6 +77,18 @@ def test_load_balancer_is_healthy_and_unprivileged(project: ComposeProject) -> N
     assert "\nCapEff:\t0000000000000000\n" in status
     check = json.loads(docker("inspect", "--format", "{{json .Config.Healthcheck.Test}}", lb))
     docker("exec", lb, *check[1:])  # The engine runs it ten seconds after the start.
+
+
+def test_a_port_on_loopback_causes_no_warning(project: ComposeProject) -> None:
+    logs = subprocess.check_output(
+        ["docker", "logs", f"{project.name}-lb-1"], stderr=subprocess.STDOUT, text=True
+    )
+    assert LogCode.SERVING in logs
+    assert LogCode.ADMIN_API_EXPOSED not in logs
+
+
+def test_readme_examples(project: ComposeProject) -> None:
+    run_console_examples(project.port, requests=300)
 
 
 def test_load_balancer_log_has_size_limits(project: ComposeProject) -> None:

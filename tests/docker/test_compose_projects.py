@@ -18,6 +18,7 @@ from analysis.harness.docker_cli import docker, remove_networks
 from loadbalancer.cli.compose.image import ensure_image
 from tests.docker.conftest import ROOT, list_containers
 from tests.harness import eventually, free_port, request
+from tests.readme import find_commands
 
 SECRET = "s3cret$HOME"
 
@@ -194,19 +195,20 @@ def test_a_running_project_gets_deployments_and_rollback(project: UserProject) -
     project.add_row()
     database = project.get_start("db")
 
-    project.loadbalancer("up", "web", "--worker", "worker")
+    first_up, next_up, rollback = (line.split()[1:] for line in find_commands("loadbalancer up web"))
+    project.loadbalancer(*first_up)
     assert project.list_services() == ["db", "migrate", "web"]
     assert request(project.port, "GET", "/add").json == {"release": "one", "secret": SECRET}
     own = project.get_start("web")
     with project.steady_requests():
         project.write("release", "two")
-        project.loadbalancer("up")
+        project.loadbalancer(*next_up)
         assert project.get_release() == "two"
         assert project.read_releases("web") == ["two", "two"]
         project.write("release", "migrate fails")
         project.loadbalancer("up", status=1)
         assert project.get_release() == "two"
-        project.loadbalancer("rollback")
+        project.loadbalancer(*rollback)
         assert project.get_release() == "one"
     assert project.read_releases("web") == ["one", "one"]
     assert (project.get_start("db"), project.get_start("web")) == (database, own)
