@@ -64,7 +64,7 @@ OUTCOMES = {
     "connection": (Outcome.ANSWERED, "connection"),
     "waiting request": (Outcome.ANSWERED, "waiting request"),
     "response writer": (Outcome.ANSWERED, "response writer"),
-    "worker N": (Outcome.REPLACED, "worker N"),
+    "proxy process N": (Outcome.REPLACED, "proxy process N"),
     "rotations for the proxy processes": (Outcome.RESUMED, "rotations for the proxy processes"),
     "(_serve)": (Outcome.ENDED, LogCode.LOAD_BALANCER_FAILED),
 }
