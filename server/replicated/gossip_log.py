@@ -56,13 +56,17 @@ class LoggingNode(ReplicatedNode):
         super().members_changed()
 
     def _notify_changed(self) -> None:
-        if self.replica.value_timestamp != self._printed_value_timestamp:
-            self._printed_value_timestamp = dict(self.replica.value_timestamp)
-            _print(f"applied: value timestamp {self._format_timestamp(self._printed_value_timestamp)}")
+        applied = {part: count for part, count in self.replica.value_timestamp.items() if count}
+        if applied != self._printed_value_timestamp:
+            self._printed_value_timestamp = applied
+            _print(f"applied: value timestamp {self._format_timestamp(applied)}")
         super()._notify_changed()
 
     def _print_message(self, direction: str, message: object) -> None:
-        """Print a message, unless it only repeats a timestamp, as idle replicas do every few seconds."""
+        """Print a message, unless it only repeats a timestamp, as idle replicas do every few seconds.
+
+        Replicas also exchange dozens of empty timestamps while a new fleet starts. These are omitted too.
+        """
         contents: list[str] = []
         match message:
             case (Gossip() as gossip) | Pulled(gossip=gossip):
@@ -73,6 +77,8 @@ class LoggingNode(ReplicatedNode):
                 kind = "pull"
             case _:
                 return
+        if not (any(timestamp.values()) or any(self.replica.row().timestamp.values())):
+            return
         subject, text = f"{kind} {direction}", f"replica timestamp {self._format_timestamp(timestamp)}"
         if contents or kind == "pull" or self._last_texts.get(subject) != text:
             self._last_texts[subject] = text

@@ -19,7 +19,7 @@ def test_prints_each_step_and_is_quiet_when_idle(capsys: pytest.CaptureFixture[s
     async def play() -> None:
         a, b = await LoggingCluster().start("a", "b")
         await asyncio.sleep(10)
-        capsys.readouterr()
+        assert capsys.readouterr().out == ""
         await b.prepare_query("/likes/x\n", await like(a))
         assert capsys.readouterr().out.splitlines() == [
             'update ["like", "x"]: client label {}',
