@@ -71,17 +71,25 @@ class SeedSearchResult:
             f"{format_count(self.runs, 'seed')}, {format_count(self.operations, 'operation')} "
             f"and {format_count(self.messages, 'message')} in {self.seconds:.1f} s"
         ]
-        for name, seeds in (("undecided", self.undecided), ("error", self.errors)):
+        # An error makes its run inconclusive, which need not be said again for each seed.
+        failed = {seed.seed for seed in self.errors}
+        undecided = [seed for seed in self.undecided if seed.seed not in failed]
+        for name, seeds in (("undecided", undecided), ("error", self.errors)):
             lines += [f"{name}, seed {seed.seed}: {seed.message}" for seed in seeds[:MAX_REPORTED_SEEDS]]
             if len(seeds) > MAX_REPORTED_SEEDS:
                 lines.append(f"{name}: {len(seeds) - MAX_REPORTED_SEEDS:,} further seeds")
-        if self.violation is None:
-            lines.append("no check fails")
-        else:
+        if self.violation is not None:
             lines += [
                 f"Seed {self.violation.seed}: {self.message}",
                 f"Repeat: {format_repro_command(self.violation)}",
             ]
+        elif self.errors:
+            count = format_count(len(failed), "seed")
+            lines.append(f"the search is inconclusive: the algorithm raised an error in {count}")
+        elif self.undecided:
+            lines.append(f"the search is inconclusive: {self.undecided[0].message}")
+        else:
+            lines.append("no check fails")
         return "\n".join(lines)
 
     def to_json(self) -> dict[str, Any]:

@@ -118,6 +118,15 @@ def test_shared_variable_invalidates_check(tmp_path: Path, read: str, write: str
     assert name in re.findall(r"\w+(?:\.\w+)?", result.output)
 
 
+@pytest.mark.parametrize("check", ["linearizable", "none"])
+def test_search_with_an_error_is_inconclusive(tmp_path: Path, check: str) -> None:
+    source = SHARED.replace("READ", "missing").replace("WRITE", "pass")
+    result = simulate(tmp_path, source, "--search", "2", "--nodes", "1", "--seed", "2", "--check", check)
+    assert result.exit_code == 2
+    assert "NameError" in result.output
+    assert result.output.splitlines()[-1].startswith("the search is inconclusive")
+
+
 def test_instance_attributes_are_not_shared(tmp_path: Path) -> None:
     source = SHARED.replace("READ", "self.value").replace("WRITE", "self.value = value")
     result = simulate(tmp_path, source, "--nodes", "1")
