@@ -8,6 +8,7 @@ The modules, in reading order:
 - `worlds`: generates the worlds in which a solution is graded.
 - `cost`: measures messages per operation and the time to converge.
 - `evidence`: collects facts about a failing run.
+- `stale_state`: finds variables that change while a method awaits.
 - `guesses`: guesses the cause of a violation.
 - `task`: formats a task, its rules and its start file.
 """

@@ -4,38 +4,67 @@ import asyncio
 import re
 from collections.abc import Iterator
 from dataclasses import replace
-from typing import Any
+from functools import cached_property
+from typing import Any, NamedTuple
 
 from analysis.simulation import run
 from analysis.simulation.algorithm import Algorithm
 from analysis.simulation.checkers.history import Operation
+from analysis.simulation.exercises.clients import ConvergingClient
+from analysis.simulation.exercises.stale_state import (
+    SYNCHRONIZATION_TYPES,
+    AccessTracker,
+    StaleAccess,
+    serialize_methods,
+)
 from analysis.simulation.script import format_script, parse_script
 from analysis.simulation.settings import Settings
 from analysis.simulation.trace import TraceEvent, format_value
+from analysis.simulation.watchdog import detect_stall
 from server.cluster.node import Node
 from server.cluster.surroundings import Kind, Surroundings
 
 MAX_ADDITIONS = 12
 """Maximum number of additions whose possible sums are listed. Each one can double their number."""
-_SYNCHRONIZATION_TYPES = (asyncio.Future, asyncio.Lock, asyncio.Event, asyncio.Semaphore, asyncio.Condition)
-"""Attributes of these types belong to tasks, and cannot outlive them."""
+MAX_SUSPECTS = 4
+"""Maximum number of variables that are examined for a race. Each one takes a run."""
+
+
+class MissingUpdate(NamedTuple):
+    """An update that a node lacks at the end of a run, with the attempts to deliver it.
+
+    Args:
+        attempts: The `send` events of the messages to `node` that may have carried the update.
+        is_received: Whether one of these messages arrived.
+        responders: The other nodes that have responded to a request with the update.
+        restart: The first `restart` event after the last attempt at a node that has the update, or None.
+        silence: Steps from the last attempt to the end of the run.
+    """
+
+    update: Operation
+    node: str
+    attempts: list[TraceEvent]
+    is_received: bool
+    responders: list[str]
+    restart: TraceEvent | None
+    silence: float
 
 
 class RunEvidence:
-    """The facts of one failing run.
-
-    Raises:
-        TraceTooLongError: See `run.simulate`, whose other exceptions also propagate.
-    """
+    """The facts of one failing run. The methods repeat the run, and can raise what `run.simulate` raises."""
 
     def __init__(self, outcome: run.SimulationOutcome, algorithm: Algorithm) -> None:
         self.settings = outcome.settings
         self.history = outcome.history
         self._algorithm = algorithm
-        self._events: list[TraceEvent] = []
+
+    @cached_property
+    def _events(self) -> list[TraceEvent]:
+        events: list[TraceEvent] = []
         run.simulate(
-            self.settings, algorithm=algorithm, record=False, explain=False, listener=self._events.append
+            self.settings, algorithm=self._algorithm, record=False, explain=False, listener=events.append
         )
+        return events
 
     def _select(self, kind: str) -> Iterator[TraceEvent]:
         return (event for event in self._events if event["e"] == kind)
@@ -127,6 +156,83 @@ class RunEvidence:
         }
         return [node for node in nodes if node not in reached]
 
+    def find_missing_update(self, client: type[ConvergingClient], *, by_value: bool) -> MissingUpdate | None:
+        """Return the first update that some nodes have at the end of the run and another lacks.
+
+        Args:
+            by_value: Whether an update can be recognized in a message by its argument.
+        """
+        states = self._collect_final_states()
+        updates = [operation for operation in self.history.values() if operation.kind != "read"]
+        for count, update in enumerate(updates, 1):
+            required = [update] if by_value else updates[:count]
+            holders = {node for node, state in states.items() if client.includes(state, required)}
+            if holders and (lacking := states.keys() - holders):
+                return self._trace_update(update, min(lacking), holders, by_value=by_value)
+        return None
+
+    def _collect_final_states(self) -> dict[str, Any]:
+        world = run.create_world(self.settings, self._algorithm, None)
+        try:
+            with detect_stall(world.loop.progress):
+                world.start()
+                world.run_until(self.settings.steps)
+                world.settle(self.settings.settle)
+                return run.collect_states(world)
+        finally:
+            world.close()
+
+    def _trace_update(
+        self, update: Operation, node: str, holders: set[str], *, by_value: bool
+    ) -> MissingUpdate:
+        later = self._events[self._find_position("invoke", update) :]
+        nodes = self._events[0]["nodes"]
+        sent = [e for e in later if e["e"] == "send" and e["from"] in holders and e["to"] in nodes]
+        # A solution may encode values, and the trace abbreviates long messages. Any message then counts.
+        carriers = [e for e in sent if by_value and _contains(e["text"], update.argument)]
+        if not carriers or any("…" in event["text"] for event in sent):
+            carriers = sent
+        attempts = [event for event in carriers if event["to"] == node]
+        received = {event["id"] for event in later if event["e"] == "receive"}
+        received |= {e["of"] for e in later if e["e"] == "duplicate" and e["id"] in received}
+        requests = {event["id"] for event in carriers if event["kind"] == Kind.REQUEST.value}
+        responses = [e for e in sent if e["kind"] == Kind.ANSWER.value and e["cause"] in requests]
+        last = attempts[-1]["t"] if attempts else update.called
+        restarts = (e for e in self._select("restart") if e["t"] >= last and e["node"] in holders)
+        return MissingUpdate(
+            update,
+            node,
+            attempts,
+            is_received=any(event["id"] in received for event in attempts),
+            responders=sorted({e["from"] for e in responses if e["id"] in received and e["from"] != e["to"]}),
+            restart=next(restarts, None),
+            silence=self._events[-1]["t"] - last,
+        )
+
+    def find_race(self) -> StaleAccess | None:
+        """Return a use of a variable that changed during an `await`, if the run passes without that race."""
+        tracker = AccessTracker(self._algorithm)
+        tracked = self._simulate(self.settings, replace(self._algorithm, node=tracker.node_class))
+        if tracked.history != self.history or tracked.errors:  # The tracking itself has changed the run.
+            return None
+        suspects: dict[object, StaleAccess] = {}
+        for access in sorted(tracker.accesses, key=lambda access: not access.is_write):
+            suspects.setdefault(access.variable, access)
+        for access in list(suspects.values())[:MAX_SUSPECTS]:
+            if self._passes_with(AccessTracker(self._algorithm, access.variable).node_class):
+                return access
+        methods = {access.method for access in tracker.accesses}
+        if methods and self._passes_with(serialize_methods(self._algorithm.node, methods)):
+            return next(iter(suspects.values()))
+        return None
+
+    def _passes_with(self, node: type[Node]) -> bool:
+        """Whether the run passes with another node class, and not because fewer operations complete."""
+        outcome = self._simulate(self.settings, replace(self._algorithm, node=node))
+        return bool(outcome.verdict.holds) and _count_completed(outcome.history) >= _count_completed(
+            self.history
+        )
+
     def find_lost_attributes(self) -> list[str]:
         """Return the attributes that restarts reset, if the run passes once they keep their values."""
         if next(self._select("restart"), None) is None:
@@ -139,7 +245,7 @@ class RunEvidence:
                 super().__init__(surroundings)
                 builtin = vars(Node(surroundings))
                 for name, value in vars(latest.get(self.id, self)).items():
-                    if name in builtin or callable(value) or isinstance(value, _SYNCHRONIZATION_TYPES):
+                    if name in builtin or callable(value) or isinstance(value, SYNCHRONIZATION_TYPES):
                         continue
                     if format_value(value) != format_value(vars(self).get(name)):
                         lost[name] = None
@@ -170,9 +276,16 @@ class RunEvidence:
 
         return self._passes(self.settings, replace(self._algorithm, node=Synchronized))
 
+    def _passes(self, settings: Settings, algorithm: Algorithm) -> bool:
+        return bool(self._simulate(settings, algorithm).verdict.holds)
+
     @staticmethod
-    def _passes(settings: Settings, algorithm: Algorithm) -> bool:
-        return bool(run.simulate(settings, algorithm=algorithm, record=False, explain=False).verdict.holds)
+    def _simulate(settings: Settings, algorithm: Algorithm) -> run.SimulationOutcome:
+        return run.simulate(settings, algorithm=algorithm, record=False, explain=False)
+
+
+def _count_completed(history: dict[int, Operation]) -> int:
+    return sum(operation.completed for operation in history.values())
 
 
 def _shows(store: TraceEvent, value: Any) -> bool:

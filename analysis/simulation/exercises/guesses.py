@@ -4,6 +4,7 @@ If no fact points to a cause, there is no guess, because a wrong one costs a stu
 """
 
 from enum import Enum, auto
+from itertools import pairwise
 from typing import NamedTuple
 
 from analysis.simulation import run
@@ -11,9 +12,11 @@ from analysis.simulation.algorithm import Algorithm
 from analysis.simulation.checkers.history import Operation, Violation, format_time
 from analysis.simulation.exercises import Exercise, load_exercises
 from analysis.simulation.exercises.availability import Need
-from analysis.simulation.exercises.evidence import RunEvidence
+from analysis.simulation.exercises.clients import ConvergingClient
+from analysis.simulation.exercises.evidence import MissingUpdate, RunEvidence
 from analysis.simulation.settings import STEPS_PER_SECOND
 from analysis.simulation.watchdog import CpuTimeoutError
+from server.cluster.surroundings import Kind
 
 LONG_RUN_OPERATIONS = 25
 """A run that still has this many operations after it was simplified points to a limit in the solution."""
@@ -31,6 +34,7 @@ class Cause(Enum):
     ZERO_VALUE = auto()
     LOST_ATTRIBUTE = auto()
     CLOCK_COMPARISON = auto()
+    CHANGE_DURING_AWAIT = auto()
     EARLY_ACKNOWLEDGMENT = auto()
     MISSING_WRITE_BACK = auto()
     OVERWRITTEN_VALUE = auto()
@@ -39,6 +43,12 @@ class Cause(Enum):
     OUTDATED_RESPONSE = auto()
     EQUAL_VERSIONS = auto()
     APPLIED_TWICE = auto()
+    NEVER_SENT = auto()
+    NO_RETRANSMISSION = auto()
+    EARLY_END_OF_RETRANSMISSION = auto()
+    NO_RETRANSMISSION_AFTER_RESTART = auto()
+    RETRANSMISSION_LIMIT = auto()
+    UNBOUNDED_BACKOFF = auto()
     STOPPED_GOSSIP = auto()
     INCOMPLETE_GOSSIP = auto()
     REPEATED_AT_ONE_NODE = auto()
@@ -54,17 +64,20 @@ class Guess(NamedTuple):
 
 def guess_cause(outcome: run.SimulationOutcome, algorithm: Algorithm) -> Guess | None:
     """Return the likely cause of the violation in a simplified run of an exercise, or None."""
-    exercise = load_exercises()[str(outcome.settings.exercise)]
-    if outcome.verdict.check == "available":
-        return _guess_from_response(outcome.verdict.code, exercise)
-    if (count := len(outcome.history)) >= LONG_RUN_OPERATIONS:
-        return _guess_from_length(count, outcome.verdict.code)
     try:
-        evidence = RunEvidence(outcome, algorithm)
-        if guess := _guess_from_variations(evidence):
-            return guess
+        return _guess_from_evidence(outcome, RunEvidence(outcome, algorithm))
     except (CpuTimeoutError, *run.SIMULATION_ERRORS):  # The verdict stands without a guess.
         return None
+
+
+def _guess_from_evidence(outcome: run.SimulationOutcome, evidence: RunEvidence) -> Guess | None:
+    exercise = load_exercises()[str(outcome.settings.exercise)]
+    if outcome.verdict.check == "available":
+        return _guess_from_race(evidence) or _guess_from_response(outcome.verdict.code, exercise)
+    if (count := len(outcome.history)) >= LONG_RUN_OPERATIONS:
+        return _guess_from_race(evidence) or _guess_from_length(count, outcome.verdict.code)
+    if guess := _guess_from_variations(evidence) or _guess_from_race(evidence):
+        return guess
     if exercise.converges:
         return _guess_from_gossip(outcome.verdict.code, evidence, exercise)
     verdict = exercise.client_class.judge(outcome.verdict.check, list(outcome.history.values()))
@@ -150,6 +163,22 @@ def _guess_from_variations(evidence: RunEvidence) -> Guess | None:
     return None
 
 
+def _guess_from_race(evidence: RunEvidence) -> Guess | None:
+    if (access := evidence.find_race()) is None:
+        return None
+    if access.is_write:
+        use = "overwrote that change"
+        question = "Is the new value based on what was read before the `await`?"
+    else:
+        use = "read the changed value"
+        question = "Should the earlier value be kept in a local variable?"
+    return Guess(
+        Cause.CHANGE_DURING_AWAIT,
+        f"At {access.node}, `{access.variable}` changed during an `await`, and line {access.line} then "
+        f"{use}. A node handles other operations and messages while a method waits. {question}",
+    )
+
+
 def _guess_from_gossip(code: Violation | None, evidence: RunEvidence, exercise: Exercise) -> Guess | None:
     if code in (Violation.EXCESS_COUNT, Violation.DUPLICATE_VALUE):
         return Guess(Cause.APPLIED_TWICE, "Can an update count twice if it arrives again, or by two routes?")
@@ -163,6 +192,11 @@ def _guess_from_gossip(code: Violation | None, evidence: RunEvidence, exercise: 
         )
     if code is Violation.LOST_UPDATE:
         return None
+    client = exercise.client_class
+    assert issubclass(client, ConvergingClient)  # noqa: S101 - for the type checker
+    missing = evidence.find_missing_update(client, by_value=exercise.has_distinct_values)
+    if missing and (guess := _guess_from_attempts(missing)):
+        return guess
     if silent := evidence.find_silent_nodes(SILENCE_SECONDS * STEPS_PER_SECOND):
         return Guess(
             Cause.STOPPED_GOSSIP,
@@ -174,6 +208,54 @@ def _guess_from_gossip(code: Violation | None, evidence: RunEvidence, exercise: 
         "The nodes exchanged messages until the end. Can an update be left out or ignored because it seems "
         "old or already known, or can it take too long to reach every node?",
     )
+
+
+def _guess_from_attempts(missing: MissingUpdate) -> Guess | None:
+    """Guess why the retransmission of an update ended before a node had it."""
+    if missing.is_received:
+        return None
+    node, update = missing.node, f"{missing.update.kind}({missing.update.argument})"
+    times = sorted({attempt["t"] / STEPS_PER_SECOND for attempt in missing.attempts})
+    gaps = [later - earlier for earlier, later in pairwise(times)]
+    silence = missing.silence / STEPS_PER_SECOND
+    if gaps and gaps[-1] >= max(SILENCE_SECONDS, 1.5 * gaps[0]):
+        return Guess(
+            Cause.UNBOUNDED_BACKOFF,
+            f"The pauses between the attempts to send {update} to {node} grew from {gaps[0]:.3g} to "
+            f"{gaps[-1]:.3g} seconds. Is the backoff capped well below the twenty seconds of the task?",
+        )
+    if silence < SILENCE_SECONDS:
+        return None
+    if missing.restart:
+        return Guess(
+            Cause.NO_RETRANSMISSION_AFTER_RESTART,
+            f"{missing.restart['node']} restarted at step {format_time(missing.restart['t'])}, and has not "
+            f"sent {update} to {node} since. A crash ends all tasks, and only timers start again. Does a "
+            "restarted node resume sending?",
+        )
+    if not times:
+        return Guess(
+            Cause.NEVER_SENT,
+            f"No node tried to send {update} to {node}. Does every update have a route to every node?",
+        )
+    if gaps:
+        return Guess(
+            Cause.RETRANSMISSION_LIMIT,
+            f"The nodes sent {update} to {node} {len(missing.attempts):,} times in {sum(gaps):.3g} seconds "
+            "without reaching it, and then stopped. Is there a limit on the attempts, or on their time? An "
+            "outage can last ten minutes.",
+        )
+    if missing.responders:
+        return Guess(
+            Cause.EARLY_END_OF_RETRANSMISSION,
+            f"{missing.responders[0]} acknowledged {update}, but the only attempt to reach {node} failed. "
+            "Does the solution track separately what each node has acknowledged, and send the rest again?",
+        )
+    if missing.attempts[-1]["kind"] == Kind.REQUEST.value:
+        question = "Does the solution send it again after a timeout, or treat a timeout like a response?"
+    else:
+        question = "Only a response shows that a message has arrived. Does anything send it again?"
+    return Guess(Cause.NO_RETRANSMISSION, f"The only attempt to send {update} to {node} was lost. {question}")
 
 
 def _guess_from_repetition(code: Violation | None, node: str, other: str) -> Guess:

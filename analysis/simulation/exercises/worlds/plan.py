@@ -79,6 +79,9 @@ def plan_worlds(name: str, file: str, extra_runs: int = 0) -> list[WorldFamily |
     mix = "mixed faults" if exercise.faults else "late messages"
     faulty = family(mix + " and up to {} operations", races.draw_faulty_world)
     stalled = family("stalled updates and about {} operations", races.draw_stalled_world, applies=has_quorums)
+    overlapping = family(
+        "concurrent operations at one node", races.draw_overlapping_world, applies=exercise.max_clients > 1
+    )
     shifting = family("majorities that change half-way", races.draw_shifting_world, applies=has_quorums)
     timeouts = family(
         "updates that time out among other operations",
@@ -131,6 +134,7 @@ def plan_worlds(name: str, file: str, extra_runs: int = 0) -> list[WorldFamily |
     return [
         FixedStage.SMALLEST_WORLDS,
         *stable((3, 2), weight=0.3, least=20),
+        *overlapping((3, 2), weight=0.6, least=20),
         *faulty((2, 3), 6, weight=0.6),
         *([FixedStage.BENCHMARK] if exercise.budget else []),
         *shifting((3, 5, 3, 7), weight=1),

@@ -1,4 +1,4 @@
-"""Draws short runs in which faults hit operations half-way."""
+"""Draws short runs in which faults, or other operations, hit operations half-way."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -63,6 +63,32 @@ def draw_faulty_world(name: str, file: str, sizes: Sequence[int], operations: in
     if "read" in exercise.needs:
         script[0] += [drawer.draw_step(node, is_read=True) for node in rng.sample(drawer.nodes, 2)]
     settings = replace(settings, steps=3000, faults=tuple(faults), pause=parse_delay(f"0:{pause}"))
+    return with_script(settings, script)
+
+
+def draw_overlapping_world(name: str, file: str, sizes: Sequence[int], seed: int) -> Settings:
+    """Draw a run without faults in which one node serves several clients at once.
+
+    This exposes a method that relies on the state of its node staying the same during an `await`.
+    """
+    drawer = WorldDrawer(name, file, sizes, seed, "overlapping")
+    rng, exercise = drawer.rng, drawer.exercise
+    home = rng.choice(drawer.nodes)
+    # In a converging exercise, the methods that wait are timers. The updates must last for a few periods.
+    spread = rng.choice((60, 250)) if exercise.converges else rng.choice((1, 10, 30))
+    script = []
+    for client in range(rng.randint(2, exercise.max_clients)):
+        times = sorted(rng.randrange(spread) for _ in range(4 if exercise.converges else rng.randint(1, 2)))
+        read_share = 0 if client == 0 or exercise.converges else 0.4
+        node = home if client < 2 else rng.choice((home, *drawer.nodes))
+        script.append([drawer.draw_step(node, is_read=drawer.chance(read_share), at=at) for at in times])
+    script[0] += drawer.draw_probes(drawer.nodes, spread + 200)
+    settings = replace(
+        drawer.settings,
+        steps=spread + 300 if exercise.converges else 3000,
+        delay=parse_delay(rng.choice(("1:5", "1:10"))),
+        pause=parse_delay("0"),
+    )
     return with_script(settings, script)
 
 
