@@ -28,6 +28,7 @@ The modules, in reading order:
 - `search`: randomized search for violations over many seeds.
 - `hazards`: fault models and swarm testing.
 - `shrink`: reduces a failing run to a smaller one.
+- `work_limit`: limits the events and loop iterations of a graded solution.
 - `watchdog`: interrupts node code that exceeds its CPU time.
 - `script`: scripted workloads, such as `n1:write/n2:read,n3:read`.
 - `ordered_world`: replays an explicit event order (`--order`).

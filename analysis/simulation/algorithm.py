@@ -11,6 +11,7 @@ The simulator runs the last `Node` subclass in the file. That class may define t
   nodes never crash.
 """
 
+import ast
 import importlib
 import inspect
 import sys
@@ -23,6 +24,7 @@ from typing import Any
 from analysis.simulation.clients import Client
 from analysis.simulation.error_messages import describe_error
 from analysis.simulation.hazards import NETWORK_AND_CRASHES, Hazards
+from analysis.simulation.work_limit import COUNTER_NAME, WorkMeter, instrument_loops
 from server.cluster.node import Node
 from server.text_file import decode_text
 
@@ -46,6 +48,7 @@ class Algorithm:
         missing_methods: Error messages for unimplemented methods, keyed by the class name of the client
             message that needs the method.
         stand_ins: Node classes that replace the `arrange` hook in runs with an explicit event order.
+        meter: Counts the work of all runs of this algorithm.
     """
 
     name: str
@@ -57,6 +60,7 @@ class Algorithm:
     hazards: Hazards = NETWORK_AND_CRASHES
     missing_methods: Mapping[str, str] = field(default_factory=dict)
     stand_ins: Mapping[str, type[Node]] = field(default_factory=dict)
+    meter: WorkMeter = field(default_factory=WorkMeter, compare=False)
 
     def with_stand_ins(self) -> "Algorithm":
         """Return a copy in which the `stand_ins` nodes replace the `arrange` hook."""
@@ -135,13 +139,16 @@ def compile_algorithm(source: str, path: str, name: str) -> Algorithm:
     module = types.ModuleType(f"simulated_{name}")
     module.__file__ = path
     sys.modules[module.__name__] = module  # Dataclasses and annotations look up their module here.
+    meter = WorkMeter()
+    setattr(module, COUNTER_NAME, meter.count_iteration)
     try:
-        exec(compile(source, path, "exec", dont_inherit=True), vars(module))  # noqa: S102 - the user asks for it
+        tree = instrument_loops(ast.parse(source, path))
+        exec(compile(tree, path, "exec", dont_inherit=True), vars(module))  # noqa: S102 - the user asks for it
     except SyntaxError as error:
         raise AlgorithmError(f"{path}, line {error.lineno}: {error.msg}") from None
     except (Exception, SystemExit) as error:
         raise AlgorithmError(f"{path}, {describe_error(error, path)}") from None
-    return algorithm_from_module(module, name)
+    return replace(algorithm_from_module(module, name), meter=meter)
 
 
 def algorithm_from_module(module: types.ModuleType, name: str) -> Algorithm:

@@ -196,7 +196,7 @@ def simulate(
     if "grade" in result:
         sys.exit(trials.TrialGrade[result["grade"].upper()].value)
     if outcome is None:
-        sys.exit(2 if result["search"]["undecided"] else 0)
+        sys.exit(2 if result["search"]["undecided"] or result["search"]["errors"] else 0)
     sys.exit({True: 0, False: 1, None: 0 if outcome.verdict.check == "none" else 2}[outcome.verdict.holds])
 
 
@@ -255,6 +255,7 @@ def run_trials(planned: list[trials.Trial], echo: Printer) -> tuple[SimulationOu
         "trials": [finding.sentence for finding in findings],
         "holds": True if last.grade is trials.TrialGrade.RIGHT else None,
         "cost": last.cost,
+        "events": sum(finding.events for finding in findings),
     }
     if last.run is None:
         return None, result

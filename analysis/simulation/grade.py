@@ -1,12 +1,14 @@
 """The `grade` command, which checks student submissions and prints one table.
 
-Each file is checked in its own process with time and memory limits. The limits guard against mistakes and are
-not a sandbox: a submission has all the permissions of the current user.
+The trials limit a submission's work in events (see `work_limit`). Each file also gets its own process with
+time and memory limits, for work that cannot be counted. These guard against mistakes and are not a sandbox: a
+submission has all the permissions of the current user.
 """
 
 import csv
 import json
 import os
+import signal
 import subprocess
 import sys
 import tempfile
@@ -42,6 +44,10 @@ MAX_WALL_TO_CPU_RATIO = 30
 
 It is generous so that machine load does not affect grades.
 """
+DEFAULT_CPU_SECONDS = 3600
+"""Default CPU time limit of a file. It is far above what a solution needs on a slow machine."""
+MAX_BLOCKING_SECONDS = 30
+"""CPU time after which Linux ends a submission that blocks all threads, as `sum(itertools.count())` does."""
 MAX_FILE_BYTES = 200 * 2**20
 """Maximum size of a file that a submission writes."""
 
@@ -72,7 +78,12 @@ class GradeRow(NamedTuple):
     None,
     "Directory for the replays of failing runs. Defaults to FOLDER/replays.",
 )
-@option("--seconds", click.IntRange(1, 86_400), 120, "CPU time limit for each file.")
+@option(
+    "--seconds",
+    click.IntRange(1, 86_400),
+    DEFAULT_CPU_SECONDS,
+    "CPU time limit for each file. A low limit makes grades depend on the machine.",
+)
 @option("--memory", click.IntRange(256, 2**20), 1024, "Memory limit for each file in MiB, on Linux.")
 def grade(
     folder: Path, exercise: str | None, table: str | None, replays: Path | None, seconds: int, memory: int
@@ -137,6 +148,8 @@ def _grade_in_subprocess(path: Path, page: Path, exercise: str, seconds: int, me
         try:
             return GradeRow(*json.loads(result.read_bytes()))
         except (FileNotFoundError, ValueError):
+            if sys.platform == "linux" and process.returncode == -signal.SIGXCPU:
+                return GradeRow("", "fails", exercise, "a call of a built-in function does not return")
             return GradeRow("", "fails", exercise, f"it exits Python with status {process.returncode}")
 
 
@@ -173,15 +186,12 @@ def _main(path: str, page: str, exercise: str, seconds: str, memory: str, result
 
         for kind, limit in (
             (resource.RLIMIT_AS, int(memory) * 2**20),
-            (
-                resource.RLIMIT_CPU,
-                int(seconds) + 2 * IDLE_TIMEOUT_SECONDS,
-            ),  # Backstop for a computation that blocks all threads.
             (resource.RLIMIT_FSIZE, MAX_FILE_BYTES),
             (resource.RLIMIT_CORE, 0),
         ):
             with suppress(ValueError):  # The existing limit is already lower.
                 resource.setrlimit(kind, (limit, limit))
+    _postpone_cpu_limit(int(seconds))
 
     def finish(row: GradeRow) -> NoReturn:
         row = row._replace(reason=row.reason.replace(path, Path(path).name))
@@ -199,6 +209,21 @@ def _main(path: str, page: str, exercise: str, seconds: str, memory: str, result
         finish(GradeRow("", "fails", exercise, str(error) or type(error).__name__))
 
 
+def _postpone_cpu_limit(seconds: int) -> None:
+    """Make Linux end this process unless this function is called again within `MAX_BLOCKING_SECONDS`.
+
+    Args:
+        seconds: The file's CPU time limit. A blocked process ends soon after that too.
+    """
+    if sys.platform == "linux":
+        import resource
+
+        limit = min(int(time.process_time()) + MAX_BLOCKING_SECONDS, seconds + 2 * IDLE_TIMEOUT_SECONDS)
+        _, hard_limit = resource.getrlimit(resource.RLIMIT_CPU)
+        with suppress(ValueError):  # The hard limit is lower.
+            resource.setrlimit(resource.RLIMIT_CPU, (limit, hard_limit))
+
+
 def _wait_for_timeout(seconds: int) -> str:
     """Block until this process exhausts its CPU time or hangs, and return the reason."""
     deadline = time.process_time() + seconds
@@ -206,6 +231,7 @@ def _wait_for_timeout(seconds: int) -> str:
         positions, idle = set(), min(IDLE_TIMEOUT_SECONDS, seconds)
         for _ in range(IDLE_CHECKS):
             time.sleep(idle / IDLE_CHECKS)
+            _postpone_cpu_limit(seconds)
             frame = sys._current_frames()[threading.main_thread().ident or 0]
             positions.add((frame.f_code, frame.f_lasti))
         if len(positions) == 1 and time.process_time() < before + idle / MAX_WALL_TO_CPU_RATIO:

@@ -37,6 +37,8 @@ class VirtualTimeLoop(asyncio.BaseEventLoop):
         """ID of the message whose receipt caused the current call."""
         self.failure: Exception | None = None
         """An error that aborts the run, even if the algorithm's code caught it."""
+        self.before_event: Callable[[], None] | None = None
+        """Hook that runs before each scheduled call."""
         self.after_event: Callable[[], None] | None = None
         """Hook that runs after each scheduled call and the callbacks that it made ready."""
         self._calls: list[tuple[float, int, Callable[[Any], object], Any]] = []
@@ -183,6 +185,8 @@ class VirtualTimeLoop(asyncio.BaseEventLoop):
             self._calls_this_instant = 0
         else:
             self._count_same_instant_call()
+        if self.before_event is not None:
+            self.before_event()
         call(argument)
         if self._soon:
             self._drain()

@@ -22,9 +22,16 @@ from analysis.simulation.ordered_world import OrderedWorld
 from analysis.simulation.settings import Settings
 from analysis.simulation.trace import TraceEvent, TraceRecorder, TraceTooLongError, to_json_value
 from analysis.simulation.watchdog import detect_stall
+from analysis.simulation.work_limit import TooMuchWorkError
 from analysis.simulation.world import World
 
-SIMULATION_ERRORS = (AlgorithmError, SimulationStuckError, TooManyMessagesError, TraceTooLongError)
+SIMULATION_ERRORS = (
+    AlgorithmError,
+    SimulationStuckError,
+    TooManyMessagesError,
+    TooMuchWorkError,
+    TraceTooLongError,
+)
 """The exceptions from `simulate` that are shown to the user as a message instead of a traceback."""
 MAX_REASON_CHARS = 300
 
@@ -95,6 +102,7 @@ def simulate(
         AlgorithmError: The algorithm cannot be loaded, or it raises `SystemExit`.
         SimulationStuckError: A node keeps running without letting time advance.
         TooManyMessagesError: Too many messages are in flight.
+        TooMuchWorkError: The algorithm exceeds the limit of its `meter`.
         TraceTooLongError: The trace exceeds its size limit.
         CpuTimeoutError: A node's code does not return.
     """

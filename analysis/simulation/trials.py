@@ -30,6 +30,7 @@ from analysis.simulation.settings import Settings
 from analysis.simulation.stdout_redirect import suppress_stdout
 from analysis.simulation.trace import TraceEvent
 from analysis.simulation.watchdog import CpuTimeoutError, describe_timeout, detect_stall
+from analysis.simulation.work_limit import TooMuchWorkError
 
 DEFAULT_EFFORT = 400_000
 """Default limit on the effort of one exhaustive search. It corresponds to a few seconds of CPU time.
@@ -121,6 +122,7 @@ class TrialResult:
         nodes: The largest number of nodes in a run that passed.
         operations: The largest number of operations in a random run that passed.
         cost: The fields of the measured `cost.Cost`, or None.
+        events: Number of events that the trial has simulated.
     """
 
     grade: TrialGrade
@@ -132,6 +134,7 @@ class TrialResult:
     nodes: int = 0
     operations: int = 0
     cost: dict[str, Any] | None = None
+    events: int = 0
 
 
 def exercise_trials(name: str, file: str, extra_seeds: int = 0) -> list[Trial]:
@@ -228,7 +231,7 @@ def _run_to_completion(trial: Trial) -> TrialResult:
     try:
         with suppress_stdout():
             *_, last = run_trial(trial, algorithms.load_algorithm(path))
-    except CpuTimeoutError as error:
+    except CpuTimeoutError as error:  # The code at the top level of the file does not return.
         return TrialResult(TrialGrade.FAILS, describe_timeout(error, path))
     except run.SIMULATION_ERRORS as error:
         return TrialResult(TrialGrade.FAILS, str(error))
@@ -244,17 +247,28 @@ def run_trial(trial: Trial, algorithm: Algorithm) -> Generator[TrialResult, None
     algorithm = exercises.apply_exercise(trial.settings, algorithm)
     if trial.settings.exercise and algorithm.missing_methods:  # Exercises require every method.
         raise AlgorithmError(next(iter(algorithm.missing_methods.values())))
+    meter = algorithm.meter
+    meter.reset(is_limited=bool(trial.settings.exercise))
     try:
-        if algorithm.stand_ins:  # The stand-ins need time to bring the nodes up.
-            trial = replace(trial, calm=WARMUP_SECONDS)
-        if trial.measures_cost:
-            yield _run_cost_trial(trial, algorithm)
-        elif trial.draw is not None:
-            yield from _run_random_trial(trial, trial.draw, algorithm)
-        else:
-            yield from _run_exhaustive_trial(trial, algorithm)
+        for result in _dispatch_trial(trial, algorithm):
+            yield replace(result, events=meter.events)
+    except CpuTimeoutError as error:
+        yield TrialResult(TrialGrade.FAILS, describe_timeout(error, algorithm.path), events=meter.events)
+    except TooMuchWorkError as error:
+        yield TrialResult(TrialGrade.FAILS, str(error), events=meter.events)
     except SystemExit as error:
         raise AlgorithmError(f"{algorithm.path}, {describe_error(error, algorithm.path)}") from None
+
+
+def _dispatch_trial(trial: Trial, algorithm: Algorithm) -> Iterator[TrialResult]:
+    if algorithm.stand_ins:  # The stand-ins need time to bring the nodes up.
+        trial = replace(trial, calm=WARMUP_SECONDS)
+    if trial.measures_cost:
+        yield _run_cost_trial(trial, algorithm)
+    elif trial.draw is not None:
+        yield from _run_random_trial(trial, trial.draw, algorithm)
+    else:
+        yield from _run_exhaustive_trial(trial, algorithm)
 
 
 def _run_random_trial(

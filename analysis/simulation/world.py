@@ -62,6 +62,7 @@ class World:
         self.recorder = recorder
         self.loop = self.make_loop(STEPS_PER_SECOND)
         self.loop.set_exception_handler(self._on_loop_error)
+        self.loop.before_event = algorithm.meter.count_event
         self.network = self.make_network(self.loop, settings, recorder)
         node_ids = [f"n{number}" for number in range(1, settings.nodes + 1)]
         self.nodes = (*node_ids, *algorithm.companions)
@@ -184,6 +185,7 @@ class World:
     def close(self) -> None:
         """Stop all nodes and clients. Pending operations keep an unknown outcome."""
         self.recorder = self.network.recorder = self.loop.after_event = None
+        self.loop.before_event = None
         self.loop.clear_schedule()
         self.loop.failure = None
         for machine in self.machines.values():

@@ -270,6 +270,7 @@ async function find() {
   ladder.judge(grade === "RIGHT");
   const guess = mistake ? `A guess at the cause: ${mistake}` : "The run does not point to one cause. Press Replay to step through it.";
   if (run) return showViolation(run, grade === "WRONG" && (ladder.chosen ? guess : summary[0].toUpperCase() + summary.slice(1)));
+  if (grade) note(null); // A slow trial may have left the note that the algorithm is still running.
   if (grade === "FAILS") return conclude(`No verdict: ${summary}`, null);
   if (grade === "WRONG") return conclude(`${ladder.chosen.name}: ${summary}.`, false);
   if (grade && ladder.chosen) return conclude(`${ladder.chosen.name}: ${summary}.`, true);
