@@ -91,7 +91,10 @@ function take(reply) {
   if (reply.refused) note(reply.refused, true);
   if (reply.line) editor.mark(reply.line);
   const violated = held && page.run.verdict?.holds === false;
-  if (page.state === "running" && (reply.refused || reply.ended || violated)) enter("paused");
+  if (page.state === "running" && (reply.refused || reply.ended || violated)) {
+    enter("paused");
+    if (violated) revealVerdict();
+  }
   page.changed = true;
   return reply;
 }
@@ -226,16 +229,18 @@ async function showViolation(words, why) {
   if (reply.stopped) return;
   if (why) note(why, true);
   enter("paused");
-  revealCounterexample();
+  revealVerdict();
 }
 
 /** Scroll to the verdict, and fit the world below it into the window. */
-function revealCounterexample() {
+function revealVerdict() {
   showAll();
   const stage = byId("world").closest(".stage");
   const above = byId("world").getBoundingClientRect().top - stage.getBoundingClientRect().top;
   world.fit(innerHeight - above - LEGEND_HEIGHT);
-  stage.scrollIntoView();
+  // If even the smallest drawing is too high, the buttons above the verdict give way.
+  const fits = above + byId("world").getBoundingClientRect().height <= innerHeight;
+  (fits ? stage : byId("verdict")).scrollIntoView();
 }
 
 /** Say what a search has come to, in the place of the verdict. */
@@ -271,8 +276,11 @@ async function find() {
   const guess = mistake ? `A guess at the cause: ${mistake}` : "The run does not point to one cause. Press Replay to step through it.";
   if (run) return showViolation(run, grade === "WRONG" && (ladder.chosen ? guess : summary[0].toUpperCase() + summary.slice(1)));
   if (grade) note(null); // A slow trial may have left the note that the algorithm is still running.
-  if (grade === "FAILS") return conclude(`No verdict: ${summary}`, null);
-  if (grade === "WRONG") return conclude(`${ladder.chosen.name}: ${summary}.`, false);
+  if (grade === "FAILS" || grade === "WRONG") {
+    if (grade === "FAILS") conclude(`No verdict: ${summary}`, null);
+    else conclude(`${ladder.chosen.name}: ${summary}.`, false);
+    return revealVerdict();
+  }
   if (grade && ladder.chosen) return conclude(`${ladder.chosen.name}: ${summary}.`, true);
   while (!reply.refused && (!reply.tried || performance.now() - began < SEARCH)) {
     conclude(`Looking for a violation: ${reply.tried ?? 0} seeds tried`, null, "busy");

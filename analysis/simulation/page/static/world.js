@@ -77,7 +77,8 @@ export class World {
     // In a low window the ring becomes an ellipse, so that its nodes keep their distance.
     const room = ((this.maxHeight ?? innerHeight - CONTROLS) - TOP - 2 * NODE - BOTTOM) / 2;
     const rx = Math.max(70, Math.min(width / 2 - 70, 235));
-    const ry = Math.max(nodes.length > 7 ? 110 : 70, Math.min(rx, room));
+    const minRy = nodes.length > 7 ? 110 : nodes.length > 4 ? 70 : 45;
+    const ry = Math.max(minRy, Math.min(rx, room));
     const height = TOP + 2 * ry + 2 * NODE + BOTTOM;
     this.svg.setAttribute("viewBox", `0 0 ${width} ${height}`);
     this.svg.setAttribute("height", height);
