@@ -238,19 +238,21 @@ def _guess_from_attempts(missing: MissingUpdate) -> Guess | None:
             Cause.NEVER_SENT,
             f"No node tried to send {update} to {node}. Does every update have a route to every node?",
         )
-    if gaps:
+    if len(times) > 2:
         return Guess(
             Cause.RETRANSMISSION_LIMIT,
-            f"The nodes sent {update} to {node} {len(missing.attempts):,} times in {sum(gaps):.3g} seconds "
+            f"The nodes sent {update} to {node} {len(missing.attempts):,} times within {sum(gaps):.3g} s "
             "without reaching it, and then stopped. Is there a limit on the attempts, or on their time? An "
             "outage can last ten minutes.",
         )
     if missing.responders:
         return Guess(
             Cause.EARLY_END_OF_RETRANSMISSION,
-            f"{missing.responders[0]} acknowledged {update}, but the only attempt to reach {node} failed. "
-            "Does the solution track separately what each node has acknowledged, and send the rest again?",
+            f"{missing.responders[0]} acknowledged {update}, but it never reached {node}. Does the solution "
+            "keep sending until that very node responds? Another node's response or a timeout is not enough.",
         )
+    if gaps:
+        return None
     if missing.attempts[-1]["kind"] == Kind.REQUEST.value:
         question = "Does the solution send it again after a timeout, or treat a timeout like a response?"
     else:

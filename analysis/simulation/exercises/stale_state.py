@@ -170,10 +170,8 @@ class AccessTracker:
                 error = thrown
             for variable, value in values.items():
                 current = variable.look_up(call.node)
-                if (
-                    not isinstance(current, SYNCHRONIZATION_TYPES)
-                    and format_value(current) != texts[variable]
-                ):
+                has_changed = current != value or format_value(current) != texts[variable]
+                if has_changed and not isinstance(current, SYNCHRONIZATION_TYPES):
                     call.outdated.setdefault(variable, value)
 
 

@@ -67,7 +67,7 @@ def draw_faulty_world(name: str, file: str, sizes: Sequence[int], operations: in
 
 
 def draw_overlapping_world(name: str, file: str, sizes: Sequence[int], seed: int) -> Settings:
-    """Draw a run without faults in which one node serves several clients at once.
+    """Draw a run in which one node serves several clients at once, and late messages prolong their waits.
 
     This exposes a method that relies on the state of its node staying the same during an `await`.
     """
@@ -88,6 +88,8 @@ def draw_overlapping_world(name: str, file: str, sizes: Sequence[int], seed: int
         steps=spread + 300 if exercise.converges else 3000,
         delay=parse_delay(rng.choice(("1:5", "1:10"))),
         pause=parse_delay("0"),
+        late=rng.choice((0.0, 0.3)),
+        lateness=40.0,
     )
     return with_script(settings, script)
 
