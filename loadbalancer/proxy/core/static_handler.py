@@ -4,8 +4,7 @@ It runs after the request middleware and the check for private paths. A small fi
 without suspending the request handler.
 """
 
-from email.utils import formatdate
-from functools import lru_cache, partial
+from functools import partial
 from typing import Final
 
 from loadbalancer.error_codes import ErrorCode
@@ -16,7 +15,12 @@ from loadbalancer.proxy.core.session import QUEUED, RESPONDING, DownstreamSessio
 from loadbalancer.proxy.message.path_normalization import AmbiguousPathError, resolve_file_path
 from loadbalancer.proxy.message.raw_head import get_header
 from loadbalancer.proxy.message.request import ProxyRequest
-from loadbalancer.proxy.message.response import ResponseChunk, ResponseHead, format_status_line
+from loadbalancer.proxy.message.response import (
+    ResponseChunk,
+    ResponseHead,
+    format_date_line,
+    format_status_line,
+)
 from loadbalancer.proxy.middleware.base import MiddlewareContext
 from loadbalancer.proxy.services.request_recorder import RequestStats
 from loadbalancer.proxy.services.route_table import ProxiedService
@@ -31,7 +35,6 @@ from loadbalancer.proxy.static.site import (
     quote_path,
 )
 from loadbalancer.proxy.upstream.channel import HandlerSteps
-from loadbalancer.util.clock_and_random import wall_time
 
 _cache: Final = ContentCache()
 
@@ -266,15 +269,10 @@ def _make_redirect(service: ProxiedService, request: ProxyRequest, path: bytes) 
     return ResponseChunk(ResponseHead(format_status_line(301) + lines), b"", [])
 
 
-@lru_cache(maxsize=1)
-def _format_date_line(seconds: int) -> bytes:
-    return b"date: %b\r\n" % formatdate(seconds, usegmt=True).encode()
-
-
 def _make_head(
     file: StaticFile, status: int, offset: int, length: int, is_head_request: bool
 ) -> ResponseHead:
-    date_line = _format_date_line(int(wall_time()))
+    date_line = format_date_line()
     if status == 200:
         return ResponseHead(
             file.head + date_line, is_head_request, None if is_head_request else _OK_INFO, length

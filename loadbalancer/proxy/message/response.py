@@ -34,6 +34,7 @@ from loadbalancer.proxy.message.raw_head import (
     split_tokens,
 )
 from loadbalancer.proxy.speedups import IGNORE, KEEP_LINE, KEEP_NAME, SPEEDUPS, ScannedResponse
+from loadbalancer.util.clock_and_random import wall_time
 
 REASON_PHRASES: Final = {status.value: status.phrase.encode() for status in HTTPStatus}
 """The standard reason phrase of each status."""
@@ -164,6 +165,16 @@ def _parse_summary(summary: bytes) -> ResponseInfo:
     return _cached_response_info(False, summary.partition(b"\r")[0], *_find_significant(summary))
 
 
+def format_date_line() -> bytes:
+    """Return the `Date` header line for a response that is sent now."""
+    return _cached_date_line(int(wall_time()))
+
+
+@lru_cache(maxsize=1)
+def _cached_date_line(seconds: int) -> bytes:
+    return b"date: %b\r\n" % formatdate(seconds, usegmt=True).encode()
+
+
 class ResponseHead:
     """The status line and headers of a response, in any HTTP version.
 
@@ -199,7 +210,7 @@ class ResponseHead:
         if info.connection_headers:
             head = remove_headers(head, info.connection_headers)
         if info.needs_date:  # A proxy must add a missing Date (RFC 9110, section 6.6.1).
-            head += b"date: %b\r\n" % formatdate(usegmt=True).encode()
+            head += format_date_line()
         self.outgoing = head
         """The status line and headers to send to the client, without hop-by-hop headers."""
 
