@@ -158,13 +158,13 @@ class ProxyContext(CoarseClock):
 
     # Downstream connections
 
-    def make_peer(self, transport: Any, source: str) -> DownstreamPeer:
+    def make_peer(self, transport: Any, source: str, tls: Any) -> DownstreamPeer:
         """Return the client address, URL scheme and server certificate names of a new connection.
 
         `source` is the client address from the PROXY protocol header, or empty if there is no such header.
+        `tls` is the transport's `ssl_object`.
         """
         peer = None if source else transport.get_extra_info("peername")
-        tls = transport.get_extra_info("ssl_object")
         return DownstreamPeer(
             source or (normalize_ip(peer[0]) if isinstance(peer, tuple) else ""),
             self.scheme,

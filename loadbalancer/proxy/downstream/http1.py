@@ -101,7 +101,7 @@ class Http1DownstreamConnection(DownstreamSession, BatchReceiver):
         """
         self.transport = BatchedTransport(transport, self.context.batch)
         tls = transport.get_extra_info("ssl_object")
-        self.peer = self.context.make_peer(transport, self._source)
+        self.peer = self.context.make_peer(transport, self._source, tls)
         self.parser = Http1ServerState(self.context.make_request_reader(self.peer))
         is_http2 = tls is not None and tls.selected_alpn_protocol() == "h2"
         try:
@@ -279,8 +279,8 @@ class Http1DownstreamConnection(DownstreamSession, BatchReceiver):
         """Whether a client without TLS has begun to send the HTTP/2 connection preface (RFC 9113, section
         3.3).
         """
-        prefix = (self.parser.partial_head + data)[: len(PREFACE)]
-        matches = prefix[:4] == PREFACE[:4] and PREFACE.startswith(prefix)
+        received = self.parser.partial_head + data
+        matches = received.startswith(b"PRI ") and PREFACE.startswith(received[: len(PREFACE)])
         return matches and self.transport.get_extra_info("ssl_object") is None
 
     def _switch_to_http2(self, early_data: bytes, rejection: str = "") -> None:

@@ -52,10 +52,12 @@ class TransportOpener:
                 self._wait(coroutine, waiter)
                 continue
             try:
-                coroutine.send(None)
-            except StopIteration as finished:
                 if self._should_abort:
-                    finished.value[0].abort()
+                    coroutine.send(None)
+                else:
+                    next(coroutine.__await__(), None)  # Catching `StopIteration` is slow in compiled code.
+            except StopIteration as finished:
+                finished.value[0].abort()
             except Exception as error:  # The coroutine has closed its transport, and the others must go on.
                 if not isinstance(error, OSError):
                     self._loop.call_exception_handler({"message": "accepting failed", "exception": error})

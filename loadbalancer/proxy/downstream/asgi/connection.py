@@ -81,7 +81,7 @@ class HypercornConnection(asyncio.StreamReaderProtocol):
     def _on_connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._writer, self.transport = writer, writer.transport
         tls = writer.get_extra_info("ssl_object")
-        self.peer = self.context.make_peer(weakref.proxy(writer), self._source)
+        self.peer = self.context.make_peer(weakref.proxy(writer), self._source, tls)
         is_http2 = tls is not None and tls.selected_alpn_protocol() == "h2"
         self._protocol = HypercornHttp2(self) if is_http2 else HypercornHttp1(self)
         self._deadline = self.context.now + (
