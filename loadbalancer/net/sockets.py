@@ -20,7 +20,7 @@ _OPTION_NUMBERS: dict[TcpOption, int] = (
 )
 
 
-def set_tcp_option(sock: socket.socket, name: TcpOption, value: int) -> None:
+def set_tcp_option(sock: socket.SocketType, name: TcpOption, value: int) -> None:
     """Set an option of tcp(7), unless the kernel does not have it. Other failures raise `OSError`."""
     number = _OPTION_NUMBERS.get(name) or getattr(socket, name, None)
     try:

@@ -86,11 +86,12 @@ class ProxyServer(ProxyContext):
         self._unsubscribe()
         for connection in (*self._connections, *self.rejected):
             connection.abort()
-        for pool in self._all_pools:
-            pool.close()
-        tasks = tuple(self._tasks)
+        tasks = list(self._tasks)
         for task in tasks:
             self.cancel(task)
+        for pool in self._all_pools:
+            pool.close()
+            tasks += pool.connect_attempts.abandon_all()
         await asyncio.gather(*tasks, return_exceptions=True)
         await self.auth_client.close()
         await self._deadline_task.stop()

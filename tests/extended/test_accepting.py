@@ -207,23 +207,18 @@ def test_lingering_tls_client_frees_its_slot(issued: IssuedCertificate) -> None:
 
 
 @pytest.mark.skipif(not Path("/proc/net/tcp").exists(), reason="timers of sockets are read from /proc")
-def test_enables_tcp_keepalive_on_both_sides(lb: LoadBalancer) -> None:
+def test_enables_tcp_keepalive_for_clients(lb: LoadBalancer) -> None:
     """TCP keep-alive detects a peer whose machine is gone (RFC 9293, section 3.8.4)."""
-    replica_port = int(lb.state()["Server-1"]["address"].rpartition(":")[2])
     with connect(lb) as connection:
         connection.sendall(b"GET /hang HTTP/1.1\r\nHost: x\r\n\r\n")
         client_port = connection.getsockname()[1]
         eventually(lambda: seconds_until_probe(lb.port, client_port) < 61, "the client's socket is probed")
-        # A container without its network cannot end this connection, for whose end the client waits.
-        eventually(
-            lambda: seconds_until_probe(None, replica_port) < 11, "the replica's socket is probed soon"
-        )
         # With this option, closing resets the connection. A client that sends a FIN may still wait for the
         # answer, so the load balancer would continue the request.
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
 
-def seconds_until_probe(local: int | None, remote: int) -> float:
+def seconds_until_probe(local: int, remote: int) -> float:
     """Return the seconds until a connected socket sends a probe (proc(5): state 01 and timer 02)."""
     sockets = re.findall(
         r": \w+:(\w{4}) \w+:(\w{4}) 01 \w+:\w+ 02:(\w{8})", Path("/proc/net/tcp").read_text()
@@ -231,6 +226,6 @@ def seconds_until_probe(local: int | None, remote: int) -> float:
     probed = [
         int(ticks, 16) / os.sysconf("SC_CLK_TCK")
         for here, there, ticks in sockets
-        if int(there, 16) == remote and local in (None, int(here, 16))
+        if int(there, 16) == remote and int(here, 16) == local
     ]
     return min(probed, default=math.inf)

@@ -138,8 +138,23 @@ def acquire_channel(
     application.
     """
     session.stage = CONNECTING
-    channel: UpstreamChannel = yield from session.run_in_task(pool.acquire)
-    if session.is_disconnected:
+    started_at = session.context.now
+    outcome: Any = None
+    if isinstance(pool, Http1Pool) and pool.may_connect():
+        attempt = pool.start_connect(session.resume)
+        try:
+            session.set_deadline()
+            session.apply_backpressure()
+            outcome = yield
+        finally:
+            attempt.abandon()
+        if isinstance(outcome, BaseException):
+            pool.check_connect_error(outcome)
+    is_connected = isinstance(outcome, UpstreamChannel)
+    channel: UpstreamChannel = outcome if is_connected else (yield from session.run_in_task(pool.acquire))
+    # Asking the kernel about the client is worth its cost only after a wait.
+    has_waited = not is_connected or session.context.now != started_at
+    if has_waited and session.is_disconnected:
         channel.release()
         raise ClientDisconnectedError
     if channel.is_closing:

@@ -72,7 +72,7 @@ log = structlog.get_logger("loadbalancer.proxy")
 Spawn = Callable[[Coroutine[Any, Any, None]], object]
 
 
-def enable_tcp_keepalive(sock: socket.socket, keepalive: TcpKeepalive) -> None:
+def enable_tcp_keepalive(sock: socket.SocketType, keepalive: TcpKeepalive) -> None:
     """Enable TCP keepalive to detect peers that have vanished (tcp(7)).
 
     `sock` is a connected or a listening TCP socket. Accepted connections inherit the listener's options.

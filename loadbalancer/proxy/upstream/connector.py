@@ -6,24 +6,20 @@ import socket
 import ssl
 from abc import ABC, abstractmethod
 from collections import Counter
-from typing import Any, Final, Generic, TypeVar
+from functools import partial
+from typing import Any, Generic, TypeVar, cast
 
 from mypy_extensions import mypyc_attr
 
-from loadbalancer.errors import LoadBalancerError, UpstreamConnectTimeoutError, UpstreamRemovedError
+from loadbalancer.errors import LoadBalancerError, UpstreamRemovedError
 from loadbalancer.net.fd_limit import FdBudget, peek_next_fd
+from loadbalancer.net.hostnames import is_loopback
 from loadbalancer.net.tls_transport import TlsTransport
 from loadbalancer.net.upstream_tls import connect
 from loadbalancer.proxy.message.limits import ProxyLimits
 from loadbalancer.proxy.transport.acceptor import UPSTREAM_KEEPALIVE, enable_tcp_keepalive
+from loadbalancer.proxy.upstream.connect_attempts import ConnectAttempt, ConnectAttempts, OutcomeCallback
 from loadbalancer.routing.origin import Origin
-
-GRACE_ITERATIONS: Final = 4
-"""The number of extra event loop iterations that a connection attempt gets after its timeout. A successful
-attempt needs one iteration to detect that the socket is connected, and two more to run the resulting
-callbacks.
-"""
-
 
 ConnectionT = TypeVar("ConnectionT")
 """The type of a pool's connections: HTTP/1.1 or HTTP/2."""
@@ -64,21 +60,30 @@ class UpstreamConnector(ABC, Generic[ConnectionT, ChannelT]):
         """The newest TLS connection, whose session the next one resumes. Heartbeats resume none, so they
         notice a certificate that has expired.
         """
+        self._needs_keepalive = bool(port) and not is_loopback(host)
+        """Whether the replica can lose its network, which only TCP keepalive would reveal."""
         self._fd_budget = FdBudget.from_rlimit()
+        self._plentiful_fds: int = self._fd_budget.traffic_limit - self._fd_budget.side_reserve
+        """The descriptor number below which none of the budget's limits applies."""
+        self.connect_attempts = ConnectAttempts(name, limits.connect_timeout, self._on_connect_ended)
         self._acquire_timeouts: dict[asyncio.Timeout, LoadBalancerError | None] = {}
         """Maps the timeout of each pending `acquire` call to the error to raise when it expires, or to None
         if no deadline is set.
         """
 
     def on_connected(self, connection: ConnectionT, transport: Any) -> None:
-        """Count a new connection and enable TCP keepalive on it."""
+        """Count a new connection and enable TCP keepalive on it if necessary."""
         self._connected.add(connection)
         self.open_counts["replica"] += 1
         if isinstance(transport, TlsTransport):
             self._latest_tls = transport.get_extra_info("ssl_object")
-        sock = transport.get_extra_info("socket")
-        if sock is not None and sock.family != socket.AF_UNIX:
-            enable_tcp_keepalive(sock, UPSTREAM_KEEPALIVE)
+        if self._needs_keepalive and (sock := transport.get_extra_info("socket")) is not None:
+            # uvloop's stand-in for a socket would create a socket object for each option.
+            borrowed = socket.SocketType(fileno=sock.fileno())
+            try:
+                enable_tcp_keepalive(borrowed, UPSTREAM_KEEPALIVE)
+            finally:
+                borrowed.detach()
 
     def on_connection_lost(self, connection: ConnectionT) -> None:
         """Stop tracking a closed connection. A repeated call has no effect."""
@@ -118,10 +123,18 @@ class UpstreamConnector(ABC, Generic[ConnectionT, ChannelT]):
                 del self._acquire_timeouts[timeout]
 
     def cancel_waiters(self) -> None:
-        """Fail the pending `acquire` calls because the replica has left the rotation. Their requests are then
-        retried on other replicas.
+        """Fail the pending `acquire` calls and connection attempts, because the replica has left the
+        rotation. Their requests are then retried on other replicas.
         """
         self._limit_wait(0.0, self._removed_error())
+        self.connect_attempts.fail_all(self._removed_error())
+
+    def start_connect(self, on_outcome: OutcomeCallback) -> ConnectAttempt:
+        """Start to open a connection within `connect_timeout`. A failure is reported as the error of `open`,
+        or as an `UpstreamRefusedError`.
+        """
+        connector: Any = self  # Tests replace `open`, which compiled code notices only without the type.
+        return self.connect_attempts.start(connector.open(), on_outcome)
 
     def _limit_wait(self, seconds: float, error: LoadBalancerError) -> None:
         """Make the pending `acquire` calls raise `error` after `seconds`, unless they have an earlier
@@ -167,6 +180,8 @@ class UpstreamConnector(ABC, Generic[ConnectionT, ChannelT]):
 
     def may_use_fd(self, fd: int) -> bool:
         """Return whether a connection of this pool may take the file descriptor `fd`."""
+        if fd < self._plentiful_fds:
+            return True
         if not self._port:
             return fd < self._fd_budget.admin_limit
         # Busy pools must not shut out another replica. HTTP/2 connections are few and carry many requests.
@@ -178,32 +193,34 @@ class UpstreamConnector(ABC, Generic[ConnectionT, ChannelT]):
         return UpstreamRemovedError(f"{self.name} was removed from rotation")
 
     async def _open_with_timeout(self) -> ConnectionT:
-        """Open a connection within `connect_timeout`.
-
-        A busy event loop can run late, and it handles timers before sockets. The timeout may therefore fire
-        although the connection succeeded in time, so the attempt gets `GRACE_ITERATIONS` more iterations to
-        finish.
-        """
-        timeout = self._limits.connect_timeout
-        connector: Any = self  # Tests replace `open`, which compiled code notices only without the type.
-        opening: asyncio.Future[ConnectionT] = asyncio.ensure_future(connector.open())
+        """Open a connection within `connect_timeout`."""
+        future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        attempt = self.start_connect(partial(self._resolve, future))
         try:
-            await asyncio.wait({opening}, timeout=timeout)
-            iterations = GRACE_ITERATIONS
-            while iterations and not opening.done():
-                iterations -= 1
-                await asyncio.sleep(0)
+            outcome = await future
         except asyncio.CancelledError:
-            if opening.done() and not opening.cancelled() and opening.exception() is None:
-                self._keep_unclaimed(opening.result())
+            attempt.abandon()
+            if future.done() and not future.cancelled():
+                self._discard_outcome(future.result())
             raise
-        finally:
-            opening.cancel()
-        if not opening.done():
-            raise UpstreamConnectTimeoutError(
-                f"{self.name} did not accept the connection within {timeout:g} s"
-            )
-        return opening.result()
+        if isinstance(outcome, BaseException):
+            raise outcome
+        return cast("ConnectionT", outcome)
+
+    def _resolve(self, future: "asyncio.Future[Any]", outcome: object) -> None:
+        if future.cancelled():
+            self._discard_outcome(outcome)
+        else:
+            future.set_result(outcome)
+
+    def _on_connect_ended(self, outcome: object, is_abandoned: bool) -> None:
+        """Called with the outcome of every connection attempt, before the request receives it."""
+        if is_abandoned:
+            self._discard_outcome(outcome)
+
+    def _discard_outcome(self, outcome: object) -> None:
+        if not isinstance(outcome, BaseException):
+            self._keep_unclaimed(cast("ConnectionT", outcome))
 
     @abstractmethod
     async def _acquire(self) -> ChannelT:

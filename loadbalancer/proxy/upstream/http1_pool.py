@@ -74,7 +74,7 @@ class Http1Pool(UpstreamConnector[Http1UpstreamConnection, Http1UpstreamConnecti
         """Idle connections, least recently used first. A connection that closes stays in the deque until it
         reaches either end.
         """
-        self._connecting = 0
+        self._max_connects = MAX_CONCURRENT_CONNECTS if port else MAX_CONCURRENT_ADMIN_CONNECTS
         self._waiters: deque[asyncio.Future[Http1UpstreamConnection | None]] = deque()
         """One future for each waiting request, in arrival order. Its result is an idle connection, or None if
         the request may now open its own connection.
@@ -104,18 +104,30 @@ class Http1Pool(UpstreamConnector[Http1UpstreamConnection, Http1UpstreamConnecti
             return connection
         return None
 
+    def may_connect(self) -> bool:
+        """Return whether a request may call `start_connect`, which costs less than `acquire`."""
+        return not (self._closed or self._waiters) and len(self.connect_attempts.pending) < self._max_connects
+
+    def check_connect_error(self, error: BaseException) -> None:
+        """Raise the error of a request whose connection attempt has failed. Return only if this machine lacks
+        the resources for a connection, for which the request may wait.
+        """
+        if not isinstance(error, OSError):
+            raise error
+        if not is_resource_exhaustion(error):
+            raise UpstreamRefusedError(f"{self.name} cannot be reached: {error.strerror or error}") from None
+
     async def _acquire(self) -> Http1UpstreamConnection:
         has_waited = False
         while True:
             if self._closed:
                 raise self._removed_error()
-            if self._connecting < (MAX_CONCURRENT_CONNECTS if self._port else MAX_CONCURRENT_ADMIN_CONNECTS):
+            if len(self.connect_attempts.pending) < self._max_connects:
                 try:
-                    return await self._connect()
+                    return await self._open_with_timeout()
                 except OSError as error:
+                    self.check_connect_error(error)
                     reason = error.strerror or str(error)
-                    if not is_resource_exhaustion(error):
-                        raise UpstreamRefusedError(f"{self.name} cannot be reached: {reason}") from None
                     self._limit_wait(
                         self._get_wait_timeout(),
                         ResourcesExhaustedError(f"the load balancer cannot open a connection: {reason}"),
@@ -158,7 +170,7 @@ class Http1Pool(UpstreamConnector[Http1UpstreamConnection, Http1UpstreamConnecti
             # The event loop has polled since the previous tick, so it would have seen an earlier close.
             clock = self._clock
             self._replica_timeout.record_open(clock.previous_tick - idle[0].idle_since, clock.now)
-        if not self._connecting:
+        if not self.connect_attempts.pending:
             self._wake_waiter(None)  # Remaining waiters lacked a file descriptor, and one may be free now.
 
     def close(self) -> None:
@@ -194,18 +206,11 @@ class Http1Pool(UpstreamConnector[Http1UpstreamConnection, Http1UpstreamConnecti
             return max(limits.queue_timeout, limits.response_timeout)
         return limits.queue_timeout
 
-    async def _connect(self) -> Http1UpstreamConnection:
-        self._connecting += 1
-        hit_local_limit = False
-        try:
-            return await self._open_with_timeout()
-        except OSError as error:
-            hit_local_limit = is_resource_exhaustion(error)
-            raise
-        finally:
-            self._connecting -= 1
-            if not hit_local_limit:  # Otherwise every waiter would fail in the same way, one after another.
-                self._wake_waiter(None)
+    def _on_connect_ended(self, outcome: object, is_abandoned: bool) -> None:
+        super()._on_connect_ended(outcome, is_abandoned)
+        # Without resources, every waiter would fail in the same way, one after another.
+        if self._waiters and not (isinstance(outcome, OSError) and is_resource_exhaustion(outcome)):
+            self._wake_waiter(None)
 
     async def _wait_for_turn(self, is_first: bool) -> Http1UpstreamConnection | None:
         """Wait for a released connection and return it, or return None when the caller may try to open its

@@ -91,7 +91,7 @@ def count_resources(lane: ProxyRig) -> dict[str, int]:
         "queued requests": metrics.waiting,
         "batched requests": lane.server.batch.in_flight,
         "upstream requests": upstream.in_flight,
-        "pending connects": pool._connecting,
+        "pending connects": len(pool.connect_attempts.pending),
     }
     owners: list[Any] = [
         lane.server,

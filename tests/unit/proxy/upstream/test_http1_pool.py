@@ -22,6 +22,7 @@ from loadbalancer.proxy.message.limits import CoarseClock, ProxyLimits
 from loadbalancer.proxy.transport.batching import BatchedTransport, IoBatch
 from loadbalancer.proxy.upstream.http1 import Http1UpstreamConnection
 from loadbalancer.proxy.upstream.http1_pool import FRESH_SECONDS, MAX_CONCURRENT_CONNECTS, Http1Pool
+from loadbalancer.util.tasks import TaskCancelledError
 from tests.harness import WAIT_TIMEOUT
 from tests.operations import count_operations
 from tests.unit.assertions import expect_error
@@ -240,7 +241,54 @@ async def test_refused_connection_does_not_leak() -> None:
         )
         with pytest.raises(UpstreamRefusedError):
             await pool.acquire()
+    await asyncio.sleep(0)  # The callback that has woken this task still refers to the error.
     gc.collect()
     assert not [
         one for one in gc.get_objects() if isinstance(one, Http1UpstreamConnection) and one.pool is pool
     ]
+
+
+@scenario
+async def test_attempts_that_share_a_timer_keep_their_own_deadlines() -> None:
+    pool = ControlledPool()
+    outcomes: list[object] = []
+    for _ in range(3):
+        pool.start_connect(outcomes.append)
+        await advance_time(0.3)
+    made = pool.make_connection()
+    pool.opening[0].set_result(made)
+    await advance_time(0.35)
+    assert outcomes == [made]
+    await advance_time(0.1)
+    assert [type(outcome) for outcome in outcomes[1:]] == [UpstreamConnectTimeoutError]
+    await advance_time(0.3)
+    assert [type(outcome) for outcome in outcomes[1:]] == [UpstreamConnectTimeoutError] * 2
+    assert all(opening.done() for opening in pool.opening)
+
+
+@scenario
+async def test_attempt_reports_removal_and_unrequested_cancellation() -> None:
+    pool = ControlledPool()
+    outcomes: list[object] = []
+    killed, abandoned, _ = (pool.start_connect(outcomes.append) for _ in range(3))
+    await advance_time(0.001)
+    killed.task.cancel()
+    abandoned.abandon()
+    await advance_time(0.001)
+    pool.cancel_waiters()
+    await advance_time(0.001)
+    assert [type(outcome) for outcome in outcomes] == [TaskCancelledError, UpstreamRemovedError]
+    assert not pool.connect_attempts.pending
+
+
+@pytest.mark.parametrize(("host", "has_keepalive"), [("127.0.0.1", False), ("192.0.2.1", True)])
+async def test_only_connections_beyond_loopback_get_tcp_keepalive(host: str, has_keepalive: bool) -> None:
+    """A container that has lost its network cannot close the connection, for whose end the client waits."""
+    limits = ProxyLimits.from_settings(Settings.model_validate({}))
+    pool = Http1Pool("S1", host, 1, 1.5, CoarseClock(), limits, IoBatch(reraise))
+    with socket.socket() as sock:
+        transport = mock.Mock(**{"get_extra_info.return_value": sock})
+        Http1UpstreamConnection(pool, pool.batch).connection_made(transport)
+        assert bool(sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)) is has_keepalive
+        if has_keepalive and hasattr(socket, "TCP_KEEPIDLE"):
+            assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) < 11
