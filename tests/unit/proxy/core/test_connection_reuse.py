@@ -83,6 +83,29 @@ async def test_post_reuses_a_connection_that_is_idle_for_less_than_others_surviv
             assert await post(lane) is second
 
 
+@scenario
+async def test_bursts_of_posts_reuse_connections_once_those_have_survived_the_pause() -> None:
+    burst_size = 20
+    async with proxy_rig() as lane:
+        opened = []
+        for _ in range(10):
+            before = len(lane.upstream_transports)
+            clients = [lane.connect_client() for _ in range(burst_size)]
+            for client in clients:
+                client.send(POST)
+            await lane.settle()
+            carriers = [transport for transport in lane.upstream_transports if transport.written]
+            assert [carrier.written.count(b"POST ") for carrier in carriers] == [1] * burst_size
+            for carrier in carriers:
+                carrier.written = b""
+                carrier.send(OK)
+            await advance_time(0.4)
+            assert all(parse_statuses(client.written) == [200] for client in clients)
+            opened.append(len(lane.upstream_transports) - before)
+        assert opened[:2] == [burst_size] * 2
+        assert not any(opened[3:])
+
+
 @pytest.mark.parametrize("close", ["FIN", "reset", "408"])
 def test_post_keeps_away_from_the_idle_timeout_of_its_replica(close: str) -> None:
     async def main() -> None:
