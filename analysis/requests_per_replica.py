@@ -25,7 +25,10 @@ async def send_request(session: aiohttp.ClientSession, url: str) -> tuple[int, b
     # The load balancer hashes this ID to choose a replica.
     headers = {"X-Request-Id": str(random.randint(100_000, 999_999))}
     try:
-        async with session.get(url, headers=headers, allow_redirects=False) as response:
+        async with (
+            asyncio.timeout(REQUEST_TIMEOUT),
+            session.get(url, headers=headers, allow_redirects=False) as response,
+        ):
             return response.status, await response.read()
     except OSError as error:  # This includes timeouts.
         return 0, (error.strerror or type(error).__name__).encode()
@@ -50,7 +53,7 @@ async def send_requests(url: str, requests: int, concurrency: int) -> LoadRecord
         connector=aiohttp.TCPConnector(limit=0, ssl=False),
         # A sticky session's cookie would send all requests to one replica.
         cookie_jar=aiohttp.DummyCookieJar(),
-        timeout=aiohttp.ClientTimeout(total=REQUEST_TIMEOUT),
+        timeout=aiohttp.ClientTimeout(total=None),  # `send_request` has the time limit.
     ) as session:
         await asyncio.gather(*(run_client(session) for _ in range(min(concurrency, requests))))
     record.duration = time.perf_counter() - start
