@@ -200,6 +200,10 @@ class _TrackedStorage(MutableMapping[str, Any]):
     def __len__(self) -> int:
         return len(self._node.surroundings.storage)
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Copy only the contents, not the node, because a solution may send its storage in a message."""
+        return dict, (dict(self),)
+
 
 def serialize_methods(base: type[Node], methods: Collection[str]) -> type[Node]:
     """Return a subclass whose nodes run only one call of these endpoint or timer methods at a time."""
