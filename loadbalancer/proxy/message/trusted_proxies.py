@@ -7,9 +7,13 @@ PROXY header.
 """
 
 import re
+from bisect import bisect_right
 from collections.abc import Iterable
-from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
+from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_network
+from itertools import accumulate
 from typing import Final, NamedTuple
+
+from loadbalancer.net.client_identity import format_address, pack_address
 
 SEPARATOR_PATTERN: Final = rb"[-!#$%&'*+.^_`|~]"
 """Regex for a separator in a header name: any token character (RFC 9110, section 5.6.2) except a letter or
@@ -17,7 +21,7 @@ digit. CGI converts `-` to `_` (RFC 3875, section 4.1.18), and some servers conv
 so an application may not be able to distinguish them.
 """
 
-_CANONICAL_TABLE: Final = bytes.maketrans(
+CANONICAL_TABLE: Final = bytes.maketrans(
     b"!#$%&'*+.^_`|~ABCDEFGHIJKLMNOPQRSTUVWXYZ", b"--------------abcdefghijklmnopqrstuvwxyz"
 )
 _IPV6: Final = rb"([0-9A-Fa-f]*:[0-9A-Fa-f:.]*)(?:%[^\]]*)?"
@@ -27,7 +31,7 @@ _HOP: Final = re.compile(rb"([0-9.]+)(?::\d+)?|%b|\[%b\](?::\d+)?" % (_IPV6, _IP
 
 def canonicalize_name(name: bytes) -> bytes:
     """Return a header name in lowercase, with every separator replaced by `-`."""
-    return name.translate(_CANONICAL_TABLE)
+    return name.translate(CANONICAL_TABLE)
 
 
 def build_name_pattern(name: bytes) -> bytes:
@@ -61,11 +65,8 @@ def normalize_ip(address: str) -> str:
     """
     if ":" not in address:
         return address
-    try:
-        mapped = IPv6Address(address).ipv4_mapped
-    except ValueError:
-        return address
-    return address if mapped is None else str(mapped)
+    packed = pack_address(address)
+    return format_address(packed) if len(packed) == 4 else address
 
 
 class ClientIdentity(NamedTuple):
@@ -93,7 +94,16 @@ class NetworkSet:
     """
 
     def __init__(self, networks: Iterable[str]) -> None:
-        self._networks = tuple(_normalize_network(ip_network(text, strict=False)) for text in networks)
+        parsed = [_normalize_network(ip_network(text, strict=False)) for text in networks]
+        ranges = sorted(
+            [
+                (_to_sort_key(network.network_address.packed), _to_sort_key(network.broadcast_address.packed))
+                for network in parsed
+            ]
+        )
+        self._starts = [start for start, _ in ranges]
+        self._ends: list[bytes] = list(accumulate([end for _, end in ranges], max))
+        """For each start, the highest address in any network that starts there or earlier."""
 
     def contains(self, address: str) -> bool:
         """Return whether an address belongs to one of the networks.
@@ -101,13 +111,15 @@ class NetworkSet:
         An IPv4-mapped address is treated as IPv4, and an IPv6 zone is ignored. The empty address of a Unix
         socket peer never matches.
         """
-        if not self._networks:
+        if not self._starts:
             return False
-        try:
-            parsed = ip_address(normalize_ip(address.partition("%")[0]))
-        except ValueError:
-            return False
-        return any(parsed in network for network in self._networks)
+        return self.contains_packed(pack_address(address.partition("%")[0] if "%" in address else address))
+
+    def contains_packed(self, packed: bytes) -> bool:
+        """Like `contains`, for a result of `pack_address`."""
+        key = _to_sort_key(packed)
+        index = bisect_right(self._starts, key)
+        return index > 0 and key <= self._ends[index - 1]
 
 
 class TrustedProxies:
@@ -134,11 +146,11 @@ class TrustedProxies:
         """
         client = peer
         for hop in reversed(b",".join(hops).split(b",")):
-            address = _parse_hop(hop.strip(b" \t"))
-            if address is None:
+            address, packed = _parse_hop(hop.strip(b" \t"))
+            if not packed:
                 break
             client = address
-            if not self.trusts(client):
+            if not self._networks.contains_packed(packed):
                 break
         return client
 
@@ -196,15 +208,21 @@ def parse_forwarded_proto(forwarded_proto: bytes) -> str:
     return ""
 
 
-def _parse_hop(hop: bytes) -> str | None:
-    match = _HOP.fullmatch(hop)
-    if match is None:
-        return None
-    try:
-        parsed = ip_address((match[1] or match[2] or match[3]).decode("ascii"))
-    except ValueError:
-        return None
-    return normalize_ip(str(parsed))
+def _parse_hop(hop: bytes) -> tuple[str, bytes]:
+    """Return the normalized and the packed form of an address. The latter is empty if the hop is invalid."""
+    # Most hops are a bare address. Packing one validates it, so the regex is not needed.
+    text = hop.decode("latin-1")
+    packed = b"" if "%" in text else pack_address(text)
+    if not packed and (match := _HOP.fullmatch(hop)) is not None:
+        text = (match[1] or match[2] or match[3]).decode("ascii")
+        packed = pack_address(text)
+    # An IPv4 address has only one valid spelling.
+    return format_address(packed) if packed and ":" in text else text, packed
+
+
+def _to_sort_key(packed: bytes) -> bytes:
+    """Return a key that sorts invalid addresses first, then those of IPv4, and then those of IPv6."""
+    return (b"6" if len(packed) == 16 else b"4") + packed
 
 
 def _normalize_network(network: IPv4Network | IPv6Network) -> IPv4Network | IPv6Network:
