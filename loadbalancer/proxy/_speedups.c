@@ -1,4 +1,4 @@
-/* Faster versions of the loops over bytes that every request runs: HTTP/1.1 head scanning and HPACK.
+/* Faster versions of the loops over bytes that every request runs: head scanning, header lookup and HPACK.
  *
  * The Python code is the specification and the fallback; `speedups.py` names the counterpart of each function.
  * This file holds no proxy rules. The scanner returns None for any head that is not plainly valid, and llhttp
@@ -249,6 +249,112 @@ static PyObject *is_simple_path(PyObject *module, PyObject *path) {
     if (!require_bytes(path)) return NULL;
     const byte *at = BEGIN(path), *end = END(path);
     return PyBool_FromLong(STARTS_WITH(at, end, "/") && skip_path(at, end) == end);
+}
+
+/* -- Header lookup (see `message/raw_head.py`) ----------------------------------------------------------- */
+
+static byte lowercase[256];
+
+/* Return the position of the first `wanted` byte, or `end`. */
+static const byte *find_byte(const byte *at, const byte *end, byte wanted) {
+    const byte *found = memchr(at, wanted, end - at);
+    return found ? found : end;
+}
+
+/* Return whether the text starts with `name` and a colon, if both are translated with a table of 256 bytes. */
+static bool starts_with_name(const byte *at, const byte *end, PyObject *name, const byte *table) {
+    Py_ssize_t size = PyBytes_GET_SIZE(name);
+    if (end - at <= size || at[size] != ':') return false;
+    for (Py_ssize_t i = 0; i < size; i++) {
+        if (table[at[i]] != table[BEGIN(name)[i]]) return false;
+    }
+    return true;
+}
+
+/* Find the next header with this name. Return false if there is none, and otherwise set (*at, *value_end) to its
+ * value without the surrounding blanks. */
+static bool find_value(const byte **at, const byte *end, PyObject *name, const byte **value_end) {
+    for (const byte *line = *at; (line = find_byte(line, end, '\n')) < end;) {
+        if (!starts_with_name(++line, end, name, lowercase)) continue;
+        const byte *value = line + PyBytes_GET_SIZE(name) + 1, *stop = find_byte(value, end, '\r');
+        while (value < stop && (*value == ' ' || *value == '\t')) value++;
+        while (value < stop && (stop[-1] == ' ' || stop[-1] == '\t')) stop--;
+        *at = value;
+        *value_end = stop;
+        return true;
+    }
+    return false;
+}
+
+static bool require_head_and_name(PyObject *const *args, Py_ssize_t count) {
+    if (count != 2) PyErr_SetString(PyExc_TypeError, "expected a head and a name");
+    return count == 2 && require_bytes(args[0]) && require_bytes(args[1]);
+}
+
+static PyObject *get_header(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    if (!require_head_and_name(args, count)) return NULL;
+    const byte *at = BEGIN(args[0]), *value_end = at;
+    find_value(&at, END(args[0]), args[1], &value_end);
+    return make_bytes(at, value_end);
+}
+
+static PyObject *get_header_values(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    if (!require_head_and_name(args, count)) return NULL;
+    PyObject *values = PyList_New(0);
+    const byte *at = BEGIN(args[0]), *value_end;
+    for (; values && find_value(&at, END(args[0]), args[1], &value_end); at = value_end) {
+        PyObject *value = make_bytes(at, value_end);
+        if (!value || PyList_Append(values, value)) Py_CLEAR(values);
+        Py_XDECREF(value);
+    }
+    return values;
+}
+
+/* Given (head, names, table), return either the lines that have one of the names, or all other bytes. A line
+ * reaches from the LF before it through its CR. */
+static PyObject *filter_lines(PyObject *const *args, Py_ssize_t count, bool keeps_named) {
+    if (count != 3 || !PyTuple_Check(args[1]) || !PyBytes_Check(args[2]) || PyBytes_GET_SIZE(args[2]) != 256) {
+        return PyErr_Format(PyExc_TypeError, "expected a head, a tuple of names and a translation table");
+    }
+    PyObject *head = args[0], *names = args[1], *result = NULL;
+    if (!require_bytes(head)) return NULL;
+    for (Py_ssize_t i = 0; i < PyTuple_GET_SIZE(names); i++) {
+        if (!require_bytes(PyTuple_GET_ITEM(names, i))) return NULL;
+    }
+    const byte *end = END(head), *rest = BEGIN(head); /* `rest` follows the last named line. */
+    byte *out = NULL; /* It gets disjoint parts of the head, so the size of the head is enough. */
+    for (const byte *at = rest; (at = find_byte(at, end, '\n')) < end;) {
+        const byte *line = at++;
+        bool is_named = false;
+        for (Py_ssize_t i = 0; i < PyTuple_GET_SIZE(names) && !is_named; i++) {
+            is_named = starts_with_name(at, end, PyTuple_GET_ITEM(names, i), BEGIN(args[2]));
+        }
+        if (!is_named) continue;
+        if ((at = find_byte(at, end, '\r')) == end) break;
+        if (!result) {
+            if (!(result = PyBytes_FromStringAndSize(NULL, PyBytes_GET_SIZE(head)))) return NULL;
+            out = (byte *)PyBytes_AS_STRING(result);
+        }
+        at++;
+        Py_ssize_t size = keeps_named ? at - line : line - rest;
+        memcpy(out, keeps_named ? line : rest, size);
+        out += size;
+        rest = at;
+    }
+    if (!result) return keeps_named ? make_bytes(end, end) : Py_NewRef(head);
+    if (!keeps_named) {
+        memcpy(out, rest, end - rest);
+        out += end - rest;
+    }
+    return _PyBytes_Resize(&result, out - BEGIN(result)) ? NULL : result;
+}
+
+static PyObject *select_lines(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    return filter_lines(args, count, true);
+}
+
+static PyObject *remove_lines(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    return filter_lines(args, count, false);
 }
 
 /* -- HPACK (RFC 7541) ------------------------------------------------------------------------------------ */
@@ -537,10 +643,15 @@ static PyModuleDef module_definition = {
     PyModuleDef_HEAD_INIT, .m_name = "_speedups", .m_size = -1,
     .m_methods = (PyMethodDef[]){
         {"is_simple_path", is_simple_path, METH_O}, {"init_hpack", init_hpack, METH_VARARGS},
+        {"get_header", (PyCFunction)get_header, METH_FASTCALL},
+        {"get_header_values", (PyCFunction)get_header_values, METH_FASTCALL},
+        {"select_lines", (PyCFunction)select_lines, METH_FASTCALL},
+        {"remove_lines", (PyCFunction)remove_lines, METH_FASTCALL},
         {"encode_response_head", encode_response_head, METH_O}, {NULL}},
 };
 
 PyMODINIT_FUNC PyInit__speedups(void) {
+    for (int letter = 0; letter < 256; letter++) lowercase[letter] = Py_TOLOWER(letter);
     for (int letter = 1; letter < 128; letter++) {
         if (Py_ISALNUM(letter) || strchr("!#$%&'*+-.^_`|~", letter)) lowercase_token[letter] = Py_TOLOWER(letter);
     }

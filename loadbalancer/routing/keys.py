@@ -48,6 +48,11 @@ class KeyRule:
             f"{text!r} is not request-id, client-ip, path, header:NAME, cookie:NAME or query:NAME"
         )
 
+    @property
+    def header_name(self) -> bytes:
+        """The lowercase name of the header that contains the key, or empty bytes if no header does."""
+        return {"header": self.name, "cookie": b"cookie"}.get(self.source, b"")
+
     def key(self, headers: Headers, raw_path: bytes, query: bytes, client: str, request_id: str) -> str:
         """Return the consistent hashing key of a request.
 
@@ -122,7 +127,8 @@ def key_finder(rule: KeyRule) -> KeyFinder | None:
         return None
     if rule.source == "cookie":
         return _make_cookie_finder(rule.name)
-    values = re.compile(rb"\n(?i:%b):[ \t]*+([^\r]*+)" % re.escape(rule.name)) if rule.name else None
+    name = rule.header_name
+    values = re.compile(rb"\n(?i:%b):[ \t]*+([^\r]*+)" % re.escape(name)) if name else None
 
     def key(head: bytes, target: bytes, client: str, request_id: str) -> str:
         path, _, query = target.partition(b"?")

@@ -16,4 +16,5 @@ def test_extension_matches_python(tmp_path: Path) -> None:
         *("request scanned", "request declined"),
         *("response scanned", "response complete", "response declined"),
         *("block decoded", "block malformed", "block too large"),
+        *("header missing", "header found", "header repeated"),
     }

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from itertools import repeat
+from itertools import product, repeat
 from random import Random
 from typing import Any
 
@@ -19,6 +19,7 @@ from loadbalancer.proxy.http2.hpack import STATIC_TABLE, HeaderListTooLargeError
 from loadbalancer.proxy.http2.request_decoder import SIMPLE_PATH
 from loadbalancer.proxy.message.limits import ProxyLimits
 from loadbalancer.proxy.message.peer import DownstreamPeer
+from loadbalancer.proxy.message.raw_head import compile_filter_pattern, compile_header_pattern
 from loadbalancer.proxy.message.request import ProxyRequest, RequestReader
 from loadbalancer.proxy.message.request_ids import RequestIdGenerator
 from loadbalancer.proxy.message.response import (
@@ -27,7 +28,7 @@ from loadbalancer.proxy.message.response import (
     parse_response_head,
     scan_response_head,
 )
-from loadbalancer.proxy.message.trusted_proxies import TrustedProxies
+from loadbalancer.proxy.message.trusted_proxies import CANONICAL_TABLE, TrustedProxies
 from loadbalancer.proxy.speedups import IGNORE, KEEP_IF_SIGNIFICANT, KEEP_LINE, SPEEDUPS
 from tests.speedups.seeds import BLOCK_SEPARATOR
 
@@ -124,11 +125,50 @@ def check_header_blocks(data: bytes) -> None:
                 break  # An error ends the connection.
 
 
+LOOKUP_NAMES = (b"host", b"Connection", b"content-length", b"x-real-ip", b"x-pad", b"empty", b"a", b"")
+FILTERS = [
+    (names, table, compile_filter_pattern(names, table))
+    for names in (LOOKUP_NAMES, LOOKUP_NAMES[2:4])
+    for table in (bytes(range(256)).lower(), CANONICAL_TABLE)
+]
+
+
+def check_header_lookup(data: bytes) -> None:
+    for name in LOOKUP_NAMES:
+        values = compile_header_pattern(name).findall(data)
+        assert SPEEDUPS.get_header_values(data, name) == values, data
+        assert SPEEDUPS.get_header(data, name) == [*values, b""][0], data
+        outcomes[("header missing", "header found", "header repeated")[min(len(values), 2)]] += 1
+    for names, table, pattern in FILTERS:
+        assert SPEEDUPS.select_lines(data, names, table) == b"".join(pattern.findall(data)), data
+        assert SPEEDUPS.remove_lines(data, names, table) == pattern.sub(b"", data), data
+
+
+def check_lookup_arguments() -> None:
+    """Check that arguments of a wrong type or size are rejected before they are read."""
+    lookups, filters = (
+        (SPEEDUPS.get_header, SPEEDUPS.get_header_values),
+        (SPEEDUPS.select_lines, SPEEDUPS.remove_lines),
+    )
+    head, table = b"\na: 1\r", CANONICAL_TABLE
+    calls: list[tuple[Any, list[tuple[object, ...]]]] = [
+        (lookups, [(), (head,), (head, "a"), (bytearray(head), b"a"), (head, b"a", b"a")]),
+        (filters, [(), (head, ()), ("", (), table), (head, [b"a"], table), (head, ("a",), table)]),
+        (filters, [(head, (b"a",), table[:255]), (head, (b"a",), None)]),
+    ]
+    for functions, wrong_arguments in calls:
+        for function, arguments in product(functions, wrong_arguments):
+            with suppress(TypeError):
+                function(*arguments)
+                raise AssertionError(f"{function.__name__} accepted {arguments}")
+
+
 def check(data: bytes) -> None:
     """Give the data to every function of the extension, and compare the results with those of Python."""
     check_request(data)
     check_response(data)
     check_header_blocks(data)
+    check_header_lookup(data)
     assert SPEEDUPS.encode_response_head(data) == ResponseHeadEncoder().encode_lines(data), data
     assert SPEEDUPS.is_simple_path(data) == bool(SIMPLE_PATH.fullmatch(data)), data
 
@@ -168,6 +208,10 @@ def check_leaks(inputs: list[bytes]) -> None:
             scanner.scan_request(data)
             scanner.scan_response(data)
             SPEEDUPS.encode_response_head(data)
+            SPEEDUPS.get_header(data, b"host")
+            SPEEDUPS.get_header_values(data, b"host")
+            SPEEDUPS.select_lines(data, LOOKUP_NAMES, CANONICAL_TABLE)
+            SPEEDUPS.remove_lines(data, LOOKUP_NAMES, CANONICAL_TABLE)
             decoder = SPEEDUPS.HpackDecoder(400)
             for block in data.split(BLOCK_SEPARATOR):
                 decode_block(decoder, block)

@@ -51,6 +51,7 @@ def main(extension: str, rounds: int) -> None:
     for data in chain(seeds.make_boundary_inputs(), seeds.make_exhaustive_inputs(), mutated):
         checks.check(data)
     checks.check_callbacks()
+    checks.check_lookup_arguments()
     checks.check_leaks([seeds.mutate(rng, data) for data in seeds.make_valid_inputs(rng, 600)])
     print(json.dumps(checks.outcomes))
 

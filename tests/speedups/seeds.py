@@ -63,6 +63,7 @@ def make_boundary_inputs() -> Iterator[bytes]:
         yield from (start + b"a:\r\n" * count + b"\r\n" for count in (98, 99, 100, 127, 128, 129))
     yield from (b"HTTP/1.1 200 " + b"r" * size + b"\r\n\r\n" for size in range(496, 501))
     yield from (b"/a?b=c", b"\n" * 64, b"a\n" * 64 + b"a", b"HTTP/\n" * 8, b"a:" + b"v" * 16_600)
+    yield from (b"\na: 1\r" * 9, b"\na:\na: 1\r", b"\na: \t", b"\n:\r", b"\na: 1\r\na: 2")
     full_table = Encoder().encode([(b"%d" % number, b"") for number in range(130)])
     for index in (b"\xbe", b"\xfe", b"\xff\x00", b"\xff\x35", b"\xff\x36", b"\xff\xff\xff\xff\xff\x7f"):
         yield full_table + BLOCK_SEPARATOR + index

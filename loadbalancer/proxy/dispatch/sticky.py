@@ -17,9 +17,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from hashlib import sha256
+from operator import itemgetter
 from typing import Final
 
-from loadbalancer.proxy.message.raw_head import get_header_values
+from loadbalancer.proxy.message.raw_head import HeaderFilter, get_header_values
 from loadbalancer.routing.snapshot import Snapshot
 from loadbalancer.routing.upstream import Upstream
 
@@ -62,7 +63,7 @@ class StickyCookie:
     def __init__(self, name: str) -> None:
         self._name = name.encode()
         self._value_pattern = re.compile(
-            rb'(?:^|;)[ \t]*+%b[ \t]*+=[ \t]*+"?([0-9a-f]{16})"?[ \t]*+(?=;|$)' % re.escape(self._name)
+            rb';[ \t]*+%b[ \t]*+=[ \t]*+"?([0-9a-f]{16})"?[ \t]*+(?=;|$)' % re.escape(self._name)
         )
         self._index: _UpstreamIndex | None = None
 
@@ -70,7 +71,9 @@ class StickyCookie:
         """Return the well-formed sticky cookie values in a request head."""
         if head.find(self._name) < 0:
             return []
-        return self._value_pattern.findall(b";".join(get_header_values(head, b"cookie")))[:MAX_COOKIE_VALUES]
+        # With a semicolon before every cookie, the regex can skip from one to the next.
+        cookies = b";" + b";".join(get_header_values(head, b"cookie"))
+        return self._value_pattern.findall(cookies)[:MAX_COOKIE_VALUES]
 
     def find_upstream(self, values: Sequence[bytes], snapshot: Snapshot) -> Upstream | None:
         """Return the first upstream in rotation that one of the cookie values names, or None.
@@ -113,17 +116,22 @@ class StickyHeader(StickyCookie):
     def __init__(self, name: str) -> None:
         super().__init__(name)
         name_pattern = rb"\n(?i:%b):" % re.escape(self._name)
+        self._filter = HeaderFilter((self._name,))
         self._id_pattern = re.compile(rb"%b[^\r]*[^ \t\r]" % name_pattern)
         self._marker_pattern = re.compile(rb"(%b[^\r]*)~([0-9a-f]{16})[ \t]*+(?=\r)" % name_pattern)
 
     def extract_values(self, head: bytes) -> list[bytes]:
         """Return the replica hashes that are appended to the session IDs in a request head."""
-        return [mark for _, mark in self._marker_pattern.findall(head)][:MAX_COOKIE_VALUES]
+        found = self._marker_pattern.findall(self._filter.select(head))
+        return [mark for _, mark in found][:MAX_COOKIE_VALUES]
 
     def add_marker(self, head: bytes, upstream: Upstream) -> bytes:
         """Return the response head with the upstream's marker appended to the session ID."""
-        return self._id_pattern.sub(rb"\g<0>~" + compute_cookie_value(upstream.hostname), head)
+        if not self._filter.select(head):
+            return head
+        marker = b"~" + compute_cookie_value(upstream.hostname)
+        return self._id_pattern.sub(lambda line: line[0] + marker, head)
 
     def remove_marker(self, head: bytes) -> bytes:
         """Return the request head with the marker stripped from the session ID."""
-        return self._marker_pattern.sub(rb"\1", head)
+        return self._marker_pattern.sub(itemgetter(1), head)  # A template would be expanded in Python.

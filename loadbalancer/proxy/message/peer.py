@@ -1,11 +1,15 @@
 """The remote end of a client connection, and the forwarding headers that are derived from it."""
 
 from collections.abc import Callable, Collection
+from typing import Final
 
-from loadbalancer.proxy.message.raw_head import format_headers, get_header_values, remove_headers
+from loadbalancer.proxy.message.raw_head import HeaderFilter, get_header_values
 from loadbalancer.proxy.message.trusted_proxies import ClientIdentity, TrustedProxies, parse_forwarded_proto
 
-_FOR, _PROTO, _HOST = b"x-forwarded-for", b"x-forwarded-proto", b"x-forwarded-host"
+_FOR: Final = b"x-forwarded-for"
+_PROTO: Final = b"x-forwarded-proto"
+_HOST: Final = b"x-forwarded-host"
+_MERGED_HEADERS: Final = HeaderFilter((_FOR, _PROTO, _HOST))
 
 
 class DownstreamPeer:
@@ -80,17 +84,15 @@ class DownstreamPeer:
         The trusted proxy's address is appended to `X-Forwarded-For`. `X-Forwarded-Proto` and
         `X-Forwarded-Host` are added if they are missing.
         """
-        hops = get_header_values(head, _FOR)
-        schemes = [*filter(None, get_header_values(head, _PROTO))] or [self.scheme.encode()]
-        hosts = [*filter(None, get_header_values(head, _HOST))] or [host]
-        headers = [(_FOR, b", ".join([*hops, self.address.encode()]))]
-        headers += [(_PROTO, header_value) for header_value in schemes] + [
-            (_HOST, header_value) for header_value in hosts
-        ]
-        client, scheme = (
-            self.proxies.find_client_address(self.address, hops),
-            parse_forwarded_proto(schemes[0]) or self.scheme,
+        received = _MERGED_HEADERS.select(head)
+        hops = get_header_values(received, _FOR)
+        schemes = [value for value in get_header_values(received, _PROTO) if value] or [self.scheme.encode()]
+        hosts = [value for value in get_header_values(received, _HOST) if value] or [host]
+        merged = b"%bx-forwarded-for: %b\r\nx-forwarded-proto: %b\r\nx-forwarded-host: %b\r\n" % (
+            _MERGED_HEADERS.remove_from(head),
+            b", ".join([*hops, self.address.encode()]),
+            b"\r\nx-forwarded-proto: ".join(schemes),
+            b"\r\nx-forwarded-host: ".join(hosts),
         )
-        return remove_headers(head, (_FOR, _PROTO, _HOST)) + format_headers(headers), ClientIdentity(
-            client, scheme, self.address
-        )
+        client = self.proxies.find_client_address(self.address, hops)
+        return merged, ClientIdentity(client, parse_forwarded_proto(schemes[0]) or self.scheme, self.address)

@@ -9,9 +9,19 @@ head.
 import re
 from collections.abc import Collection, Iterable
 from functools import lru_cache
-from typing import Final
+from typing import Any, Final
+
+from loadbalancer.proxy.speedups import SPEEDUPS
 
 Header = tuple[bytes, bytes]
+
+_LOWERCASE_TABLE: Final = bytes(range(256)).lower()
+
+# A regex visits every byte of a head, whereas these functions skip from line to line.
+_get_header: Final[Any] = SPEEDUPS.get_header if SPEEDUPS else None
+_get_header_values: Final[Any] = SPEEDUPS.get_header_values if SPEEDUPS else None
+_select_lines: Final[Any] = SPEEDUPS.select_lines if SPEEDUPS else None
+_remove_lines: Final[Any] = SPEEDUPS.remove_lines if SPEEDUPS else None
 
 _find_content_length: Final = re.compile(rb"\n[Cc](?i:ontent-length):[ \t]*+0*(\d+)").search
 
@@ -24,13 +34,62 @@ def compile_header_pattern(name: bytes) -> re.Pattern[bytes]:
 
 def get_header_values(head: bytes, name: bytes) -> list[bytes]:
     """Return the values of all headers with this name."""
-    return compile_header_pattern(name).findall(head)
+    if _get_header_values is None:
+        return compile_header_pattern(name).findall(head)
+    values: list[bytes] = _get_header_values(head, name)
+    return values
 
 
 def get_header(head: bytes, name: bytes) -> bytes:
     """Return the value of the first header with this name, or empty bytes if there is none."""
-    match = compile_header_pattern(name).search(head)
-    return b"" if match is None else match[1]
+    if _get_header is None:
+        match = compile_header_pattern(name).search(head)
+        return b"" if match is None else match[1]
+    value: bytes = _get_header(head, name)
+    return value
+
+
+class HeaderFilter:
+    """Selects or removes the header lines that have one of a fixed set of names.
+
+    Args:
+        names: The header names.
+        table: A table for `bytes.translate`. Two names are equal if it translates them to the same bytes.
+    """
+
+    def __init__(self, names: Iterable[bytes], table: bytes = _LOWERCASE_TABLE) -> None:
+        self._names = tuple(sorted(names))
+        self._table = table
+        self._pattern: Any = compile_filter_pattern(self._names, table) if _select_lines is None else None
+
+    def select(self, head: bytes) -> bytes:
+        """Return the matching lines, each from the LF before it through its CR, or empty bytes if there are
+        none. Functions that search a head also accept the result, which is much shorter.
+        """
+        if _select_lines is None:
+            return b"".join(self._pattern.findall(head))
+        lines: bytes = _select_lines(head, self._names, self._table)
+        return lines
+
+    def remove_from(self, head: bytes) -> bytes:
+        """Return `head` without the matching lines."""
+        rest: bytes = (
+            self._pattern.sub(b"", head)
+            if _remove_lines is None
+            else _remove_lines(head, self._names, self._table)
+        )
+        return rest
+
+
+def compile_filter_pattern(names: Iterable[bytes], table: bytes) -> re.Pattern[bytes]:
+    """Compile a regex that finds the lines which a `HeaderFilter` with these arguments matches."""
+    choices = [b"".join([_build_byte_pattern(byte, table) for byte in name]) for name in names]
+    return re.compile(rb"\n(?:%b):[^\r]*+\r" % (b"|".join(choices) or rb"(?!)"))
+
+
+@lru_cache(maxsize=256)
+def _build_byte_pattern(byte: int, table: bytes) -> bytes:
+    return b"[%b]" % re.escape(bytes([other for other in range(256) if table[other] == table[byte]]))
 
 
 def get_content_length(head: bytes) -> int:
@@ -64,11 +123,13 @@ def parse_headers(head: bytes) -> list[Header]:
 
 
 def format_headers(headers: Iterable[Header]) -> bytes:
-    return b"".join([b"%b: %b\r\n" % header for header in headers])
+    return b"".join([b"%b: %b\r\n" % (name, value) for name, value in headers])
 
 
 def remove_headers(head: bytes, names: Collection[bytes]) -> bytes:
-    """Return the head without the named headers. The names must be lowercase."""
+    """Return the head without the named headers. The names must be lowercase. For names that are known in
+    advance, a `HeaderFilter` is faster.
+    """
     removed = set(names)
     return b"\r\n".join(
         [line for line in head.split(b"\r\n") if line.partition(b":")[0].lower() not in removed]

@@ -15,7 +15,7 @@ from itertools import chain, repeat
 from typing import Final
 
 from loadbalancer.proxy.message.header_forwarding import ID_HEADERS
-from loadbalancer.proxy.message.raw_head import get_header_values
+from loadbalancer.proxy.message.raw_head import HeaderFilter, get_header_values
 
 _TRACE_FIELDS: Final = rb"-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}"
 
@@ -24,8 +24,8 @@ TRACEPARENT: Final = re.compile(
 )
 """A valid `traceparent`. Later versions may have more fields."""
 
-_REPLACED_ID_LINES: Final = re.compile(rb"\n(?i:x-request-id|traceparent):[^\n]*+")
-_ALL_ID_LINES: Final = re.compile(rb"\n(?i:%b):[^\n]*+" % b"|".join(ID_HEADERS))
+_REPLACED_ID_LINES: Final = HeaderFilter((b"x-request-id", b"traceparent"))
+_ALL_ID_LINES: Final = HeaderFilter(ID_HEADERS)
 """Matches the `X-Request-Id`, `traceparent` and `tracestate` lines. All three are removed from a request that
 has no valid `traceparent`.
 """
@@ -80,7 +80,7 @@ class RequestIdGenerator:
         generated_id, suffix = next(self.generated)
         request_id = next(filter(None, get_header_values(head, b"x-request-id")), generated_id.encode())
         trace = get_incoming_traceparent(head)
-        head = (_REPLACED_ID_LINES if trace else _ALL_ID_LINES).sub(b"", head)
+        head = (_REPLACED_ID_LINES if trace else _ALL_ID_LINES).remove_from(head)
         if trace and self._creates_spans and trace[54] in SAMPLED_FLAG_DIGITS:
             trace = b"00-%b-%b-%02x" % (
                 trace[3:35],

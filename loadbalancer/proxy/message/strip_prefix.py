@@ -4,10 +4,12 @@ As in Traefik, replicas receive the prefix in `X-Forwarded-Prefix`, so that they
 """
 
 import re
+from typing import Final
 
-from loadbalancer.proxy.message.raw_head import remove_headers
+from loadbalancer.proxy.message.raw_head import HeaderFilter
 
-FORWARDED_PREFIX_HEADER = b"x-forwarded-prefix"
+FORWARDED_PREFIX_HEADER: Final = b"x-forwarded-prefix"
+_PREFIX_LINES: Final = HeaderFilter((FORWARDED_PREFIX_HEADER,))
 
 
 class StripPrefix:
@@ -31,14 +33,6 @@ class StripPrefix:
         Set `forwarded` if the request came through a trusted proxy. Any `X-Forwarded-Prefix` from that proxy
         is then removed.
         """
-        line, _, rest = head.partition(b"\r\n")
+        line, _, rest = (_PREFIX_LINES.remove_from(head) if forwarded else head).partition(b"\r\n")
         method, target, _ = line.split(b" ")
-        return b"".join(
-            (
-                method,
-                b" ",
-                self.strip(target),
-                self._line,
-                remove_headers(rest, (FORWARDED_PREFIX_HEADER,)) if forwarded else rest,
-            )
-        )
+        return b"".join((method, b" ", self.strip(target), self._line, rest))

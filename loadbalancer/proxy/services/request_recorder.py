@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from loadbalancer.proxy.message.raw_head import compile_header_pattern
+from loadbalancer.proxy.message.raw_head import get_header
 from loadbalancer.proxy.message.request import ProxyRequest
 from loadbalancer.proxy.message.request_ids import get_incoming_traceparent
 from loadbalancer.proxy.middleware.base import MiddlewareContext
@@ -16,10 +16,6 @@ if TYPE_CHECKING:
 
 CLIENT_CLOSED_STATUS: Final = 499
 """nginx's status for a client that disconnected before the response started."""
-
-
-_find_user_agent: Final = compile_header_pattern(b"user-agent").search
-_find_referer: Final = compile_header_pattern(b"referer").search
 
 
 class RequestStats:
@@ -82,14 +78,13 @@ class RequestRecorder:
     def record_request(self, request: ProxyRequest, stats: RequestStats, seconds: float) -> None:
         """Log a finished request that took `seconds`, and export its spans if the trace is sampled."""
         head, info, identity = request.head, request.info, request.identity
-        agent, referer = _find_user_agent(head), _find_referer(head)
         record = RequestRecord(
             request.method.decode(),
             request.target.decode("latin-1"),
             info.version,
             info.host,
-            b"" if agent is None else agent[1],
-            b"" if referer is None else referer[1],
+            get_header(head, b"user-agent"),
+            get_header(head, b"referer"),
             identity.client,
             identity.scheme,
             request.request_id,

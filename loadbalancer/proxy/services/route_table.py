@@ -36,11 +36,13 @@ from loadbalancer.proxy.message.path_normalization import (
     to_lowercase,
 )
 from loadbalancer.proxy.message.private_paths import PrivatePathError, PrivatePaths
+from loadbalancer.proxy.message.raw_head import HeaderFilter
 from loadbalancer.proxy.message.rejected_request import UNKNOWN_REQUEST, RejectedRequest
 from loadbalancer.proxy.message.request import ProxyRequest
 from loadbalancer.proxy.message.strip_prefix import StripPrefix
 from loadbalancer.proxy.middleware.chain import MiddlewareChain, build_middleware_chain
 from loadbalancer.proxy.services.accounting import RequestAccounting
+from loadbalancer.proxy.speedups import SPEEDUPS
 from loadbalancer.proxy.static.site_loader import SiteLoader
 from loadbalancer.routing.keys import KeyFinder, KeyRule, key_finder
 
@@ -85,9 +87,13 @@ class ProxiedService:
     """The function that extracts the consistent hashing key from a request, or None if the key is simply the
     request ID.
     """
+    key_lines: HeaderFilter | None = field(init=False)
+    """Selects the header lines that `key` has to search. It is None if that would gain nothing."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "key", key_finder(self.key_rule))
+        name = self.key_rule.header_name
+        object.__setattr__(self, "key_lines", HeaderFilter((name,)) if name and SPEEDUPS else None)
 
     def is_stricter_than(self, other: "ProxiedService", path: bytes) -> bool:
         """Return whether this service's access controls might reject a request for `path` that `other` would
@@ -125,7 +131,8 @@ class ProxiedService:
             raise rejection
         key, client, sticky = request.request_id, request.identity.client, self.dispatcher.sticky
         if self.key is not None:
-            key = self.key(request.head, request.target, client, key)
+            lines = request.head if self.key_lines is None else self.key_lines.select(request.head)
+            key = self.key(lines, request.target, client, key)
         if sticky is None:
             return RetryState(key, (), client)
         if isinstance(sticky, StickyHeader):
