@@ -86,21 +86,21 @@ class AccessLog:
         return formatted
 
     def _format_json(self, record: RequestRecord, microseconds: int) -> str:
-        seconds = f"{record.seconds:.6f}"
+        seconds = _format_seconds(record.seconds)
         timeline = record.timeline if record.replica else record.timeline or RequestTimeline(float)
-        header = self._format_header
         return (
             f'{{"timestamp": "{self._timestamp}.{str(microseconds).zfill(6)}Z", "event": "request", '
             f'"level": "info", "method": "{record.method}", '
             f'"target": {quoted(record.target)}, '
-            f'"protocol": "HTTP/{record.version}", "host": {header(record.host)}, '
+            f'"protocol": "HTTP/{record.version}", "host": {self._format_header(record.host)}, '
             f'"status": {record.status}, "complete": {"true" if record.is_complete else "false"}, '
             f'"received": {record.bytes_received}, "sent": {record.bytes_sent}, "seconds": {seconds}, '
             f"{_SINGLE_ATTEMPT_FIELDS + seconds if timeline is None else _format_phases(timeline)}, "
             f'"replica": {quoted(record.replica) if record.replica else "null"}, '
             f"{_format_service_field(record.service)}"
-            f'"client": "{record.client}", "user_agent": {header(record.user_agent)}, '
-            f'"referer": {header(record.referer)}, "request_id": {quoted(record.request_id)}, '
+            f'"client": "{record.client}", "user_agent": {self._format_header(record.user_agent)}, '
+            f'"referer": {self._format_header(record.referer)}, '
+            f'"request_id": {quoted(record.request_id)}, '
             f'"trace_id": "{record.traceparent[3:35].decode()}"}}\n'
         )
 
@@ -108,14 +108,21 @@ class AccessLog:
         del microseconds
         return (
             f"{record.client or '-'} - - [{self._timestamp}] "
-            f'"{record.method} {_UNSAFE.sub(_escape_hex, record.target)} HTTP/{record.version}" '
+            f'"{record.method} {_escape_text(record.target)} HTTP/{record.version}" '
             f'{record.status} {record.bytes_sent} "{self._format_header(record.referer)}" '
             f'"{self._format_header(record.user_agent)}"\n'
         )
 
     @staticmethod
     def _escape_combined(value: bytes) -> str:
-        return _UNSAFE.sub(_escape_hex, value.decode("latin-1")) or "-"
+        return _escape_text(value.decode("latin-1")) or "-"
+
+
+def _format_seconds(seconds: float) -> str:
+    """Format a duration with six decimals. Compiled, this is several times as fast as the format `.6f`."""
+    if 0.0 <= seconds < 0.99:
+        return "0." + str(int(seconds * 1e6 + 1_000_000.5))[1:]
+    return f"{seconds:.6f}"
 
 
 def _format_service_field(name: str) -> str:
@@ -143,6 +150,12 @@ def _format_phases(timeline: RequestTimeline) -> str:
 
 def _escape_json(value: bytes) -> str:
     return quoted(value.decode("utf-8", "backslashreplace")) if value else "null"
+
+
+def _escape_text(text: str) -> str:
+    """Escape text for the `combined` format. Most text is safe, which is cheaper to check without a regex."""
+    is_safe = text.isascii() and text.isprintable() and '"' not in text and "\\" not in text
+    return text if is_safe else _UNSAFE.sub(_escape_hex, text)
 
 
 def _escape_hex(character: re.Match[str]) -> str:

@@ -1,17 +1,18 @@
 """Request and response middleware interfaces, and the per-request context that they share."""
 
-import re
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable, Sequence
-from typing import Any
+from typing import Any, ClassVar
+
+from mypy_extensions import mypyc_attr
 
 from loadbalancer.local_response import LocalResponse
 from loadbalancer.net.client_identity import group_address
 from loadbalancer.proxy.message.error_pages import ErrorPages
-from loadbalancer.proxy.message.raw_head import Header, format_headers, parse_headers
+from loadbalancer.proxy.message.raw_head import Header, HeaderFilter, format_headers, parse_headers
 from loadbalancer.proxy.message.request import ProxyRequest
 from loadbalancer.proxy.message.response import ResponseChunk, ResponseHead, to_response_chunk
-from loadbalancer.proxy.message.trusted_proxies import build_name_pattern, canonicalize_name
+from loadbalancer.proxy.message.trusted_proxies import CANONICAL_TABLE, canonicalize_name
 from loadbalancer.proxy.middleware.auth_client import ForwardAuthClient
 
 REMOTE_USER_HEADER = b"Remote-User"
@@ -23,13 +24,13 @@ returns the response that rejects the request, or None to let the request contin
 """
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class HeaderNameSet:
     """A set of header names that ignores case and treats separators such as `-` and `_` as equal."""
 
     def __init__(self, names: Iterable[bytes]) -> None:
         self.canonical = frozenset(map(canonicalize_name, names))
-        choices = b"|".join(map(build_name_pattern, sorted(self.canonical))) or rb"(?!)"
-        self._pattern = re.compile(rb"\n(?i:%b):[^\r]*+\r" % choices)
+        self._filter = HeaderFilter(self.canonical, CANONICAL_TABLE)
 
     def __contains__(self, name: object) -> bool:
         """Return whether a header name is in the set. `name` must be a result of `canonicalize_name`."""
@@ -37,11 +38,12 @@ class HeaderNameSet:
 
     def extract_lines(self, head: bytes) -> bytes:
         """Return the header lines in `head` whose names are in this set, joined together."""
-        return b"".join([line[1:] + b"\n" for line in self._pattern.findall(head)])
+        lines = self._filter.select(head)
+        return lines[1:] + b"\n" if lines else b""
 
     def remove_from(self, head: bytes) -> bytes:
         """Return `head` without the headers whose names are in this set."""
-        return self._pattern.sub(b"", head)
+        return self._filter.remove_from(head)
 
 
 def insert_header_lines(head: bytes, header_lines: bytes) -> bytes:
@@ -118,7 +120,11 @@ class MiddlewareContext:
 
     def add_headers(self, headers: Iterable[Header]) -> None:
         """Add headers to the upstream request, to replace those that `strip_headers` removed."""
-        self._insert_lines(format_headers(headers))
+        self.add_header_lines(format_headers(headers))
+
+    def add_header_lines(self, header_lines: bytes) -> None:
+        """Like `add_headers`, for headers that are already formatted."""
+        self.request.outgoing = insert_header_lines(self.request.outgoing, header_lines)
 
     def add_response_middleware(self, middleware: "ResponseMiddleware") -> None:
         """Apply `middleware` to this request's response, after the service's own middleware."""
@@ -130,17 +136,15 @@ class MiddlewareContext:
         """
         for names in self._stripped:
             self.request.outgoing = names.remove_from(self.request.outgoing)
-            self._insert_lines(names.extract_lines(self._original_head))
-
-    def _insert_lines(self, header_lines: bytes) -> None:
-        self.request.outgoing = insert_header_lines(self.request.outgoing, header_lines)
+            self.add_header_lines(names.extract_lines(self._original_head))
 
     def process_response(self, chunk: ResponseChunk) -> None:
         """Modify a response chunk in place. If the chunk contains the response head, run the response
         middleware. Otherwise compress its body data if compression is active.
         """
         if (head := chunk.head) is not None:
-            head.outgoing += format_headers(self.cookies)
+            if self.cookies:
+                head.outgoing += format_headers(self.cookies)
             for middleware in self._response_middleware:
                 middleware.on_response(self, head, chunk)
         elif self.encode is not None:
@@ -157,10 +161,11 @@ class MiddlewareContext:
         return LocalResponse.from_parts(response.status, headers, chunk.body)
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class RequestMiddleware(ABC):
     """Middleware that runs before a replica is selected."""
 
-    name: str
+    name: ClassVar[str]
     """The name of the option that enables this middleware, such as `rate-limit`. The metrics use it to label
     the requests that the middleware rejects.
     """
@@ -179,6 +184,7 @@ class RequestMiddleware(ABC):
         return False
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class ResponseMiddleware(ABC):
     """Middleware that runs before a response is sent to the client."""
 

@@ -5,11 +5,13 @@
 import mimetypes
 import posixpath
 import re
-from http import HTTPStatus
+from functools import lru_cache
+from typing import ClassVar, Final
 from weakref import WeakSet
 
 from loadbalancer.proxy.message.header_forwarding import UPGRADE_REQUIRED
 from loadbalancer.proxy.message.raw_head import (
+    HeaderFilter,
     get_content_length,
     get_header,
     get_header_values,
@@ -17,7 +19,12 @@ from loadbalancer.proxy.message.raw_head import (
     split_tokens,
 )
 from loadbalancer.proxy.message.request import ProxyRequest
-from loadbalancer.proxy.message.response import UNKNOWN_LENGTH, ResponseChunk, ResponseHead
+from loadbalancer.proxy.message.response import (
+    UNKNOWN_LENGTH,
+    ResponseChunk,
+    ResponseHead,
+    scan_response_head,
+)
 from loadbalancer.proxy.middleware.base import (
     HeaderNameSet,
     MiddlewareContext,
@@ -25,9 +32,14 @@ from loadbalancer.proxy.middleware.base import (
     ResponseMiddleware,
 )
 from loadbalancer.proxy.middleware.encoders import ENCODERS, Encoder, negotiate_encoding
-from loadbalancer.proxy.middleware.etags import add_etag_suffix, find_cached_coding, remove_etag_suffixes
+from loadbalancer.proxy.middleware.etags import (
+    CONDITION_HEADERS,
+    add_etag_suffix,
+    find_cached_coding,
+    remove_etag_suffixes,
+)
 
-MIN_COMPRESS_BYTES = 512
+MIN_COMPRESS_BYTES: Final = 512
 """Minimum body size for compression."""
 
 MAX_LIVE_ENCODERS = 48
@@ -40,7 +52,12 @@ _live_encoders: WeakSet[Encoder] = WeakSet()
 `MiddlewareContext` is released.
 """
 
-_UNCOMPRESSED_STATUSES = frozenset({101, 204, 205, UPGRADE_REQUIRED})
+MAX_CACHED_LINE_BYTES: Final = 512
+"""A decision is cached only if the header lines on which it depends have at most this many bytes."""
+
+_PARTIAL_CONTENT: Final = 206
+_NOT_MODIFIED: Final = 304
+_UNCOMPRESSED_STATUSES: Final = frozenset({101, 204, 205, UPGRADE_REQUIRED})
 
 _has_compressible_type = re.compile(
     rb"\n(?i:content-type:[ \t]*+(?:text/(?!event-stream)"
@@ -50,12 +67,16 @@ _has_compressible_type = re.compile(
 ).search
 
 _NO_TRANSFORM = rb"cache-control:[^\r]*no-transform"
+_FORBIDDING_NAMES = (
+    *(b"content-encoding", b"content-range", b"content-md5"),
+    *(b"content-digest", b"repr-digest", b"digest"),
+)
 _request_forbids = re.compile(rb"\n(?i:%b)" % _NO_TRANSFORM).search
-_response_forbids = re.compile(
-    rb"\n(?i:content-(?:encoding|range|md5|digest):|(?:repr-)?digest:|%b)" % _NO_TRANSFORM
-).search
+_response_forbids = re.compile(rb"\n(?i:(?:%b):|%b)" % (b"|".join(_FORBIDDING_NAMES), _NO_TRANSFORM)).search
 
-_IDENTITY_ONLY_HEADERS = HeaderNameSet((b"content-length", b"accept-ranges"))
+_DECIDING_REQUEST_HEADERS: Final = HeaderFilter((b"accept-encoding", b"cache-control"))
+_DECIDING_RESPONSE_HEADERS: Final = HeaderFilter((b"content-type", b"cache-control", *_FORBIDDING_NAMES))
+_IDENTITY_ONLY_HEADERS: Final = HeaderNameSet((b"content-length", b"accept-ranges"))
 _find_complete_length = re.compile(rb"/0*(\d{1,18})\Z").search
 
 
@@ -63,8 +84,22 @@ def _select_encoding(request: ProxyRequest) -> bytes:
     """Return the compression format (`zstd`, `br` or `gzip`) for the response to this request, or empty bytes
     if the client does not allow compression.
     """
-    coding = negotiate_encoding(b",".join(get_header_values(request.head, b"accept-encoding")))
-    return b"" if coding and _request_forbids(request.head) else coding
+    lines = _DECIDING_REQUEST_HEADERS.select(request.head)
+    return _cached_encoding(lines) if len(lines) <= MAX_CACHED_LINE_BYTES else _negotiate(lines)
+
+
+def _negotiate(lines: bytes) -> bytes:
+    coding = negotiate_encoding(b",".join(get_header_values(lines, b"accept-encoding")))
+    return b"" if coding and _request_forbids(lines) else coding
+
+
+def _allows_compression(lines: bytes) -> bool:
+    return bool(_has_compressible_type(lines)) and not _response_forbids(lines)
+
+
+# Most messages repeat the deciding lines of an earlier one.
+_cached_encoding: Final = lru_cache(maxsize=256)(_negotiate)
+_cached_allows_compression: Final = lru_cache(maxsize=256)(_allows_compression)
 
 
 class ETagSuffixRemover(RequestMiddleware):
@@ -72,11 +107,14 @@ class ETagSuffixRemover(RequestMiddleware):
     knows only the ETags of its uncompressed responses.
     """
 
-    name = "compress"
+    name: ClassVar[str] = "compress"
 
     def on_request(self, context: MiddlewareContext) -> None:
         request = context.request
-        if b"-lb" in request.outgoing:
+        conditions = CONDITION_HEADERS.select(request.outgoing)
+        if not conditions:
+            return
+        if b"-lb" in conditions:
             request.outgoing = remove_etag_suffixes(request.outgoing, _select_encoding(request))
         validator = get_header(request.outgoing, b"if-range")
         if validator and not validator.endswith(b'"') and _select_encoding(request):
@@ -91,10 +129,10 @@ class ResponseCompression(ResponseMiddleware):
 
     def on_response(self, context: MiddlewareContext, head: ResponseHead, chunk: ResponseChunk) -> None:
         request, status, coding = context.request, head.info.status, b""
-        if status == HTTPStatus.NOT_MODIFIED:
+        if status == _NOT_MODIFIED:
             head.outgoing = _adapt_not_modified(head.outgoing, request)
             return
-        if status == HTTPStatus.PARTIAL_CONTENT:
+        if status == _PARTIAL_CONTENT:
             if _is_range_of_compressible(head.outgoing):
                 head.outgoing = _add_vary(head.outgoing)
         elif _should_compress(head, chunk):
@@ -113,30 +151,32 @@ class ResponseCompression(ResponseMiddleware):
                 _live_encoders.add(encode)
             elif not chunk.trailers:
                 headers += b"content-length: %d\r\n" % len(chunk.body)
-        chunk.head = ResponseHead(headers, is_head_request=not head.info.has_body)
+        scanned = scan_response_head(headers + b"\r\n") if head.info.has_body else None
+        chunk.head = scanned or ResponseHead(headers, is_head_request=not head.info.has_body)
 
 
 def _should_compress(head: ResponseHead, chunk: ResponseChunk) -> bool:
     """Return whether a response's status, content type, headers and size allow compression. The client's
     `Accept-Encoding` is not considered.
     """
-    info, headers = head.info, head.outgoing
-    if (
-        info.status in _UNCOMPRESSED_STATUSES
-        or not _has_compressible_type(headers)
-        or _response_forbids(headers)
-    ):
+    info = head.info
+    if info.status in _UNCOMPRESSED_STATUSES:
         return False
     if info.has_length:
-        return get_content_length(headers) >= MIN_COMPRESS_BYTES
-    return not (head.length == UNKNOWN_LENGTH and chunk.is_complete and len(chunk.body) < MIN_COMPRESS_BYTES)
+        # `length` is 0 in a response to HEAD.
+        if (head.length or get_content_length(head.outgoing)) < MIN_COMPRESS_BYTES:
+            return False
+    elif head.length == UNKNOWN_LENGTH and chunk.is_complete and len(chunk.body) < MIN_COMPRESS_BYTES:
+        return False
+    lines = _DECIDING_RESPONSE_HEADERS.select(head.outgoing)
+    is_short = len(lines) <= MAX_CACHED_LINE_BYTES
+    return _cached_allows_compression(lines) if is_short else _allows_compression(lines)
 
 
 def _add_vary(head: bytes) -> bytes:
     """Add `Vary: Accept-Encoding` to a head unless `Vary` already covers it."""
-    if {b"accept-encoding", b"*"}.isdisjoint(split_tokens(get_header_values(head, b"vary"))):
-        return head + b"vary: Accept-Encoding\r\n"
-    return head
+    listed = split_tokens(get_header_values(head, b"vary"))
+    return head if b"accept-encoding" in listed or b"*" in listed else head + b"vary: Accept-Encoding\r\n"
 
 
 def _may_be_compressible(head: bytes, length: int) -> bool:

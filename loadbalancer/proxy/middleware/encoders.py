@@ -6,7 +6,7 @@ responses may be in flight.
 
 import sys
 from collections.abc import Callable
-from functools import lru_cache
+from functools import cache, lru_cache
 
 import brotli
 from zlib_ng import zlib_ng
@@ -51,16 +51,34 @@ def _make_brotli_encoder(size: int) -> Encoder:
     )
 
 
+def _make_zstd_stream(bits: int) -> zstd.ZstdCompressor:
+    parameter = zstd.CompressionParameter
+    options: dict[int, int] = {
+        parameter.compression_level: ZSTD_LEVEL,
+        parameter.window_log: bits,
+        parameter.hash_log: bits - 2,
+        parameter.chain_log: bits - 2,
+    }
+    return zstd.ZstdCompressor(options=options)
+
+
+_get_shared_zstd_stream = cache(_make_zstd_stream)
+"""Returns the compressor for the bodies that arrive in one piece. It is free again as soon as it has ended
+the frame. The gzip and br compressors cannot be reset.
+"""
+
+
 def _make_zstd_encoder(size: int) -> Encoder:
-    bits, parameter = (
-        min(WINDOW_BITS, max(10, size.bit_length())) if size else WINDOW_BITS,
-        zstd.CompressionParameter,
-    )
-    options: dict[int, int] = {parameter.compression_level: ZSTD_LEVEL, parameter.window_log: bits}
-    stream = zstd.ZstdCompressor(
-        options=options | {parameter.hash_log: bits - 2, parameter.chain_log: bits - 2}
-    )
-    return lambda data, is_last: stream.compress(data, stream.FLUSH_FRAME if is_last else stream.FLUSH_BLOCK)
+    bits = min(WINDOW_BITS, max(10, size.bit_length())) if size else WINDOW_BITS
+    stream: zstd.ZstdCompressor | None = None
+
+    def encode(data: bytes, is_last: bool) -> bytes:
+        nonlocal stream
+        if stream is None:
+            stream = _get_shared_zstd_stream(bits) if is_last else _make_zstd_stream(bits)
+        return stream.compress(data, stream.FLUSH_FRAME if is_last else stream.FLUSH_BLOCK)
+
+    return encode
 
 
 ENCODERS: dict[bytes, Callable[[int], Encoder]] = {

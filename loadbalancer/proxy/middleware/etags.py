@@ -7,7 +7,7 @@ A compressed response is a different representation, so it needs a different str
 
 import re
 
-from loadbalancer.proxy.message.raw_head import get_header, get_header_values
+from loadbalancer.proxy.message.raw_head import HeaderFilter, get_header, get_header_values
 from loadbalancer.proxy.middleware.encoders import ENCODERS
 
 IDENTITY = b"identity"
@@ -17,7 +17,11 @@ _SUFFIX = re.compile(rb'-lb(?:-(%b))?"' % b"|".join((*ENCODERS, IDENTITY)))
 _STRONG_ETAG = re.compile(rb'(\n(?i:etag):[ \t]*+"[^"\r]*+)"')
 _ETAG = re.compile(rb'(\n(?i:etag):[ \t]*+(?:W/)?"[^"\r]*+)"')
 _OPAQUE_TAG = re.compile(rb'"[^"]*+"')
-_CONDITION = re.compile(rb"\n(?i:(if|if-match|if-none-match|if-range)):[^\r]*+")
+_CONDITION_NAMES = (b"if", b"if-match", b"if-none-match", b"if-range")
+_CONDITION = re.compile(rb"\n(?i:(%b)):[^\r]*+" % b"|".join(_CONDITION_NAMES))
+
+CONDITION_HEADERS = HeaderFilter(_CONDITION_NAMES)
+"""The request headers that may contain ETags."""
 
 
 def add_etag_suffix(head: bytes, coding: bytes) -> bytes:
@@ -27,9 +31,13 @@ def add_etag_suffix(head: bytes, coding: bytes) -> bytes:
     If the application's own ETag already ends in such a suffix, another suffix is always added.
     `remove_etag_suffixes` then restores the original value correctly.
     """
-    if b"-lb" in head and _SUFFIX.search(get_header(head, b"etag")):
-        return _ETAG.sub(rb'\1-lb-%b"' % (coding or IDENTITY), head)
-    return _STRONG_ETAG.sub(rb'\1-lb-%b"' % coding, head) if coding else head
+    tag = get_header(head, b"etag")
+    has_suffix = b"-lb" in tag and _SUFFIX.search(tag) is not None
+    if not (coding or has_suffix):
+        return head
+    suffix = b'-lb-%b"' % (coding or IDENTITY)
+    # A replacement template would be expanded in Python, at several times the cost.
+    return (_ETAG if has_suffix else _STRONG_ETAG).sub(lambda line: line[1] + suffix, head)
 
 
 def remove_etag_suffixes(head: bytes, coding: bytes) -> bytes:

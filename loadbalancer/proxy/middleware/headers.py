@@ -41,13 +41,14 @@ class RequestHeaderEditor(RequestMiddleware):
 
     def __init__(self, options: Iterable[str]) -> None:
         self._options = tuple(options)
-        self._names, self._headers = _parse_header_options(self._options)
+        self._names, headers = _parse_header_options(self._options)
+        self._lines = format_headers(headers)
 
     def on_request(self, context: MiddlewareContext) -> None:
         context.configured_headers = self._options
         context.head_without_configured = context.request.outgoing
         context.strip_headers(self._names)
-        context.add_headers(self._headers)
+        context.add_header_lines(self._lines)
 
 
 _parse_request_headers = lru_cache(maxsize=1024)(_parse_header_options)

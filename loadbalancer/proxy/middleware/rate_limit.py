@@ -6,6 +6,7 @@ GCRA is a token bucket that stores a single number per client: the time at which
 import math
 from collections import OrderedDict
 from collections.abc import Callable
+from typing import ClassVar
 
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.local_response import LocalResponse, failure_response
@@ -29,7 +30,7 @@ class RateLimiter(RequestMiddleware):
         clock: Returns the time in seconds.
     """
 
-    name = "rate-limit"
+    name: ClassVar[str] = "rate-limit"
 
     def __init__(self, interval: float, burst: int, clock: Callable[[], float]) -> None:
         self._interval = interval
@@ -44,11 +45,9 @@ class RateLimiter(RequestMiddleware):
         """The time at which each client's bucket is full, with the least recently seen client first."""
 
     def on_request(self, context: MiddlewareContext) -> LocalResponse | None:
-        client, now, buckets = (
-            get_client_key(context.request),
-            self._clock() - self._started_at,
-            self._full_at,
-        )
+        client = get_client_key(context.request)
+        now = self._clock() - self._started_at
+        buckets = self._full_at
         full_at = max(now, buckets.pop(client, now))
         wait = full_at - now - self._burst_seconds
         self._evict(now)
@@ -69,5 +68,6 @@ class RateLimiter(RequestMiddleware):
         """
         buckets = self._full_at
         for _ in range(2):
-            if len(buckets) >= MAX_TRACKED_CLIENTS or (buckets and next(iter(buckets.values())) <= now):
-                buckets.popitem(last=False)
+            if not buckets or (len(buckets) < MAX_TRACKED_CLIENTS and buckets[next(iter(buckets))] > now):
+                return
+            buckets.popitem(last=False)

@@ -3,12 +3,13 @@
 import json
 import re
 from dataclasses import replace
+from random import Random
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loadbalancer.telemetry.access_log import MAX_CACHED_HEADERS, AccessLog
+from loadbalancer.telemetry.access_log import MAX_CACHED_HEADERS, AccessLog, _escape_text, _format_seconds
 from loadbalancer.telemetry.access_log_file import AccessLogFile
 from loadbalancer.telemetry.request_record import RequestRecord, RequestTimeline, UpstreamAttempt
 
@@ -130,3 +131,12 @@ def test_logs_correctly_after_cache_overflow(combined: bool) -> None:
 def test_includes_service_name() -> None:
     assert json.loads(format_last_line(replace(RECORD, service="api")))["service"] == "api"
     assert "service" not in json.loads(format_last_line(RECORD))
+
+
+def test_shortcuts_match_the_general_formats() -> None:
+    rng = Random(1)
+    for seconds in (0.0, 0.989_999_9, 0.999_999_9, *[10 ** rng.uniform(-8, 2) for _ in range(2000)]):
+        assert _format_seconds(seconds) == f"{seconds:.6f}"
+    for code in range(256):
+        is_safe = 0x20 <= code < 0x7F and chr(code) not in '"\\'
+        assert _escape_text(f"a{chr(code)}") == (f"a{chr(code)}" if is_safe else f"a\\x{code:02X}")
