@@ -4,6 +4,7 @@ The other modules of this package are never compiled, because compiled classes i
 subclassed freely. The shortcut applies only while the classes that it stands in for are unmodified.
 """
 
+import math
 from typing import Any, Final
 
 from loadbalancer.routing.placement import HELD
@@ -44,6 +45,8 @@ class RingLookup:
     def __init__(self, snapshot: Snapshot, policy: ConsistentHash) -> None:
         self._snapshot = snapshot
         self._limit = float(snapshot.limit)
+        self._is_limited = self._limit < math.inf
+        self._upstreams: tuple[Upstream, ...] = snapshot.upstreams
         self._policy_attributes: dict[str, Any] = vars(policy)
         self._by_number: dict[int, Upstream] = policy._by_number
         self._load: Load = policy._load
@@ -63,6 +66,8 @@ class RingLookup:
             or "pick" in self._policy_attributes
         ):
             return self._snapshot.pick(key)
+        if self._is_limited and (last := self._find_last_free()) is not None:
+            return last
         slot = self._hash_key(key) % self._slots
         upstream = self._by_number[self._owners[slot] or self._ring._search(slot)]
         total: int = self._load.in_flight
@@ -75,6 +80,19 @@ class RingLookup:
             upstream, in_flight = alternative, alternative.in_flight
         share: float = upstream.share
         return upstream if share >= 1.0 and float(in_flight) < self._limit else self._snapshot.pick(key)
+
+    def _find_last_free(self) -> Upstream | None:
+        """Return the only upstream below the concurrency limit, which every key leads to. Return None if
+        there are several or none. While requests are queued, there is just one whenever a slot is free.
+        """
+        found: Upstream | None = None
+        for upstream in self._upstreams:
+            in_flight: int = upstream.in_flight
+            if float(in_flight) < self._limit:
+                if found is not None:
+                    return None
+                found = upstream
+        return found if found is not None and found.share >= 1.0 and _RING.walk is _RING_WALK else None
 
     def _walk(self, start: Any, bound: int) -> Upstream | None:
         """Return the first upstream below the load bound, clockwise from the slot `start`. Return None if it

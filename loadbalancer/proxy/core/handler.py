@@ -241,10 +241,19 @@ def _wait_for_upstream(
     session.stage = QUEUED
     # The protocol of the upstream is not known yet, and a gRPC client understands only gRPC errors.
     session.grpc_call = GrpcCall.from_request(session.request)
+    dispatcher = session.dispatcher
     try:
-        upstream = yield from session.run_in_task(
-            partial(session.dispatcher.wait_for_upstream, retry_state, retry_state.last_error)
-        )
+        entry = dispatcher.join_queue(retry_state)
+        if entry is not None:
+            try:
+                yield from session.wait_for(entry.item.wakeup)
+            finally:
+                dispatcher.leave_queue(entry)
+        upstream = retry_state.reserved
+        if upstream is None:
+            upstream = yield from session.run_in_task(
+                partial(dispatcher.wait_for_upstream, retry_state, retry_state.last_error)
+            )
         if session.is_disconnected:
             raise ClientDisconnectedError
     except BaseException as error:
@@ -252,6 +261,8 @@ def _wait_for_upstream(
         if isinstance(error, NoReplicaError) and not has_tried_static and service.static.is_active:
             return None
         raise
+    finally:
+        dispatcher.end_wait(retry_state)
     return upstream
 
 

@@ -92,6 +92,7 @@ class DownstreamSession(HandlerRunner):
     __slots__ = (
         "_half_close_deadline",
         "_task",
+        "_wakeup",
         "body",
         "channel",
         "context",
@@ -163,6 +164,7 @@ class DownstreamSession(HandlerRunner):
         `is_presumed_gone`).
         """
         self._task: asyncio.Task[None] | None = None
+        self._wakeup: asyncio.Future[None] | None = None
 
     # Interface for the request handler
 
@@ -170,8 +172,8 @@ class DownstreamSession(HandlerRunner):
         """Run a coroutine in a task, suspend the request handler until the task finishes, and return the
         coroutine's result.
 
-        A task is needed only when a request has to wait, for example for a replica, a concurrency slot, the
-        end of a pause or an upstream connection. The task adds about 10 µs to a wait of milliseconds.
+        A task is needed only when a request has to wait, for example for a replica, the end of a pause or
+        an upstream connection. The task adds about 10 µs to a wait of milliseconds.
         """
         self._task = self.context.spawn(
             self._run_and_resume(make_coroutine), "waiting request", self._on_task_failed
@@ -199,6 +201,21 @@ class DownstreamSession(HandlerRunner):
         if self._task is not None:
             self._task = None
             self.fail(error)
+
+    def wait_for(self, wakeup: "asyncio.Future[None]") -> HandlerSteps[None]:
+        """Suspend the request handler until a future is done. This costs a fraction of `run_in_task`."""
+        self._wakeup = wakeup
+        wakeup.add_done_callback(self._on_wakeup)
+        self.set_deadline()
+        self.apply_backpressure()
+        try:
+            yield
+        finally:
+            self._wakeup = None
+
+    def _on_wakeup(self, wakeup: "asyncio.Future[None]") -> None:
+        if wakeup is self._wakeup:  # Otherwise the request has ended in the meantime.
+            self.resume(None)
 
     def start_buffering(self) -> None:
         """Start a brief wait for the rest of a short request or response body. The proxy server resumes the

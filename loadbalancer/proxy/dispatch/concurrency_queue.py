@@ -7,30 +7,42 @@ fair between clients (see `fair_queue`).
 
 import asyncio
 import math
+from collections import OrderedDict
 from collections.abc import Callable
-from dataclasses import dataclass
+from typing import Final
 
 from loadbalancer.proxy.dispatch.fair_queue import FairQueue, QueueEntry
 from loadbalancer.proxy.dispatch.retry_state import RetryState
-from loadbalancer.routing.snapshot import SnapshotSource
+from loadbalancer.routing.snapshot import Snapshot, SnapshotSource
 from loadbalancer.routing.upstream import Upstream
 
-MAX_SKIPPED = 64
+MAX_SKIPPED: Final = 64
 """The maximum number of queued requests to skip while searching for one that can use a free concurrency slot.
 A request is skipped if it needs a different replica.
 """
 
 
-@dataclass(frozen=True, slots=True)
-class _Waiter:
+class Waiter:
     """A request that is waiting in the concurrency queue.
 
     The `wakeup` future completes when a concurrency slot has been reserved in `retry_state`, or when the
-    request has to leave the queue and pick an upstream again.
+    request has to leave the queue without one.
     """
 
-    retry_state: RetryState
-    wakeup: "asyncio.Future[None]"
+    __slots__ = ("retry_state", "wakeup")
+
+    def __init__(self, retry_state: RetryState, wakeup: "asyncio.Future[None]") -> None:
+        self.retry_state = retry_state
+        self.wakeup = wakeup
+
+
+def has_free_slot(snapshot: Snapshot) -> bool:
+    """Return whether any upstream is below its concurrency limit. A policy takes far longer to find out."""
+    limit = snapshot.limit
+    for upstream in snapshot.upstreams:  # noqa: SIM110 (a generator is slow in the pure Python build)
+        if upstream.in_flight < limit:
+            return True
+    return False
 
 
 class ConcurrencyQueue:
@@ -50,7 +62,12 @@ class ConcurrencyQueue:
         """The number of queued requests."""
         self._source = source
         self._choose = choose
-        self._queue: FairQueue[_Waiter] = FairQueue()
+        self._queue: FairQueue[Waiter] = FairQueue()
+        self._deadlines: OrderedDict[Waiter, float] = OrderedDict()
+        """The deadlines from `wake_at`, earliest first. They share one timer, because a timer for each would
+        cost more than the rest of a wait.
+        """
+        self._has_timer = False
         if limit < math.inf:
             source.on_change.append(self._on_snapshot_changed)
             self._on_snapshot_changed()
@@ -59,10 +76,35 @@ class ConcurrencyQueue:
         """Whether the request has to wait because the replicas are at their concurrency limit, rather than
         because no suitable replica is in rotation.
         """
-        upstreams = self._source.snapshot.upstreams
-        return self.limit < math.inf and any(
-            upstream not in retry_state.tried and upstream.share > 0 for upstream in upstreams
-        )
+        if self.limit < math.inf:
+            for upstream in self._source.snapshot.upstreams:
+                if upstream.share > 0 and upstream not in retry_state.tried:
+                    return True
+        return False
+
+    def join(self, retry_state: RetryState, wakeup: "asyncio.Future[None]") -> QueueEntry[Waiter] | None:
+        """Queue a request, and return its entry, which the caller must pass to `leave` in any case. Return
+        None if a slot has been reserved at once.
+        """
+        if (upstream := self._choose(retry_state)) is not None:
+            # The queued requests need other replicas, so this request does not overtake them.
+            retry_state.reserve(upstream)
+            return None
+        entry = self._queue.push(retry_state.client, Waiter(retry_state, wakeup))
+        self.queued = len(self._queue)
+        return entry
+
+    def wake_at(self, waiter: Waiter, deadline: float) -> None:
+        """End a request's wait at `deadline`, which must not be earlier than that of any previous call."""
+        self._deadlines[waiter] = deadline
+        if not self._has_timer:
+            self._set_timer(deadline)
+
+    def leave(self, entry: QueueEntry[Waiter]) -> None:
+        """Remove a request whose wait has ended or has been abandoned."""
+        self._deadlines.pop(entry.item, None)
+        self._queue.remove(entry)
+        self.queued = len(self._queue)
 
     async def wait(self, retry_state: RetryState, deadline: float) -> None:
         """Wait in the queue until a concurrency slot has been reserved in `retry_state`.
@@ -73,22 +115,34 @@ class ConcurrencyQueue:
         Raises:
             TimeoutError: `deadline`, in event loop time, has passed.
         """
-        if (upstream := self._choose(retry_state)) is not None:
-            # The queued requests need other replicas, so this request does not overtake them.
-            retry_state.reserve(upstream)
+        wakeup: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        entry = self.join(retry_state, wakeup)
+        if entry is None:
             return
-        waiter = _Waiter(retry_state, asyncio.get_running_loop().create_future())
-        entry = self._queue.push(retry_state.client, waiter)
-        self.queued = len(self._queue)
         try:
             async with asyncio.timeout_at(deadline):
-                await waiter.wakeup
+                await wakeup
         except TimeoutError:
             if retry_state.reserved is None:  # Otherwise a slot was reserved at the last moment.
                 raise
         finally:
-            self._queue.remove(entry)
-            self.queued = len(self._queue)
+            self.leave(entry)
+
+    def _set_timer(self, deadline: float) -> None:
+        self._has_timer = True
+        asyncio.get_running_loop().call_at(deadline, self._wake_expired, deadline)
+
+    def _wake_expired(self, due: float) -> None:
+        self._has_timer = False
+        now = max(due, asyncio.get_running_loop().time())  # A timer may fire a little early.
+        while self._deadlines:
+            waiter = next(iter(self._deadlines))
+            if self._deadlines[waiter] > now:
+                self._set_timer(self._deadlines[waiter])
+                return
+            del self._deadlines[waiter]
+            if not waiter.wakeup.done():
+                waiter.wakeup.set_result(None)
 
     def _on_snapshot_changed(self) -> None:
         snapshot = self._source.snapshot
@@ -111,7 +165,7 @@ class ConcurrencyQueue:
         The search normally stops after `MAX_SKIPPED` requests that cannot use a free slot. With `scan_all`,
         it examines every request, which is necessary after the set of replicas has changed.
         """
-        skipped: list[QueueEntry[_Waiter]] = []
+        skipped: list[QueueEntry[Waiter]] = []
         while (scan_all or len(skipped) < MAX_SKIPPED) and (entry := self._queue.pop()) is not None:
             waiter = entry.item
             if waiter.wakeup.done():
@@ -120,6 +174,8 @@ class ConcurrencyQueue:
                 waiter.retry_state.reserve(upstream)
                 waiter.wakeup.set_result(None)
                 self._queue.mark_served(entry)
+                if not scan_all and not has_free_slot(self._source.snapshot):
+                    break
             elif not self.applies_to(waiter.retry_state):
                 waiter.wakeup.set_result(None)
             else:

@@ -29,13 +29,14 @@ from loadbalancer.errors import (
     UpstreamUnprocessedError,
 )
 from loadbalancer.net.loop_detection import has_looped
-from loadbalancer.proxy.dispatch.concurrency_queue import ConcurrencyQueue
+from loadbalancer.proxy.dispatch.concurrency_queue import ConcurrencyQueue, Waiter, has_free_slot
+from loadbalancer.proxy.dispatch.fair_queue import QueueEntry
 from loadbalancer.proxy.dispatch.retry import RetryBudget
 from loadbalancer.proxy.dispatch.retry_state import RetryState
 from loadbalancer.proxy.dispatch.sticky import StickyCookie, StickyHeader, compute_cookie_value, make_sticky
 from loadbalancer.proxy.message.raw_head import format_headers, get_header_values
 from loadbalancer.routing.ring_lookup import IS_COMPILED, RingLookup, make_ring_lookup
-from loadbalancer.routing.snapshot import SnapshotSource
+from loadbalancer.routing.snapshot import Snapshot, SnapshotSource
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.telemetry.metrics import ServiceMetrics
 
@@ -151,14 +152,15 @@ class Dispatcher:
             return self.pick(retry_state)
         snapshot = self.source.snapshot
         if snapshot is not self._lookup_snapshot:
-            self._lookup_snapshot = snapshot
-            self._lookup = make_ring_lookup(snapshot) if IS_COMPILED else None
-            self.external_urls.update(
-                [upstream.origin.url for upstream in snapshot.upstreams if upstream.origin]
-            )
+            self._adopt_snapshot(snapshot)
         if self._lookup is not None:
             return self._lookup.pick(retry_state.key)
         return snapshot.pick(retry_state.key)
+
+    def _adopt_snapshot(self, snapshot: Snapshot) -> None:
+        self._lookup_snapshot = snapshot
+        self._lookup = make_ring_lookup(snapshot) if IS_COMPILED else None
+        self.external_urls.update([upstream.origin.url for upstream in snapshot.upstreams if upstream.origin])
 
     def pick(self, retry_state: RetryState) -> Upstream | None:
         """Return an upstream on which the request has not failed, or None if there is none.
@@ -184,6 +186,12 @@ class Dispatcher:
             pinned = self.sticky.find_upstream(retry_state.cookies, snapshot)
             if pinned is not None and pinned not in retry_state.tried:
                 return pinned if pinned.in_flight < snapshot.limit else None
+        if self._concurrency_queue.queued and not has_free_slot(snapshot):
+            return None
+        if snapshot is not self._lookup_snapshot:
+            self._adopt_snapshot(snapshot)
+        if self._lookup is not None and not retry_state.tried:
+            return self._lookup.pick(retry_state.key)
         return snapshot.pick(retry_state.key, retry_state.tried)
 
     def add_response_headers(
@@ -268,6 +276,56 @@ class Dispatcher:
         retry_state.tried = {*retry_state.tried, upstream}
         return True
 
+    def join_queue(self, retry_state: RetryState) -> QueueEntry[Waiter] | None:
+        """Start a request's first wait for a concurrency slot, which needs no task, and return its entry in
+        the queue. Return None if the request need not wait, or has to wait for something else.
+
+        The caller waits for the entry's `wakeup`, and calls `leave_queue`. If `retry_state` has no reserved
+        upstream then, it continues with `wait_for_upstream`. It must finally call `end_wait`.
+        """
+        queue, snapshot = self._concurrency_queue, self.source.snapshot
+        if (
+            retry_state.queue_deadline is not None
+            or not queue.applies_to(retry_state)
+            or not self._queue_timeout
+            or self.metrics.waiting >= self._queue_size
+            or snapshot.paused
+            or snapshot.busy
+            or self.source.asleep
+        ):
+            return None
+        if (retry_state.preferred is not None or not queue.queued) and (
+            upstream := self.pick(retry_state)
+        ) is not None:
+            retry_state.reserve(upstream)
+            return None
+        loop = asyncio.get_running_loop()
+        now: float = loop.time()
+        self._start_wait(retry_state, now)
+        self.source.request_waits()
+        retry_state.queue_deadline = deadline = now + self._queue_timeout
+        entry = queue.join(retry_state, loop.create_future())
+        if entry is not None:
+            queue.wake_at(entry.item, deadline)
+        return entry
+
+    def leave_queue(self, entry: QueueEntry[Waiter]) -> None:
+        self._concurrency_queue.leave(entry)
+
+    def _start_wait(self, retry_state: RetryState, now: float) -> None:
+        self.metrics.waiting += 1
+        timeline = retry_state.timeline
+        retry_state.wait_started = (now, 0.0 if timeline is None else timeline.clock())
+
+    def end_wait(self, retry_state: RetryState) -> None:
+        """Record that a request has stopped waiting for a replica, if it was waiting."""
+        started, retry_state.wait_started = retry_state.wait_started, None
+        if started is not None:
+            self.metrics.waiting -= 1
+            self.metrics.record_wait(asyncio.get_running_loop().time() - started[0])
+            if retry_state.timeline is not None:
+                retry_state.timeline.record_wait(started[1])
+
     async def wait_for_upstream(
         self, retry_state: RetryState, last_error: UpstreamError | None = None
     ) -> Upstream:
@@ -297,12 +355,10 @@ class Dispatcher:
             retry_state.reserve(upstream)
             return upstream
         self._check_maintenance()
-        if self.metrics.waiting >= self._queue_size:
-            raise self._queue_full_error(retry_state)
-        self.metrics.waiting += 1
-        clock = asyncio.get_running_loop().time
-        started_at = clock()
-        timeline_start = retry_state.timeline.clock() if retry_state.timeline is not None else 0.0
+        if retry_state.wait_started is None:  # Otherwise this continues a wait that `join_queue` started.
+            if self.metrics.waiting >= self._queue_size:
+                raise self._queue_full_error(retry_state)
+            self._start_wait(retry_state, asyncio.get_running_loop().time())
         try:
             while True:
                 await self._wait_for_change(retry_state)
@@ -319,10 +375,7 @@ class Dispatcher:
                 f"{self._describe_wait_reason(retry_state)}; try again in a moment", code=code
             ) from None
         finally:
-            self.metrics.waiting -= 1
-            self.metrics.record_wait(clock() - started_at)
-            if retry_state.timeline is not None:
-                retry_state.timeline.record_wait(timeline_start)
+            self.end_wait(retry_state)
 
     async def _wait_for_change(self, retry_state: RetryState) -> None:
         """Wait for an event that may make an upstream available: the end of a pause, a free concurrency slot

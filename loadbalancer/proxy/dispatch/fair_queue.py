@@ -9,28 +9,28 @@ All items have equal cost. See Goyal, Vin, Cheng, "Start-time Fair Queueing: A S
 Integrated Services Packet Switching Networks", SIGCOMM 1996.
 """
 
-from collections import Counter
-from dataclasses import dataclass, field
 from heapq import heapify, heappop, heappush
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 T = TypeVar("T")
 
-MAX_STALE_ENTRIES = 64
+MAX_STALE_ENTRIES: Final = 64
 """Removed entries stay in the heap until they outnumber the queued entries by this many. The heap is then
 compacted.
 """
 
 
-@dataclass(order=True, slots=True)
 class QueueEntry(Generic[T]):
-    """An item with its position in the queue. Entries sort by virtual time, then by arrival."""
+    """An item with its position in the queue. Entries leave in order of virtual time, then of arrival."""
 
-    virtual_time: int
-    arrival: int
-    client: str = field(compare=False)
-    item: T = field(compare=False)
-    is_queued: bool = field(default=True, compare=False)
+    __slots__ = ("arrival", "client", "is_queued", "item", "virtual_time")
+
+    def __init__(self, virtual_time: int, arrival: int, client: str, item: T) -> None:
+        self.virtual_time = virtual_time
+        self.arrival = arrival
+        self.client = client
+        self.item = item
+        self.is_queued = True
 
 
 class FairQueue(Generic[T]):
@@ -39,8 +39,9 @@ class FairQueue(Generic[T]):
     """
 
     def __init__(self) -> None:
-        self._heap: list[QueueEntry[T]] = []
-        self._count_by_client: Counter[str] = Counter()
+        self._heap: list[tuple[int, int, QueueEntry[T]]] = []
+        """Each entry after its virtual time and arrival, because tuples are compared without a call."""
+        self._count_by_client: dict[str, int] = {}
         self._last_time_by_client: dict[str, int] = {}
         """The latest virtual time of each client that has queued items."""
         self._virtual_time = 0
@@ -66,7 +67,7 @@ class FairQueue(Generic[T]):
         The caller then passes the entry to `mark_served` or `put_back`.
         """
         while self._heap:
-            entry = heappop(self._heap)
+            entry = heappop(self._heap)[2]
             if entry.is_queued:
                 self._discard(entry)
                 return entry
@@ -88,18 +89,20 @@ class FairQueue(Generic[T]):
         if entry.is_queued:
             self._discard(entry)
             if len(self._heap) > 2 * self._length + MAX_STALE_ENTRIES:
-                self._heap = [entry for entry in self._heap if entry.is_queued]
+                self._heap = [position for position in self._heap if position[2].is_queued]
                 heapify(self._heap)
 
     def _add(self, entry: QueueEntry[T]) -> None:
         entry.is_queued = True
-        heappush(self._heap, entry)
-        self._count_by_client[entry.client] += 1
+        heappush(self._heap, (entry.virtual_time, entry.arrival, entry))
+        self._count_by_client[entry.client] = self._count_by_client.get(entry.client, 0) + 1
         self._length += 1
 
     def _discard(self, entry: QueueEntry[T]) -> None:
         entry.is_queued = False
         self._length -= 1
-        self._count_by_client[entry.client] -= 1
-        if not self._count_by_client[entry.client]:
-            del self._count_by_client[entry.client], self._last_time_by_client[entry.client]
+        if remaining := self._count_by_client[entry.client] - 1:
+            self._count_by_client[entry.client] = remaining
+        else:
+            del self._count_by_client[entry.client]
+            del self._last_time_by_client[entry.client]

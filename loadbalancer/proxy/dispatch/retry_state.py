@@ -32,6 +32,10 @@ class RetryState:
     """Whether one of the request's attempts timed out while connecting to a replica."""
     queue_deadline: float | None = None
     """The event loop time at which waiting for a replica ends, or None if the request has not waited yet."""
+    wait_started: tuple[float, float] | None = None
+    """When the current wait for a replica began, on the clocks of the event loop and of `timeline`, or None
+    if the request is not waiting.
+    """
     saw_busy = False
     """Whether the request has waited while all replicas were busy."""
     retry_all_at: float | None = None

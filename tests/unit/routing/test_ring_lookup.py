@@ -33,6 +33,8 @@ def make_lookup(snapshot: Snapshot) -> RingLookup:
         ([1, 2, 3], "default", 1.25, 0),
         ([1, 2, 3], "default", 0, 0),
         ([1, 2, 3], "default", 1.25, 6),
+        ([1, 2, 3], "default", 1, 1),
+        ([1, 2, 3, 4], "classic", 1.1, 2),
         ([2, 5, 300], "default", 1, 0),
         ([*range(1, 21)], "default", 1, 0),
         ([1, 2, 3, 4], "classic", 1.1, 0),
