@@ -140,6 +140,16 @@ class WheelHook(BuildHookInterface[Any]):
         self._folder.cleanup()
 
 
+def _declare_unoptimized(work: Path) -> str:
+    """Return C declarations that keep gcc from optimizing the top level of each module. That code runs only
+    once, but it is a seventh of all that mypyc generates.
+    """
+    headers = "".join(path.read_text("utf-8") for path in work.glob("__native_internal*.h"))
+    functions = re.findall(r"char CPyDef_\w*__top_level__\(void\)", headers)
+    declarations = "".join(f'{function} __attribute__((optimize("O0")));\n' for function in functions)
+    return f"#ifndef __clang__\n{declarations}#endif\n"
+
+
 def _compile(built: Path, modules: list[str]) -> None:
     """Compile the C extension, and each module as a separate C file, in parallel.
 
@@ -156,8 +166,9 @@ def _compile(built: Path, modules: list[str]) -> None:
     extensions = mypycify(
         [*options, *modules], opt_level="1", debug_level="0", target_dir=work, multi_file=True
     )
-    # A newer compiler's warnings are no reason to fail. The other flags make calls between modules direct.
-    flags = [*extensions[0].extra_compile_args, "-Wno-error", "-fvisibility=hidden", "-fno-plt"]
+    # Warnings about generated code take time to find, and are no reason to fail. The other flags make calls
+    # between modules direct.
+    flags = [*extensions[0].extra_compile_args, "-w", "-Wno-error", "-fvisibility=hidden", "-fno-plt"]
     for extension in extensions:
         extension.extra_compile_args = flags
     source = EXTENSION.replace(".", "/") + ".c"
@@ -170,7 +181,7 @@ def _compile(built: Path, modules: list[str]) -> None:
             # More than a hundred files include this header, so it is precompiled. That fails for universal
             # binaries on macOS, which then read the header itself.
             header = Path(work, "first.h")
-            header.write_text("#include <Python.h>\n")
+            header.write_text("#include <Python.h>\n" + _declare_unoptimized(Path(work)))
             folders = [f"-I{folder}" for folder in self.include_dirs]
             subprocess.run([*self.compiler.compiler_so, *folders, *flags, header, "-o", f"{header}.gch"])
 
