@@ -126,7 +126,7 @@ CASES = {
     "tls-cert": Case(tls=True),
     "hsts with tls-cert": Case({"hsts": 3600}, tls=True),
     "trusted-proxies": Case(_PROXIES, headers=_FROM_IPV4),
-    "trusted-proxies with IPv6 and rate-limit": Case(_PROXIES | _RATE_LIMIT, headers=_FROM_IPV6),
+    "trusted-proxies with IPv6 and rate-limit": Case({**_PROXIES, **_RATE_LIMIT}, headers=_FROM_IPV6),
     "allow": Case({"allow": ["10.0.0.0/8", "127.0.0.0/8"]}),
     "rate-limit": Case(_RATE_LIMIT),
     "redirect-host": Case({"redirect_host": ["example.com"]}, {"hosts": (HOST, "example.com")}),

@@ -16,4 +16,8 @@ def test_every_case_serves_its_requests(tmp_path: Path) -> None:
 
 def test_table_marks_options_that_add_more_than_a_third() -> None:
     table = sweep.format_table({"build": {"plain": 30_040.0, "via": 33_000.0, "policy random": 45_000.0}})
-    assert table.splitlines()[2:] == ["| plain | 30,000 |", "| `policy` random | **+50%** |", "| `via` | +10% |"]
+    assert table.splitlines()[2:] == [
+        "| plain | 30,000 |",
+        "| `policy` random | **+50%** |",
+        "| `via` | +10% |",
+    ]

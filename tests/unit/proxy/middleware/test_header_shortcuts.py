@@ -1,6 +1,7 @@
 """Middleware that reads only a few lines of a head gets the same results as a search of the whole head."""
 
 import re
+import sys
 from collections.abc import Iterator
 from random import Random
 
@@ -18,12 +19,17 @@ from loadbalancer.proxy.message.response import ResponseChunk, ResponseHead
 from loadbalancer.proxy.message.trusted_proxies import canonicalize_name
 from loadbalancer.proxy.middleware import compression
 from loadbalancer.proxy.middleware.base import HeaderNameSet
-from loadbalancer.proxy.middleware.encoders import ENCODERS, negotiate_encoding, zstd
+from loadbalancer.proxy.middleware.encoders import ENCODERS, negotiate_encoding
 from loadbalancer.proxy.middleware.etags import add_etag_suffix
 from loadbalancer.routing.keys import KeyRule, key_finder
 from loadbalancer.routing.upstream import Upstream
 from tests.fuzzing import FUZZ_FACTOR
 from tests.unit.proxy.rig import CLIENT, make_peer, parse_request
+
+if sys.version_info >= (3, 14):
+    from compression import zstd
+else:
+    from backports import zstd
 
 LINES = [
     *(b"X-Forwarded-For: 10.0.0.1, ::1", b"x-forwarded-for:", b"X_Forwarded_For: 1", b"X-Forwarded-Fore: 1"),
