@@ -36,11 +36,12 @@ from loadbalancer.proxy.services.accounting import RequestAccounting
 from loadbalancer.proxy.services.registry import ServiceRegistry, make_snapshot_factory
 from loadbalancer.proxy.services.request_recorder import RequestRecorder
 from loadbalancer.proxy.services.telemetry_setup import open_request_recorder
+from loadbalancer.routing.snapshot import Snapshot, snapshot_maker
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.snapshot_publisher import SnapshotPublisher
 
 CLIENTS = 32
-WARM_UP_ROUNDS = 4
+WARM_UP_ROUNDS = 2
 ROUNDS = 8
 """In each round, every client sends one request. 256 requests are a whole number of batches of request IDs
 and of access log lines.
@@ -269,6 +270,21 @@ def _encode(head: str) -> bytes:
     return head.replace("\n", "\r\n").encode()
 
 
+def _make_upstreams(ports: list[int]) -> list[Upstream]:
+    return [Upstream(f"Server-{number}", number, "127.0.0.1", port) for number, port in enumerate(ports, 1)]
+
+
+def fill_ring() -> Snapshot:
+    """Compute the hash ring, which otherwise happens piece by piece during a server's first requests. All
+    cases share this ring for as long as the returned snapshot exists.
+    """
+    snapshot = snapshot_maker("consistent-hash", "default", 0, random.Random(1))(_make_upstreams([1, 2, 3]))
+    if snapshot.ring is not None:
+        for slot in range(0, snapshot.ring.slots, 16):
+            snapshot.ring.slot_owner(slot)
+    return snapshot
+
+
 @asynccontextmanager
 async def run_proxy(
     case: Case, listener: socket.socket, ports: list[int], tls: ssl.SSLContext | None
@@ -280,10 +296,7 @@ async def run_proxy(
     }
     settings, rng = Settings.model_validate(options), random.Random(1)
     registry = ServiceRegistry([ServiceSettings(DEFAULT_SERVICE, settings, **case.service)], rng)
-    upstreams = [
-        Upstream(f"Server-{number}", number, "127.0.0.1", port) for number, port in enumerate(ports, 1)
-    ]
-    snapshot = make_snapshot_factory(settings, rng)(upstreams)
+    snapshot = make_snapshot_factory(settings, rng)(_make_upstreams(ports))
     registry.switch_publishers({DEFAULT_SERVICE: SnapshotPublisher(snapshot, lambda: True)})
     async with open_request_recorder(settings) as recorder:
         accounting = RequestAccounting(registry.metrics, recorder)
@@ -320,11 +333,13 @@ def main(directory: Path, names: list[str]) -> None:
     os.chdir(directory)
     gc.disable()  # A collection would be charged to whichever case happens to trigger it.
     loop, authority = uvloop.new_event_loop(), trustme.CA()
-    # Imports and first calls are many times faster before callgrind instruments the code.
+    snapshot = fill_ring()
+    # Imports and the ring are many times faster before callgrind instruments the code.
     print("ready", flush=True)
     sys.stdin.readline()
     for name in names:
         measure(CASES[name], loop, authority)
+    del snapshot
     loop.close()
 
 
