@@ -165,6 +165,20 @@ def test_rejections_name_option(anchor: OverlayNetwork) -> None:
         assert_mentions(added.json["message"], "S1", "--volume", "path does not exist: /nonesuch")
 
 
+def test_empty_volume_does_not_replace_one_from_compose(anchor: OverlayNetwork) -> None:
+    docker, old = anchor.engines.docker, f"shop_{anchor.name}"
+    labels = ("--label=loadbalancer.project=shop", f"--label=com.docker.compose.volume={anchor.name}")
+    docker("volume", "create", *labels, old)
+    try:
+        with SwarmLoadBalancer(anchor, "--volume", f"{anchor.name}:/data", replicas=0) as lb:
+            lb.expect_error(LogCode.REQUEST_FAILED)
+            added = lb.call("POST", "/add", {"n": 1})
+            assert added.status == 500
+            assert_mentions(added.json["message"], old, f"docker volume create {anchor.name}")
+    finally:
+        docker("volume", "rm", old)
+
+
 def test_braces_arrive_unchanged(anchor: OverlayNetwork) -> None:
     secret, path = "k9{{x7{{{.Node.ID}}}", "/{{.Task.ID}}"
     with SwarmLoadBalancer(anchor, "--env", f"KEY={secret}", "--tmpfs", path, replicas=1) as lb:

@@ -311,6 +311,7 @@ class SwarmBackend(Backend):
                 config = await self._build_config(instance, start_id)
                 config["TaskTemplate"]["Placement"]["Constraints"] += exclude_nodes(obstacles)
                 mounts = await self._volumes.find_local(get_mounts(config["TaskTemplate"]))
+                await self._volumes.check_names(mounts)
                 await self._wait_for_predecessors(instance, has_local_data=bool(mounts))
                 with self._scheduler.reserve(
                     self._fleet,

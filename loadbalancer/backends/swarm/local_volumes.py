@@ -6,12 +6,16 @@ from typing import Any
 
 from aiodocker import Docker
 
+from loadbalancer.backends.docker import compose_labels
 from loadbalancer.backends.docker.client import ignore_not_found
+from loadbalancer.backends.docker.compose_volume_names import LABEL_PROJECT
 from loadbalancer.backends.swarm import volume_claims
 from loadbalancer.backends.swarm.client import update_node
 from loadbalancer.backends.swarm.poller import SwarmPoller
 from loadbalancer.backends.swarm.service_spec import is_named_anonymous_volume
 from loadbalancer.backends.swarm.volume_claims import LocalMounts, VolumeClaim
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import ReplicaIdentity
 
 _ANY_JOB = ReplicaIdentity("", 0)
@@ -33,6 +37,27 @@ class LocalVolumes:
                 if volume_claims.is_shared_volume(await self._docker._query_json(f"volumes/{name}")):
                     del local[name]
         return local
+
+    async def check_names(self, mounts: LocalMounts) -> None:
+        """Raise `BackendError` if a new, empty volume would take the place of one from before the Swarm.
+
+        Under Compose, the load balancer prefixes a volume's name with the project. In a Swarm, it does not.
+        """
+        claims = volume_claims.list_claims(self._poller.latest.nodes.values())
+        claimed = {source for claim in claims for source in claim.mounts}
+        if not (names := {source for source in mounts if not source.startswith("/")} - claimed):
+            return
+        volumes = (await self._docker._query_json("volumes"))["Volumes"] or ()
+        names -= {volume["Name"] for volume in volumes}
+        for volume in volumes:
+            labels = volume["Labels"] or {}
+            if LABEL_PROJECT in labels and (name := labels.get(compose_labels.LABEL_VOLUME)) in names:
+                raise BackendError(
+                    f"--volume: in a Swarm, '{name}' would be a new, empty volume; to keep the data from "
+                    f"Compose, write '{volume['Name']}' instead, or to start without it, run on every "
+                    f"manager: docker volume create {name}",
+                    code=ErrorCode.INVALID_VOLUME,
+                )
 
     def list_anonymous_targets(self, replica: ReplicaIdentity) -> list[str]:
         """Return the mount points at which a replica has had volumes from `name_anonymous_volumes`."""
