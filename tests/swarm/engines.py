@@ -54,9 +54,10 @@ class SwarmCluster:
         """The name of the manager."""
         return next(iter(self.nodes))
 
-    def run(self, *args: str) -> None:
+    def run(self, *args: str, env: Mapping[str, str] | None = None) -> None:
         """Run the script."""
-        subprocess.run([self.script, *args], check=True, capture_output=True, timeout=120)
+        environment = {**os.environ, **(env or {})}
+        subprocess.run([self.script, *args], check=True, capture_output=True, timeout=120, env=environment)
 
     def docker(
         self, *args: str, node: str = "", stdin: str | None = None, env: Mapping[str, str] | None = None
