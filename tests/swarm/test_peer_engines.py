@@ -10,6 +10,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any
 
+import pytest
+
 from loadbalancer.artifacts.uploads import compress_chunk, compute_blob
 from loadbalancer.backends.swarm.interactive_jobs import LABEL_INTERACTIVE
 from loadbalancer.log_codes import LogCode
@@ -99,6 +101,7 @@ def remove_images(anchor: OverlayNetwork) -> None:
             anchor.engines.docker("rmi", "--force", *names, node=node)
 
 
+@pytest.mark.long
 def test_standby_extends_the_leader_to_its_node(anchor: OverlayNetwork) -> None:
     engines = anchor.engines
     first, second = [*engines.nodes][:2]
