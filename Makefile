@@ -3,6 +3,8 @@ PYTHON ?= python3
 # The supported versions of Python at both ends, for `make test-unlocked`. Each may also be a path.
 OLDEST_PYTHON ?= 3.11
 NEWEST_PYTHON ?= 3.15
+# The versions of CPython that get a compiled wheel.
+WHEEL_PYTHONS ?= 3.11 3.12 3.13 3.14
 VENV   := .venv
 BIN    := $(VENV)/bin
 # Tests mostly wait, so they use more processes than there are cores.
@@ -30,7 +32,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 .PHONY: help run load quick test test-extended test-all long test-long coverage fuzz fuzz-compiled fuzz-speedups fuzz-history fuzz-changes
 .PHONY: test-unlocked test-newest test-lowest
-.PHONY: chaos soak compiled compile test-compiled wheels bench analysis check hooks format lock clean
+.PHONY: chaos soak compiled compile test-compiled wheels release bench analysis check hooks format lock clean
 
 help: ## list all targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## /\t/' | expand -t 16
@@ -109,7 +111,7 @@ test-compiled: $(VENV)/.installed-dev
 		&& python -m pytest -n $(TEST_PROCESSES) --dist loadscope $(DATA_PATH_TESTS) $(ARGS)
 
 wheels: $(VENV)/.installed-dev ## build compiled wheels in dist/ for each installed CPython from 3.11 to 3.14
-	@for version in 3.11 3.12 3.13 3.14; do \
+	@for version in $(WHEEL_PYTHONS); do \
 		if python=$$($(UV) python find --no-python-downloads $$version 2> /dev/null); then \
 			echo "CPython $$version" && $(COMPILE) "$$python" --out-dir dist || exit 1; \
 		else \
@@ -117,6 +119,9 @@ wheels: $(VENV)/.installed-dev ## build compiled wheels in dist/ for each instal
 		fi; \
 	done; \
 	[ -z "$$absent" ] || echo "Skipped CPython$$absent: not found on the PATH."
+
+release: wheels ## build the wheels, the source archive and the image of a release, and test them (for one Python: WHEEL_PYTHONS=3.13)
+	UV="$(UV)" PYTHON="$(BIN)/python" sh tools/release.sh $(WHEEL_PYTHONS)
 
 bench: $(VENV)/.installed-dev ## benchmark against nginx and HAProxy (needs wrk; for one scenario: ARGS="--only varied")
 	$(BIN)/python -m analysis.bench $(ARGS)

@@ -1,6 +1,7 @@
 #!/bin/sh
 # Installs the project without the lock files into the folder $1, and tests that installation. Further arguments go to pytest.
 # `make test-unlocked` runs this script, and selects the Python and the versions with UV_PYTHON and UV_RESOLUTION.
+# PACKAGE names a wheel to install instead of the checkout.
 set -eu
 folder=$1
 shift
@@ -9,7 +10,7 @@ rm -rf "$folder"
 "$UV" venv --quiet --no-project "$folder/venv"
 unset UV_PYTHON
 install() { "$UV" pip install --quiet --python "$folder/venv" "$@"; }
-install ".[http3,bookings,cluster]"
+install "${PACKAGE:-.}[http3,bookings,cluster]"
 "$UV" pip list --quiet --python "$folder/venv" --format freeze | paste -s -d ' ' -
 
 # The test tools keep their locked versions, because they are not the subject. They leave the installed packages alone.
