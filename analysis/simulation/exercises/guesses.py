@@ -236,7 +236,8 @@ def _guess_from_attempts(missing: MissingUpdate) -> Guess | None:
     if not times:
         return Guess(
             Cause.NEVER_SENT,
-            f"No node tried to send {update} to {node}. Does every update have a route to every node?",
+            f"No node tried to send {update} to {node}. Does every update have a route to every node, and "
+            "is it passed on soon enough?",
         )
     if len(times) > 2:
         return Guess(
