@@ -23,6 +23,7 @@ from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import bcrypt
 import trustme
@@ -49,6 +50,9 @@ and of access log lines.
 
 MAX_ITERATIONS = 100_000
 """The number of event loop iterations after which a wait fails."""
+
+TIMEOUT_SECONDS = 600
+"""Replaces the timeouts that callgrind could exceed on a busy machine."""
 
 HOST = "shop.example.com"
 
@@ -164,7 +168,7 @@ CASES = {
         )
     },
     "max-concurrency below the limit": Case({"max_concurrency": CLIENTS}),
-    "max-concurrency with a queue": Case({"max_concurrency": 4, "queue_timeout": 600}),
+    "max-concurrency with a queue": Case({"max_concurrency": 4}),
 }
 
 _find_length = re.compile(rb"(?i)\ncontent-length: (\d+)").search
@@ -294,6 +298,7 @@ async def run_proxy(
         name: value.format(port=ports[0]) if isinstance(value, str) else value
         for name, value in case.options.items()
     }
+    options |= {"connect_timeout": TIMEOUT_SECONDS, "queue_timeout": TIMEOUT_SECONDS}
     settings, rng = Settings.model_validate(options), random.Random(1)
     registry = ServiceRegistry([ServiceSettings(DEFAULT_SERVICE, settings, **case.service)], rng)
     snapshot = make_snapshot_factory(settings, rng)(_make_upstreams(ports))
@@ -324,7 +329,7 @@ def measure(case: Case, loop: asyncio.AbstractEventLoop, authority: trustme.CA) 
             for _ in range(rounds):
                 driver.run_round()
             if recorder is not None and recorder.spans is not None:
-                driver.wait_for(loop.create_task(recorder.spans.flush(600)))
+                driver.wait_for(loop.create_task(recorder.spans.flush(TIMEOUT_SECONDS)))
             os.getloadavg()  # See `sweep.CALLGRIND`.
         driver.wait_for(loop.create_task(proxy.aclose()))
 
@@ -337,8 +342,12 @@ def main(directory: Path, names: list[str]) -> None:
     # Imports and the ring are many times faster before callgrind instruments the code.
     print("ready", flush=True)
     sys.stdin.readline()
-    for name in names:
-        measure(CASES[name], loop, authority)
+    with (
+        mock.patch("loadbalancer.proxy.middleware.auth_client.AUTH_TIMEOUT_SECONDS", TIMEOUT_SECONDS),
+        mock.patch("loadbalancer.proxy.middleware.auth_connections.UPSTREAM_IDLE_SECONDS", TIMEOUT_SECONDS),
+    ):
+        for name in names:
+            measure(CASES[name], loop, authority)
     del snapshot
     loop.close()
 
