@@ -33,6 +33,7 @@ from analysis.simulation.network import InFlightMessage, SimulatedNetwork
 from analysis.simulation.script import ScriptedClient
 from analysis.simulation.settings import STEPS_PER_SECOND, Settings
 from analysis.simulation.trace import TRACE_VERSION, TraceEvent, TraceRecorder, to_json_value
+from server.cluster.node import NoAnswerError
 
 MAX_ERRORS = 100
 """Maximum number of error messages to keep."""
@@ -397,6 +398,10 @@ class World:
 
     def _on_loop_error(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         error = context.get("exception") or RuntimeError(context.get("message", "an unknown error"))
+        if "future" in context and isinstance(error, NoAnswerError):
+            # A request that nobody awaits any more has failed, such as one left over by `as_completed`.
+            # That is normal, and asyncio reports it only when the garbage collector happens to run.
+            return
         if self.recorder is not None or not loop.is_closed():
             self.report("world", "callback", error)
 

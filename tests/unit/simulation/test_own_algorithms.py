@@ -127,6 +127,15 @@ def test_search_with_an_error_is_inconclusive(tmp_path: Path, check: str) -> Non
     assert result.output.splitlines()[-1].startswith("the search is inconclusive")
 
 
+def test_abandoned_request_may_time_out(tmp_path: Path) -> None:
+    write = "self.value = value; asyncio.ensure_future(self.ask(self.id, Read(), timeout=0))"
+    source = SHARED.replace("READ", "self.value").replace("WRITE", write)
+    result = simulate(
+        tmp_path, f"import asyncio\nfrom analysis.simulation import Read{source}", "--nodes", "1"
+    )
+    assert result.exit_code == 0, result.output
+
+
 def test_instance_attributes_are_not_shared(tmp_path: Path) -> None:
     source = SHARED.replace("READ", "self.value").replace("WRITE", "self.value = value")
     result = simulate(tmp_path, source, "--nodes", "1")
