@@ -99,7 +99,7 @@ class _RelayProcess:
         assert self._process.stdin and self._process.stdout  # noqa: S101, PT018
         self._input_fd = self._process.stdout.fileno()
         self._output_fd = self._process.stdin.fileno()
-        atexit.register(self._process.kill)
+        atexit.register(self.close)
 
     def connect(self) -> bool:
         """Return whether the socket accepted a connection.
@@ -130,7 +130,7 @@ class _RelayProcess:
             self.lock.release()
 
     def close(self) -> None:
-        atexit.unregister(self._process.kill)
+        atexit.unregister(self.close)
         self._process.kill()
         self._resources.close()
 
