@@ -115,15 +115,24 @@ def pytest_collection() -> Iterator[None]:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Iterator[None]:
-    for item in items:
-        if not item.nodeid.startswith("tests/unit/") and not item.get_closest_marker("smoke"):
-            item.add_marker("slow")
+    _mark_slow_end_to_end_tests(items)
     if (seed := config.getoption("shuffle")) is not None:
         # This comes first, so that pytest can still group the tests that share a parametrized fixture.
         items.sort(key=lambda item: [_rank(seed, item.nodeid.partition("::")[0]), _rank(seed, item.nodeid)])
     yield
     positions = {f"tests/{folder}": position for position, folder in enumerate(SLOW_FOLDERS)}
     items.sort(key=lambda item: positions.get("/".join(item.nodeid.split("/")[:2]), len(SLOW_FOLDERS)))
+
+
+def _mark_slow_end_to_end_tests(items: list[pytest.Item]) -> None:
+    """Leave only the first case of each smoke test in the main tier. The others often start a server."""
+    seen: set[str] = set()
+    for item in items:
+        function = item.nodeid.partition("[")[0]
+        is_smoke_test = item.get_closest_marker("smoke") is not None and function not in seen
+        seen.add(function)
+        if not is_smoke_test and not function.startswith("tests/unit/"):
+            item.add_marker("slow")
 
 
 def _rank(seed: int, name: str) -> float:

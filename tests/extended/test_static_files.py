@@ -216,6 +216,7 @@ def test_responds_like_nginx(lb: LoadBalancer, nginx_port: int) -> None:
         )
 
 
+@pytest.mark.smoke
 def test_connection_stays_usable_after_an_ignored_upgrade(lb: LoadBalancer) -> None:
     offer = b"GET /ten HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: TLS/1.2\r\n\r\n"
     with connect(lb) as client:
@@ -241,7 +242,6 @@ def test_static_service_is_healthy_without_replicas(lb: LoadBalancer) -> None:
     assert lb.logged(LogCode.STATIC_LINKS_SKIPPED, links=1)
 
 
-@pytest.mark.smoke
 def test_pipelined_and_abandoned_downloads(lb: LoadBalancer) -> None:
     def count_sockets() -> int:
         return sum(path.is_socket() for path in Path(f"/proc/{lb.process.pid}/fd").iterdir())

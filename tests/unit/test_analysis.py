@@ -232,6 +232,7 @@ def test_experiments_cover_every_policy() -> None:
     assert {"consistent-hash", *POLICIES} == set(get_args(Settings.model_fields["policy"].annotation))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", ["analysis.bench", "analysis peers"])
 def test_developer_commands_require_checkout(tmp_path: Path, words: str) -> None:
     """An installed wheel has the packages, and no folder `tests` beside them."""

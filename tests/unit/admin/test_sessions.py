@@ -68,6 +68,7 @@ def test_session_ends_on_expiry_logout_or_token_change() -> None:
     assert not sessions.is_valid(other)
 
 
+@pytest.mark.slow
 @given(st.text(max_size=60))
 def test_rejects_forged_session(text: str) -> None:
     sessions = make_sessions()

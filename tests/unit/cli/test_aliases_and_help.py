@@ -11,6 +11,7 @@ from tests.harness import free_port, loadbalancer
 from tests.unit.assertions import assert_mentions
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "advice"),
     [

@@ -13,6 +13,7 @@ SHOP = {"command": "shop", "host": "shop.example"}
 MANY = {f"s{number}": {"host": f"s{number}"} for number in range(MAX_SERVICES + 1)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("table", "environ", "value", "is_unprotected"),
     [

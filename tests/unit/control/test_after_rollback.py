@@ -104,6 +104,7 @@ async def test_aborted_change_keeps_access_control_after_failed_changes(
     assert (list_middleware(world), world.running_images()) == (["basic-auth"], {"shop": ["shop:1"] * 2})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["force", "deploy", "revert"])
 @scenario
 async def test_access_control_of_aborted_change_can_be_removed(world: ControlPlaneRig, how: str) -> None:

@@ -80,6 +80,7 @@ async def test_secrets_appear_in_no_report(world: ControlPlaneRig) -> None:
     ]["variables"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("extra", "code"),
     [

@@ -44,6 +44,7 @@ def record_stops(world: ControlPlaneRig) -> list[str]:
     return events
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", ["", 'release-command = "1"\n'])
 @scenario
 async def test_nothing_starts_before_its_dependency_is_healthy(world: ControlPlaneRig, release: str) -> None:

@@ -2,6 +2,8 @@
 
 from unittest import mock
 
+import pytest
+
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.config.settings import Settings
 from loadbalancer.standby.fallback_discovery import FallbackDiscovery
@@ -16,6 +18,7 @@ def test_label_and_repr_omit_the_headers() -> None:
     assert "hunter2" not in version.to_label() + repr(version)
 
 
+@pytest.mark.slow
 @scenario
 async def test_discovered_replicas_do_not_get_the_headers_of_an_upstream(world: ControlPlaneRig) -> None:
     with simulate_network(world):

@@ -44,6 +44,7 @@ def machine() -> Iterator[VersionHistoryMachine]:
         yield machine
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["kill", "reboot", "stop"])
 def test_failed_change_does_not_return_at_a_restart(machine: VersionHistoryMachine, how: str) -> None:
     machine.apply(Edit({"command": BROKEN}))

@@ -62,6 +62,7 @@ async def test_commit_follows_the_build(world: ControlPlaneRig, tags: dict[str, 
     assert commits == [None, *["0123abc"] * 4, None]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "body"), [("POST", {"image": "shop:3"}), ("DELETE", None)], ids=["other-body", "other-method"]
 )
@@ -131,6 +132,7 @@ async def fail_to_apply(world: ControlPlaneRig, text: str, how: str) -> None:
     world.is_bad_image_fixed = True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["missing", "crashes"])
 @scenario
 async def test_deploy_completes_failed_configuration_change(world: ControlPlaneRig, how: str) -> None:

@@ -44,6 +44,7 @@ ALWAYS_ON = AutoscaleOptions(5.0, max_replicas=10)
 SCALE_TO_ZERO = AutoscaleOptions(5.0, min_replicas=0, max_replicas=10, sleep_after=20.0)
 
 
+@pytest.mark.slow
 @scenario
 async def test_replica_count_follows_load() -> None:
     load = FakeDemand(2)

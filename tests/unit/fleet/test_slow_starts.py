@@ -28,6 +28,7 @@ def make_slow_backend(seconds: float) -> FakeBackend:
     return backend
 
 
+@pytest.mark.slow
 @scenario
 async def test_slow_starter_can_be_deployed_restarted_and_added() -> None:
     backend = make_slow_backend(45)

@@ -92,6 +92,7 @@ def test_power_of_two_suffers_from_slow_replica() -> None:
     assert world.p99(range(1, 6)) > 2 * world.p99(range(1, 5))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", LATENCY_POLICIES)
 def test_equal_replicas_get_equal_shares(policy: str) -> None:
     world = Simulation(policy)

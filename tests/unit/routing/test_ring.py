@@ -153,6 +153,7 @@ def test_rejoining_member_restores_ring(spec: tuple[str, set[int], Probing], dat
     assert without.changed_to(numbers) == before
 
 
+@pytest.mark.slow
 @given(rings(), st.data())
 def test_updated_ring_equals_rebuilt_ring(spec: tuple[str, set[int], Probing], data: st.DataObject) -> None:
     ring = Ring.build(*spec)

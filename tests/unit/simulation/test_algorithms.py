@@ -54,6 +54,7 @@ def test_search_catches_broken_algorithm(file: Path) -> None:
     assert result.violation is not None, result.describe()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("algorithm", "draws"),
     [

@@ -75,6 +75,7 @@ def test_prints_stay_out_of_json(tmp_path: Path) -> None:
     assert "a run begins" in result.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("source", "line"), [(ENDLESS, 10), ("while True:\n    pass\n", 1)])
 def test_infinite_loop_error_names_line(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: str, line: int
@@ -224,6 +225,7 @@ def test_reports_beginner_mistakes(tmp_path: Path, read: str, told: str) -> None
     assert "coroutine" not in told or "await" in result.output
 
 
+@pytest.mark.slow
 def test_run_finishes_under_profiler() -> None:
     program = "from analysis.simulation.run import *; simulate(Settings('abd', steps=50))"
     profiled = f"import sys; sys.setprofile(lambda *_: None); {program}"

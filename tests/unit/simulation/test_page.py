@@ -91,6 +91,7 @@ def test_finds_and_shrinks_violation(player: SimulationPlayer) -> None:
     assert player.world.now < 200
 
 
+@pytest.mark.slow
 @pytest.mark.wording
 @pytest.mark.parametrize(
     ("value", "sentence"),
@@ -230,6 +231,7 @@ def test_serve_rejects_file_argument() -> None:
     assert "FILE" in refused.output.splitlines()[-1]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("package")
 def test_export_can_omit_solutions(tmp_path: Path) -> None:
     for options, shown in (([], True), (["--no-solutions"], False)):

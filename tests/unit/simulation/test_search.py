@@ -55,6 +55,7 @@ def test_parallel_search_finds_same_seed() -> None:
     assert one.undecided == two.undecided == one.errors == []
 
 
+@pytest.mark.slow
 def test_infinite_loop_fails_only_its_seed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("analysis.simulation.search.SEED_CPU_LIMIT_SECONDS", 0.2)
     file = tmp_path / "endless.py"
@@ -120,6 +121,7 @@ def test_fault_kinds_vary_within_tolerated_hazards() -> None:
         assert settings.draws.apart == 50
 
 
+@pytest.mark.slow
 def test_command_searches_and_shrinks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("analysis.simulation.shrink.FINAL_PASS_SEEDS", 30)
     arguments = ["write_all", "--clients", "2", "--nodes", "2", "--steps", "300", "--search", "10"]

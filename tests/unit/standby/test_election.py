@@ -170,6 +170,7 @@ def test_at_most_one_leader_changes_replicas(
     assert terms == sorted(terms), "nobody changes anything after its successor has begun"
 
 
+@pytest.mark.slow
 @given(speeds, pauses, st.integers(0, 2**32))
 def test_converges_to_one_leader(speeds: list[float], pauses: list[Pause], seed: int) -> None:
     run = make_simulation(speeds, pauses, seed)
@@ -178,6 +179,7 @@ def test_converges_to_one_leader(speeds: list[float], pauses: list[Pause], seed:
     assert run.changes[-1][0] > 68
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dead", [True, False], ids=["killed", "stopped"])
 def test_standby_takes_over_in_time(dead: bool) -> None:
     for seed in range(100):

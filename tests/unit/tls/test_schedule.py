@@ -97,6 +97,7 @@ def test_short_lived_certificate_renews_at_half() -> None:
     assert get_next_order_time(ValidityPeriod(NOW, NOW + 6 * DAY), OrderAttempts(), NOW) == NOW + 3 * DAY
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("counted", [True, False])
 @pytest.mark.parametrize("life", [300, DAY, 6 * DAY, 90 * DAY])
 def test_backoff_ends_before_expiry(life: float, counted: bool) -> None:

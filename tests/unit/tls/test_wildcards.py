@@ -72,6 +72,7 @@ async def test_retry_survives_a_held_lock(tmp_path: Path) -> None:
     assert rig.ordered == [(WILDCARD, 0)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("own_days_left", "wildcard_days_left", "served"),
     [(60, 80, HOST), (20, 80, WILDCARD), (-1, 80, WILDCARD), (20, 10, HOST)],

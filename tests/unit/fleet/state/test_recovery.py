@@ -175,6 +175,7 @@ def test_each_version_uses_its_own_health_check(
     run(body())
 
 
+@pytest.mark.slow
 def test_failed_option_change_is_retried_at_next_start() -> None:
     async def body() -> None:
         engine = SimulatedEngine()

@@ -144,6 +144,7 @@ async def test_post_skips_a_connection_whose_close_only_the_kernel_has_seen() ->
         assert idle.closed
 
 
+@pytest.mark.slow
 @scenario
 async def test_external_server_keeps_a_limited_number_of_connections_after_a_burst() -> None:
     async with proxy_rig() as lane:

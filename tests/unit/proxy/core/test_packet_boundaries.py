@@ -85,6 +85,7 @@ def test_result_is_independent_of_split_point(kind: str, number: int) -> None:
     run(main())
 
 
+@pytest.mark.slow
 @given(st.one_of(request_heads(), mutated_messages(ALL_REQUESTS, most=1)), split_points, st.booleans())
 def test_replica_gets_same_request_for_any_split(data: bytes, cuts: list[int], trusted: bool) -> None:
     async def main() -> None:

@@ -133,11 +133,13 @@ def test_unusual_field_cannot_inject_headers(field: Header) -> None:
     assert_no_injection([*CHROME, field])
 
 
+@pytest.mark.slow
 @given(extra_fields)
 def test_field_combinations_cannot_inject_headers(added: list[Header]) -> None:
     assert_no_injection([*CHROME, *added])
 
 
+@pytest.mark.slow
 @given(pseudo_headers, st.permutations(range(4)), extra_fields)
 @example(dict(GET) | {b":authority": b"x\r\ny: z"}, [0, 1, 2, 3], [])
 @example(dict(GET) | {b":path": b"/ HTTP/1.1\r\ny: z"}, [0, 1, 2, 3], [])

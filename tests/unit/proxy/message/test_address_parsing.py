@@ -61,6 +61,7 @@ def expected_hop(text: str) -> str:
     return str((match and parse(match[1] or match[2] or match[3])) or "peer")
 
 
+@pytest.mark.slow
 def test_addresses_are_read_as_ipaddress_reads_them() -> None:
     proxies, valid = TrustedProxies(()), 0
     for text in make_addresses(Random(1), 3000):

@@ -31,6 +31,7 @@ def parse_result(by: Callable[[bytes], ProxyRequest | None], head: bytes) -> obj
     return request.outgoing, request.length, request.identity, request.is_idempotent, request.info.keep_alive
 
 
+@pytest.mark.slow
 @given(st.lists(any_head, max_size=6), st.booleans())
 @example([GET % b"Content-Length: 1", GET % b"Content-Length: 0"], False)
 @example([GET % b"X-Forwarded-For: 10.0.0.1", GET % b"X-Forwarded-For: 10.0.0.2"], True)

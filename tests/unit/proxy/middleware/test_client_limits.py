@@ -93,6 +93,7 @@ async def test_a_check_outlives_the_requests_that_time_out(checks: BlockedPasswo
     assert len(checks.calls) == 1
 
 
+@pytest.mark.slow
 async def test_finished_checks_and_repeated_credentials_do_not_use_up_the_limit() -> None:
     rule = basic_auth.BasicAuth([ANN_ENTRY], "shop")
     for number in range(MAX_PENDING_CHECKS + 1):

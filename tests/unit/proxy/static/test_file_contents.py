@@ -64,6 +64,7 @@ async def test_decomposed_name_is_found_by_its_composed_link(tmp_path: Path) -> 
         assert await site.fetch("/%FF") == b"no UTF-8"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("coding", "extension"), [("gzip", "gz"), ("br", "br"), ("zstd", "zst")])
 async def test_stale_precompressed_file_is_not_used(tmp_path: Path, coding: str, extension: str) -> None:
     def compress(data: bytes) -> bytes:

@@ -201,6 +201,7 @@ async def test_non_retryable_request_needs_recently_used_connection() -> None:
     assert pool.take_idle(require_fresh=True) is connection
 
 
+@pytest.mark.slow
 @scenario
 async def test_closing_idle_connections_takes_linear_time() -> None:
     """Closing 10,000 connections costs about 10 times as much as closing 1,000."""
