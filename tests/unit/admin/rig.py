@@ -42,7 +42,11 @@ def create_admin(
     """Make the application. `options` are those of the service."""
     service = ServiceSettings(DEFAULT_SERVICE, Settings.model_construct(**options))
     controller = SimpleNamespace(
-        service=service, fleet=fleet, events=events, sampler=recorder or TrafficSampler(fleet, metrics)
+        service=service,
+        project=None,
+        fleet=fleet,
+        events=events,
+        sampler=recorder or TrafficSampler(fleet, metrics),
     )
 
     def reject_change(*_: object) -> NoReturn:
