@@ -31,6 +31,18 @@ def needs_attempt(desired: DesiredFleet, options: FleetOptions) -> bool:
     return change.stage is ChangeStage.RUNNING and change.deployment is None
 
 
+def has_interrupted_force(desired: DesiredFleet, options: FleetOptions) -> bool:
+    """Return whether a shutdown has interrupted the change to `options`, and only force can finish it."""
+    change = find_change(desired, options)
+    if change is None or change.stage is not ChangeStage.RUNNING or change.deployment is not None:
+        return False
+    if not desired.current:
+        return False
+    edited = config_merge.diff_fields(desired.applied or options.service, options.service)
+    forced = {*change.fields} - {*edited}
+    return not forced.isdisjoint(change.list_missing_fields(desired.current_version))
+
+
 def has_undeployed_options(desired: DesiredFleet, options: FleetOptions) -> bool:
     """Return whether `options` edit the spec in a way that no deployment has covered or is covering."""
     if not desired.current and desired.in_progress is None:

@@ -160,3 +160,10 @@ def test_forced_apply_follows_a_deploy_that_matches_the_file(machine: VersionHis
     machine.race(Edit({"command": BROKEN}), 0.002, Rollback())
     machine.race(Deploy({"command": BROKEN}), 0.002, Edit(force=True))
     assert machine.histories[0].observe().drift == ["command"]
+
+
+def test_restart_resumes_a_forced_apply_that_was_being_released() -> None:
+    with start_machine(has_release=True) as machine:
+        machine.deploy(Deploy({"command": "serve --fast"}))
+        machine.interrupt(Edit(force=True), 0.086, "kill", {})
+        assert machine.histories[0].observe().drift == []
