@@ -323,7 +323,11 @@ class VersionHistoryMachine(RuleBasedStateMachine):
             self._run(self.world.lb.kill())
             self.host.is_disk_full = False
             self._run(self.world.start())
-            self._expect(model.run(history, Apply(self.file))[0] for history in self.histories)
+            permitted = [model.run(history, Apply(self.file))[0] for history in self.histories]
+            if isinstance(action, Rollback) and outcome:
+                # The start resumes the unsaved rollback, and no failed change is retried during a deployment.
+                permitted += self.histories
+            self._expect(permitted)
         else:
             self.host.is_disk_full = False
             self._run(advance_time(2))
