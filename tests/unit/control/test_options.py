@@ -93,7 +93,7 @@ OPTIONS: dict[str, tuple[Any, dict[str, Any]]] = {
     "forward_auth_header": (["X-Who"], {"middleware.forward_auth._copied_names": {b"x-who"}}),
     "forward_auth_ignores_path": (True, {"middleware.forward_auth._ignores_path": True}),
     "skip_auth_preflight": (True, {"middleware.skip_auth_preflight.name": "skip-auth-preflight"}),
-    "request_header": (["A: 1"], {"middleware.request_header._headers": [(b"A", b"1")]}),
+    "request_header": (["A: 1"], {"middleware.request_header._lines": b"A: 1\r\n"}),
     "answer_header": (["B: 2"], {"middleware.answer_header": b"B: 2\r\n"}),
     "compress": (True, {"middleware.compress.name": "compress"}),
     "error_pages": ("/", {"service.middleware._pages._folder.root": "/"}),
