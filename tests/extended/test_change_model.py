@@ -6,6 +6,7 @@ from tests.fuzzing import FUZZ_FACTOR
 from tests.unit.control.test_change_model import check_sequences
 
 
+@pytest.mark.timeout(900)  # A shard takes up to a minute of CPU time, on cores that other tests share.
 @pytest.mark.parametrize("shard", range(1, 13))
 def test_random_sequences_agree_with_the_model(shard: int) -> None:
     check_sequences(shard, 25 * FUZZ_FACTOR)
