@@ -113,14 +113,15 @@ class CertificateClient:
         """Apply updates until the connection fails. If the leader uses another CA, return its name."""
         cipher = MessageCipher(self._leader.encryption_key)
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT_SECONDS)
-        # Only the session is closed, because the socket's closing handshake would wait for a frozen leader.
-        async with aiohttp.ClientSession(timeout=timeout) as session, AsyncExitStack() as stack:
+        # The session closes before the socket, whose closing handshake would wait for a frozen leader.
+        async with AsyncExitStack() as stack, aiohttp.ClientSession(timeout=timeout) as session:
             async with asyncio.timeout(MESSAGE_TIMEOUT_SECONDS):
                 socket = await session.ws_connect(
                     f"http://{self._leader.address}{CERTIFICATES_PATH}",
                     headers={KEY_HEADER: self._leader.key},
                     max_msg_size=MAX_MESSAGE_BYTES,
                 )
+            stack.push_async_callback(socket.close)
             greeting = await _receive(socket, cipher, Greeting)
             if greeting.authority != self._storage.path.name:
                 return greeting.authority

@@ -17,7 +17,7 @@ A leader of an earlier release has no signing key, and a standby of an earlier r
 import asyncio
 import hmac
 import socket
-from contextlib import ExitStack, suppress
+from contextlib import AsyncExitStack, ExitStack, suppress
 from functools import partial
 
 import aiohttp
@@ -199,11 +199,14 @@ async def offer_engine(holder: LockHolder, docker: Docker) -> None:
             await websocket.send_str(offer.model_dump_json())
             await asyncio.sleep(OFFER_INTERVAL_SECONDS)
 
-    async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=None)) as session:
+    timeout = aiohttp.ClientTimeout(total=None)
+    # The session closes before the WebSocket, whose closing handshake would wait for a frozen leader.
+    async with AsyncExitStack() as stack, aiohttp.ClientSession(timeout=timeout) as session:
         async with asyncio.timeout(CONNECT_TIMEOUT_SECONDS):
             websocket = await session.ws_connect(
                 url, headers={KEY_HEADER: holder.key}, heartbeat=PING_INTERVAL_SECONDS
             )
+        stack.push_async_callback(websocket.close)
         try:
             async with engine_call("identify this node"):
                 info = await docker.system.info()
