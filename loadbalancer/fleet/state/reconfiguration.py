@@ -38,9 +38,12 @@ def has_interrupted_force(desired: DesiredFleet, options: FleetOptions) -> bool:
         return False
     if not desired.current:
         return False
-    edited = config_merge.diff_fields(desired.applied or options.service, options.service)
-    forced = {*change.fields} - {*edited}
+    forced = {*change.fields} - {*_list_edited_fields(desired, options)}
     return not forced.isdisjoint(change.list_missing_fields(desired.current_version))
+
+
+def _list_edited_fields(desired: DesiredFleet, options: FleetOptions) -> list[str]:
+    return config_merge.diff_fields(desired.applied or options.service, options.service)
 
 
 def has_undeployed_options(desired: DesiredFleet, options: FleetOptions) -> bool:
@@ -97,7 +100,7 @@ def begin_change(desired: DesiredFleet, options: FleetOptions, *, force: bool = 
     previous = desired.change
     fields = []
     if desired.current:
-        fields = config_merge.diff_fields(desired.applied or options.service, options.service)
+        fields = _list_edited_fields(desired, options)
         if force:
             fields += config_merge.diff_fields(desired.baseline[1].spec, _get_forced_spec(desired, options))
     number = previous.id if previous else 0
