@@ -84,7 +84,7 @@ def format_section(saved: Sequence[dict[str, Any]]) -> list[str]:
             f"| {comparison.label} | {unbounded:{comparison.form}} | {bounded:{comparison.form}} "
             f"| {comparison.experiment} | {entry.get('commit') or 'not recorded'} |"
         )
-    conclusion = _format_conclusion(*(figures[one.label] for one in (EVEN_LOAD, SKEWED_LOAD, SLOW_SHARE)))
+    conclusion = _format_conclusion(*(figures[row.label] for row in (EVEN_LOAD, SKEWED_LOAD, SLOW_SHARE)))
     header = ["| | no bound | bounded | experiment | commit |", "|---" * 5 + "|"]
     title = "## Why bounded loads are the default"
     return [title, "", INTRODUCTION, "", *header, *rows, "", f"**Conclusion.** {conclusion}", "", LIMITS, ""]

@@ -119,7 +119,9 @@ def compare_peers(
                     _measure_run(by_peer, traffic, count, seconds, pause)
                     for result in by_peer.values():
                         log(f"run {run + 1}: {result.name}, {count}: {result.cpu[-1]:.1f} µs per request")
-                reference_cpu = {one.name: one.cpu for one in by_peer.values() if one.name in REFERENCE_NAMES}
+                reference_cpu = {
+                    result.name: result.cpu for result in by_peer.values() if result.name in REFERENCE_NAMES
+                }
                 for result in by_peer.values():
                     result.reference_cpu = reference_cpu
                     results.setdefault((count, result.name), result)

@@ -24,22 +24,22 @@ http {{
   server {{
     listen unix:{home}/replicas.sock;
     include {home}/ports/*.conf;
-    location = /home {{ return 200 '{answer}'; }}
-    location / {{ add_header X-Served $request_id; return 200 '{answer}'; }}
-    location /calls/ {{ add_trailer grpc-status 0 always; return 200 '{answer}'; }}
-    location ~ /probe$ {{ keepalive_timeout 0; return 200 '{answer}'; }}
-    location /closing/ {{ keepalive_timeout 0; add_header X-Served $request_id; return 200 '{answer}'; }}
+    location = /home {{ return 200 '{body}'; }}
+    location / {{ add_header X-Served $request_id; return 200 '{body}'; }}
+    location /calls/ {{ add_trailer grpc-status 0 always; return 200 '{body}'; }}
+    location ~ /probe$ {{ keepalive_timeout 0; return 200 '{body}'; }}
+    location /closing/ {{ keepalive_timeout 0; add_header X-Served $request_id; return 200 '{body}'; }}
     location /site/ {{
       root {home}; add_header X-Served $request_id; {framework_headers}
       location ~ ^/site/pages/.*(..)$ {{ default_type text/html; try_files /page-$1 =404; }}
       location ~ ^/site/data/.*(..)$ {{ try_files /data-$1 =404; }}
       location ~ ^/site/images/.*(..)$ {{ default_type image/webp; try_files /image-$1 =404; }}
       location /site/cached/ {{ return 304; }}
-      location /site/items/ {{ return 200 '{answer}'; }}
+      location /site/items/ {{ return 200 '{body}'; }}
     }}
     location /chunks/ {{
       gzip on; gzip_comp_level 1; gzip_min_length 1; gzip_types application/json;
-      add_header X-Served $request_id; return 200 '{answer}';
+      add_header X-Served $request_id; return 200 '{body}';
     }}
     location ~ ^/texts/.*(..)$ {{ root {home}; default_type text/plain; try_files /text-$1 =404; }}
     location ~ ^/(20k|200k)/ {{ root {home}; add_header X-Served $request_id; try_files /$1 =404; }}
@@ -105,7 +105,7 @@ def run_replicas(directory: Path, core: int, *, http2: bool = False) -> Iterator
     headers = " ".join(f'add_header {name} "{value}";' for name, value in FRAMEWORK_HEADERS.items())
     configuration = directory / "replicas.conf"
     configuration.write_text(
-        NGINX_CONFIG.format(home=directory, answer=RESPONSE_BODY, framework_headers=headers)
+        NGINX_CONFIG.format(home=directory, body=RESPONSE_BODY, framework_headers=headers)
     )
     argv = ["taskset", "-c", str(core), "nginx", "-e", "/dev/null", "-c", str(configuration)]
     with subprocess.Popen(argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as nginx:
