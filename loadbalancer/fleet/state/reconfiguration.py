@@ -32,7 +32,7 @@ def needs_attempt(desired: DesiredFleet, options: FleetOptions) -> bool:
 
 
 def has_interrupted_force(desired: DesiredFleet, options: FleetOptions) -> bool:
-    """Return whether a shutdown has interrupted the change to `options`, and only force can finish it."""
+    """Return whether a shutdown has interrupted a forced change whose forced fields do not serve yet."""
     change = find_change(desired, options)
     if change is None or change.stage is not ChangeStage.RUNNING or change.deployment is not None:
         return False

@@ -37,7 +37,7 @@ class Waiter:
 
 
 def has_free_slot(snapshot: Snapshot) -> bool:
-    """Return whether any upstream is below its concurrency limit. A policy takes far longer to find out."""
+    """Return whether any upstream is below its concurrency limit. Asking the policy would be far slower."""
     limit = snapshot.limit
     for upstream in snapshot.upstreams:  # noqa: SIM110 (a generator is slow in the pure Python build)
         if upstream.in_flight < limit:
