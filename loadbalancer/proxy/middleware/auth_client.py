@@ -1,7 +1,7 @@
 """HTTP client for forward-auth subrequests. Each proxy server has one, with pooled connections."""
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from yarl import URL
 
@@ -9,7 +9,6 @@ from loadbalancer.config.middleware_options import SERVICE_URL_SCHEME
 from loadbalancer.errors import MaintenanceError, NoReplicaError
 from loadbalancer.proxy.dispatch.dispatcher import Dispatcher
 from loadbalancer.proxy.dispatch.retry_state import RetryState
-from loadbalancer.proxy.message.raw_head import Header
 from loadbalancer.proxy.middleware.auth_connections import (
     AuthConnectionPool,
     AuthResponse,
@@ -33,20 +32,22 @@ class ForwardAuthClient:
 
     def __init__(self, find_dispatcher: Callable[[str], Dispatcher | None]) -> None:
         self._find_dispatcher = find_dispatcher
-        self._pools: dict[tuple[URL, Origin | None], AuthConnectionPool] = {}
+        self._pools: dict[tuple[str, str, int | None, Origin | None], AuthConnectionPool] = {}
 
-    async def get(self, url: URL, headers: Sequence[Header], host: bytes) -> AuthResponse:
-        """Send a GET request. `host` is used as the Host header if the URL names a managed service.
+    async def get(self, url: URL, header_lines: bytes, host: bytes) -> AuthResponse:
+        """Send a GET request with valid, formatted headers. `host` is used as the Host header if the URL
+        names a managed service.
 
         Raises:
             AuthServiceError: No valid response arrived within the timeout.
         """
+        deadline = asyncio.get_running_loop().time() + AUTH_TIMEOUT_SECONDS
         try:
-            async with asyncio.timeout(AUTH_TIMEOUT_SECONDS):
-                if url.scheme == SERVICE_URL_SCHEME:
-                    return await self._get_from_service(url, [(b"Host", host), *headers])
-                authority = (url.host_port_subcomponent or "").encode()
-                return await self._get(url, [(b"Host", authority), *headers])
+            if url.scheme == SERVICE_URL_SCHEME:
+                return await self._get_from_service(url, header_lines, host, deadline)
+            request = _encode_request(url, header_lines, (url.host_port_subcomponent or "").encode())
+            pool = self._get_pool(url.scheme, url.raw_host or "", url.port, None)
+            return await pool.get(request, deadline)
         except TimeoutError:
             raise AuthServiceError(f"it did not respond within {AUTH_TIMEOUT_SECONDS:g} s") from None
         except (NoReplicaError, MaintenanceError) as error:
@@ -56,7 +57,9 @@ class ForwardAuthClient:
         for pool in self._pools.values():
             pool.close()
 
-    async def _get_from_service(self, url: URL, headers: Sequence[Header]) -> AuthResponse:
+    async def _get_from_service(
+        self, url: URL, header_lines: bytes, host: bytes, deadline: float
+    ) -> AuthResponse:
         """Send the subrequest to a replica of the managed authentication service that `url` names. If that
         replica is unreachable, retry once on another replica.
 
@@ -68,16 +71,20 @@ class ForwardAuthClient:
         retry_state, started_at = RetryState(new_token(8)), precise_time()
         dispatcher.metrics.in_flight += 1
         try:
-            upstream = dispatcher.pick(retry_state) or await dispatcher.wait_for_upstream(retry_state)
+            if (upstream := dispatcher.pick(retry_state)) is None:
+                async with asyncio.timeout_at(deadline):
+                    upstream = await dispatcher.wait_for_upstream(retry_state)
             try:
-                response = await self._get_from_upstream(retry_state, upstream, url, headers)
+                response = await self._get_from_upstream(
+                    retry_state, upstream, url, header_lines, host, deadline
+                )
             except AuthUnreachableError:
                 retry_state.tried = {upstream}
                 if (fallback := dispatcher.pick(retry_state)) is None:
                     raise
-                upstream, response = (
-                    fallback,
-                    await self._get_from_upstream(retry_state, fallback, url, headers),
+                upstream = fallback
+                response = await self._get_from_upstream(
+                    retry_state, upstream, url, header_lines, host, deadline
                 )
         finally:
             dispatcher.metrics.in_flight -= 1
@@ -85,23 +92,36 @@ class ForwardAuthClient:
         return response
 
     async def _get_from_upstream(
-        self, retry_state: RetryState, upstream: Upstream, url: URL, headers: Sequence[Header]
+        self,
+        retry_state: RetryState,
+        upstream: Upstream,
+        url: URL,
+        header_lines: bytes,
+        host: bytes,
+        deadline: float,
     ) -> AuthResponse:
         retry_state.start_attempt(upstream)  # A draining replica must wait for its subrequests.
         server = upstream.origin
         if server is not None and not server.keeps_host:
-            headers = [(b"Host", server.authority.encode()), *headers[1:]]
+            host = server.authority.encode()
         try:
-            return await self._get(
-                url.with_scheme("http").with_host(upstream.host).with_port(upstream.port), headers, server
-            )
+            pool = self._get_pool("http", upstream.host, upstream.port, server)
+            return await pool.get(_encode_request(url, header_lines, host), deadline)
         finally:
             upstream.release()
 
-    async def _get(self, url: URL, headers: Sequence[Header], server: Origin | None = None) -> AuthResponse:
-        key = url.origin(), server
-        if key not in self._pools:
+    def _get_pool(
+        self, scheme: str, host: str, port: int | None, server: Origin | None
+    ) -> AuthConnectionPool:
+        key = scheme, host, port, server
+        pool = self._pools.get(key)
+        if pool is None:
             # Replicas come and go, and their pools would otherwise accumulate.
-            self._pools = {other: pool for other, pool in self._pools.items() if not pool.is_unused}
-            self._pools[key] = AuthConnectionPool(*key)
-        return await self._pools[key].get(url.raw_path_qs, headers)
+            self._pools = {other: kept for other, kept in self._pools.items() if not kept.is_unused}
+            pool = AuthConnectionPool(URL.build(scheme=scheme, host=host, port=port), server)
+            self._pools[key] = pool
+        return pool
+
+
+def _encode_request(url: URL, header_lines: bytes, host: bytes) -> bytes:
+    return b"GET %b HTTP/1.1\r\nHost: %b\r\n%b\r\n" % (url.raw_path_qs.encode(), host, header_lines)

@@ -5,6 +5,7 @@ The authentication service receives a GET subrequest with the client's headers, 
 is returned to the client. If the service does not respond, access is denied.
 """
 
+import re
 from collections.abc import Sequence
 from functools import partial
 
@@ -22,9 +23,16 @@ from loadbalancer.proxy.message.path_normalization import (
     is_plain_path,
     normalize_path,
 )
-from loadbalancer.proxy.message.raw_head import Header, get_header, parse_headers, split_tokens
+from loadbalancer.proxy.message.raw_head import (
+    Header,
+    HeaderFilter,
+    format_headers,
+    get_header,
+    parse_headers,
+    split_tokens,
+)
 from loadbalancer.proxy.message.request import ProxyRequest
-from loadbalancer.proxy.message.trusted_proxies import canonicalize_name
+from loadbalancer.proxy.message.trusted_proxies import build_name_pattern, canonicalize_name
 from loadbalancer.proxy.middleware.auth_connections import AuthServiceError
 from loadbalancer.proxy.middleware.base import (
     REMOTE_USER_HEADER,
@@ -50,6 +58,14 @@ _EXCLUDED_HEADERS = HOP_BY_HOP | {
 application receives them.
 """
 
+_ADDED_HEADERS = (
+    *(b"X-Forwarded-Method", b"X-Forwarded-Proto", b"X-Forwarded-Host", b"X-Forwarded-Uri"),
+    *(b"X-Forwarded-For", b"X-Real-IP", SUBREQUEST_HEADER),
+)
+_ADDED_TEMPLATE = format_headers((name, b"%b") for name in _ADDED_HEADERS)
+_DROPPED_HEADERS = HeaderNameSet((*_EXCLUDED_HEADERS, *_ADDED_HEADERS))
+_is_header_value = re.compile(rb"[^\0\n-\r]*+").fullmatch
+
 _URL_OVERRIDES = (b"x-original-*", b"x-rewrite-*")
 """Patterns for headers, such as `X-Original-URL`, that some software uses in place of the request URL. They
 are removed so that the authentication service and the application see the same URL.
@@ -61,6 +77,18 @@ response replaces them in the request to the application.
 """
 
 log = structlog.get_logger("loadbalancer.proxy")
+
+
+class _RareHeaderPatterns(HeaderPatterns):
+    """Header patterns that few heads match. One search for their literal prefixes saves testing each line."""
+
+    def __init__(self, patterns: Sequence[bytes]) -> None:
+        super().__init__(patterns)
+        prefixes = [build_name_pattern(canonicalize_name(pattern.partition(b"*")[0])) for pattern in patterns]
+        self._find_prefix = re.compile(rb"\n(?i:%b)" % b"|".join(prefixes)).search
+
+    def remove_from(self, head: bytes) -> bytes:
+        return super().remove_from(head) if self._find_prefix(head) else head
 
 
 class ForwardAuth(RequestMiddleware):
@@ -86,9 +114,13 @@ class ForwardAuth(RequestMiddleware):
         patterns = [name.encode() for name in headers if "*" in name]
         self._copied_names = {name.lower() for name in exact_names}
         self._copied_patterns = HeaderPatterns(patterns)
+        self._response_filter = None if patterns else HeaderFilter({*self._copied_names, b"set-cookie"})
+        """Selects the headers of an approval that are used, unless their names are not known in advance."""
+        replaced = [name for name in _CREDENTIALS if self._should_copy(name)]
+        self._replaced_credentials = HeaderNameSet(replaced) if replaced else None
         self._stripped = (
             HeaderNameSet(exact_names if after_basic_auth else (*exact_names, REMOTE_USER_HEADER)),
-            HeaderPatterns((*patterns, *_URL_OVERRIDES)),
+            _RareHeaderPatterns((*patterns, *_URL_OVERRIDES)),
         )
         self._error_log = ThrottledLog(
             log.error, "authentication service failed", code=LogCode.FORWARD_AUTH_FAILED, limit=1
@@ -123,16 +155,12 @@ class ForwardAuth(RequestMiddleware):
 
     async def _authorize(self, context: MiddlewareContext) -> LocalResponse | None:
         request = context.request
-        credentials = [
-            (name, content)
-            for name, content in parse_headers(request.outgoing)
-            if name.lower() in _CREDENTIALS and self._should_copy(name)
-        ]
+        replaced = self._replaced_credentials
+        credentials = b"" if replaced is None else replaced.extract_lines(request.outgoing)
         self._strip_identity_headers(context)
-        subrequest_headers = _build_subrequest_headers(request) + credentials
         try:
-            status, headers, body = await context.auth_client.get(
-                self._url, subrequest_headers, request.info.host
+            status, head, body = await context.auth_client.get(
+                self._url, _build_subrequest_headers(request) + credentials, request.info.host
             )
         except AuthServiceError as error:
             self._error_log.log(url=str(self._url.with_query(None)), reason=str(error))
@@ -141,8 +169,16 @@ class ForwardAuth(RequestMiddleware):
                 "the authentication service returned no valid response; see the log for details",
                 code=ErrorCode.FORWARD_AUTH_FAILED,
             )
+        is_approved = 200 <= status < 300
+        if is_approved and self._response_filter is not None:
+            lines = self._response_filter.select(head)
+            if not lines:
+                context.cookies = ()
+                return None
+            head = b"\r%b\n" % lines
+        headers = parse_headers(head)
         context.cookies = [header for header in headers if header[0].lower() == b"set-cookie"]
-        if not 200 <= status < 300:
+        if not is_approved:
             return _build_rejection(status, headers, body)
         context.add_headers([header for header in headers if self._should_copy(header[0])])
         return None
@@ -151,29 +187,20 @@ class ForwardAuth(RequestMiddleware):
         return name.lower() in self._copied_names or canonicalize_name(name) in self._copied_patterns
 
 
-def _build_subrequest_headers(request: ProxyRequest) -> list[Header]:
-    """Return the headers to send to the authentication service: most headers of the forwarded request, plus
-    `X-Forwarded-*` headers that describe the original request.
+def _build_subrequest_headers(request: ProxyRequest) -> bytes:
+    """Return the header lines to send to the authentication service: most headers of the forwarded request,
+    plus `X-Forwarded-*` headers that describe the original request.
+
+    Raises:
+        AuthServiceError: A value would break out of its header line.
     """
     client = request.identity.client.encode()
-    forwarded = {
-        b"X-Forwarded-Method": request.method,
-        b"X-Forwarded-Proto": request.identity.scheme.encode(),
-        b"X-Forwarded-Host": request.info.host,
-        b"X-Forwarded-Uri": request.target,
-        b"X-Forwarded-For": client,
-        b"X-Real-IP": client,
-        SUBREQUEST_HEADER: b"1",
-    }
-    dropped = _EXCLUDED_HEADERS.union(map(canonicalize_name, forwarded))
-    return [
-        *[
-            header
-            for header in parse_headers(request.outgoing)
-            if canonicalize_name(header[0]) not in dropped
-        ],
-        *forwarded.items(),
-    ]
+    scheme = request.identity.scheme.encode()
+    values = (request.method, scheme, request.info.host, request.target, client, client, b"1")
+    if not _is_header_value(b"".join(values)):
+        raise AuthServiceError("a request header cannot be sent with HTTP/1.1")
+    head = _DROPPED_HEADERS.remove_from(request.outgoing)
+    return head[head.index(b"\n") + 1 : -2] + _ADDED_TEMPLATE % values
 
 
 def _build_rejection(status: int, headers: Sequence[Header], body: bytes) -> LocalResponse:
