@@ -22,12 +22,13 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import (
     ExportTraceServiceRequest,
     ExportTraceServiceResponse,
 )
+from opentelemetry.proto.trace.v1.trace_pb2 import ResourceSpans, ScopeSpans
 from yarl import URL
 
 from loadbalancer import __version__
 from loadbalancer.log_codes import LogCode
 from loadbalancer.telemetry.request_record import RequestRecord
-from loadbalancer.telemetry.spans import SpanBuilder, encode_attributes
+from loadbalancer.telemetry.spans import SpanBuilder, encode_attributes, encode_field
 from loadbalancer.util.backoff import backoff_delays
 
 MAX_QUEUED_REQUESTS = 2048
@@ -37,7 +38,7 @@ MAX_BATCH_REQUESTS = 512
 EXPORT_INTERVAL_SECONDS = 1.0
 """Maximum time that queued requests wait for export when there are fewer than `MAX_BATCH_REQUESTS`."""
 
-REQUESTS_PER_STEP = 8
+REQUESTS_PER_STEP = 48
 """Number of requests to convert to spans before yielding to the event loop. Converting that many takes about
 half a millisecond.
 """
@@ -145,7 +146,8 @@ class SpanExporter:
                 self._flush_requested.clear()
                 while self._queue:
                     self._drained.clear()
-                    await self._send(session, await self._build_batch())
+                    requests = min(MAX_BATCH_REQUESTS, len(self._queue))
+                    await self._send(session, await self._encode_batch(requests), requests)
                 self._drained.set()
                 self._report_dropped("the export queue is full")
 
@@ -164,12 +166,11 @@ class SpanExporter:
                 reason="the flush timed out",
             )
 
-    async def _build_batch(self) -> ExportTraceServiceRequest:
-        """Remove up to `MAX_BATCH_REQUESTS` of the oldest records from the queue, and return an OTLP export
-        request with their spans.
+    async def _encode_batch(self, requests: int) -> bytes:
+        """Remove this many of the oldest records from the queue, and return an encoded OTLP export request
+        with their spans.
         """
-        message = ExportTraceServiceRequest()
-        resource = message.resource_spans.add()
+        resource = ResourceSpans()
         resource.resource.attributes.extend(
             encode_attributes(
                 {
@@ -181,27 +182,28 @@ class SpanExporter:
                 }
             )
         )
-        scope = resource.scope_spans.add()
-        scope.scope.name, scope.scope.version = "loadbalancer", __version__
-        build_spans = SpanBuilder(
-            self._wall_clock() - self._clock(), lambda: self._rng.randbytes(8)
-        ).build_spans
-        for number in range(min(MAX_BATCH_REQUESTS, len(self._queue))):
+        scope = ScopeSpans()
+        scope.scope.name = "loadbalancer"
+        scope.scope.version = __version__
+        parts = [scope.SerializeToString()]
+        builder = SpanBuilder(self._wall_clock() - self._clock(), lambda: self._rng.randbytes(8))
+        for number in range(requests):
             if number % REQUESTS_PER_STEP == REQUESTS_PER_STEP - 1:
                 await asyncio.sleep(0)
-            scope.spans.extend(build_spans(self._queue.popleft()))
-        return message
+            parts.append(builder.encode_spans(self._queue.popleft()))
+        spans = encode_field(ResourceSpans.SCOPE_SPANS_FIELD_NUMBER, b"".join(parts))
+        return encode_field(
+            ExportTraceServiceRequest.RESOURCE_SPANS_FIELD_NUMBER, resource.SerializeToString() + spans
+        )
 
-    async def _send(self, session: aiohttp.ClientSession, message: ExportTraceServiceRequest) -> None:
-        data = message.SerializeToString()
+    async def _send(self, session: aiohttp.ClientSession, data: bytes, requests: int) -> None:
         delays = backoff_delays(self._initial_backoff, MAX_BACKOFF_SECONDS)
         for attempt in range(1, MAX_ATTEMPTS + 1):
             reason, retry_after = await self._post(session, data)
             if not reason:
                 return
             if retry_after is None or attempt == MAX_ATTEMPTS:
-                spans = message.resource_spans[0].scope_spans[0].spans
-                self._dropped += sum(span.kind == span.SPAN_KIND_SERVER for span in spans)
+                self._dropped += requests
                 self._report_dropped(reason)
                 return
             await asyncio.sleep(min(max(retry_after, next(delays)), MAX_BACKOFF_SECONDS))

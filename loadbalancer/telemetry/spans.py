@@ -8,13 +8,20 @@
 
 The `traceparent` header is sent before it is known whether an attempt will be the last. All attempts
 therefore send the same value, and its span ID is assigned to the last attempt.
+
+Building Protobuf objects for a span costs several times as much as proxying the request. Concatenating two
+encoded messages merges them, so the library encodes only the fields that many spans share, and the result is
+cached. This module writes the other fields directly in the Protobuf wire format.
 """
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+import struct
+from binascii import unhexlify
+from collections.abc import Callable, Mapping
+from functools import lru_cache
 
 from opentelemetry.proto.common.v1.common_pb2 import AnyValue, KeyValue
-from opentelemetry.proto.trace.v1.trace_pb2 import Span, Status
+from opentelemetry.proto.trace.v1.trace_pb2 import ScopeSpans, Span, Status
 
 from loadbalancer.telemetry.request_record import RequestRecord, UpstreamAttempt
 
@@ -30,6 +37,29 @@ redacted.
 
 AttributeValue = str | int | bytes
 
+# Looking up a field number on its message class is slow.
+_SPANS_FIELD = ScopeSpans.SPANS_FIELD_NUMBER
+_ATTRIBUTES_FIELD = Span.ATTRIBUTES_FIELD_NUMBER
+_KEY_FIELD = KeyValue.KEY_FIELD_NUMBER
+_VALUE_FIELD = KeyValue.VALUE_FIELD_NUMBER
+
+# A field starts with its number and wire type. For an ID, the length follows.
+_TRACE_ID = b"\x0a\x10"
+_SPAN_ID = b"\x12\x08"
+_PARENT_SPAN_ID = b"\x22\x08"
+_START_TIME = b"\x39"
+_END_TIME = b"\x41"
+_pack_time = struct.Struct("<Q").pack
+
+_WAIT_FIELDS = Span(name="wait for a replica", kind=Span.SPAN_KIND_INTERNAL).SerializeToString()
+_CONNECT_FIELDS = Span(name="connect", kind=Span.SPAN_KIND_INTERNAL).SerializeToString()
+_RESPONSE_EVENT = (
+    Span(events=[Span.Event(name="head of the answer", time_unix_nano=1)])
+    .SerializeToString()
+    .split(_pack_time(1))
+)
+"""The bytes before and after the time of the event that marks the arrival of a response head."""
+
 
 class SpanBuilder:
     """Converts request records to OTLP spans.
@@ -43,114 +73,150 @@ class SpanBuilder:
         self._offset = offset
         self._new_id = new_id
 
-    def build_spans(self, record: RequestRecord) -> Iterator[Span]:
-        request_span_id = self._new_id()
+    def encode_spans(self, record: RequestRecord) -> bytes:
+        """Return an encoded `ScopeSpans` message that contains only the spans of a request."""
+        trace_id = unhexlify(record.traceparent[3:35])
+        parent_id = unhexlify(record.client_traceparent[36:52])
+        server_id = self._new_id()
         end = record.started_at + record.seconds
-        timeline = record.timeline
-        yield self._build_server_span(record, request_span_id, end)
-        for wait_start, wait_end in timeline.waits if timeline is not None else ():
-            yield self._build_span(
-                record, request_span_id, self._new_id(), "wait for a replica", (wait_start, wait_end)
-            )
-        attempts = timeline.attempts if timeline is not None else []
+        fields = _encode_server_fields(record)
+        spans = [self._encode_span(trace_id, parent_id, server_id, (record.started_at, end), fields)]
+        if record.timeline is None:
+            return spans[0]
+        for wait in record.timeline.waits:
+            wait_id = self._new_id()
+            spans.append(self._encode_span(trace_id, server_id, wait_id, wait, _WAIT_FIELDS))
+        attempts = record.timeline.attempts
         for number, attempt in enumerate(attempts):
-            is_last = attempt is attempts[-1]
-            span = bytes.fromhex(record.traceparent[36:52].decode()) if is_last else self._new_id()
-            yield self._build_attempt_span(record, request_span_id, span, attempt, number, end)
+            span_id = unhexlify(record.traceparent[36:52]) if attempt is attempts[-1] else self._new_id()
+            fields = _encode_attempt_fields(record, attempt, number)
+            if attempt.responded_at is not None:
+                fields += self._encode_time(attempt.responded_at).join(_RESPONSE_EVENT)
+            times = (attempt.started_at, end if attempt.failed_at is None else attempt.failed_at)
+            spans.append(self._encode_span(trace_id, server_id, span_id, times, fields))
             if attempt.connecting is not None:
-                yield self._build_span(record, span, self._new_id(), "connect", attempt.connecting)
+                spans.append(
+                    self._encode_span(trace_id, span_id, self._new_id(), attempt.connecting, _CONNECT_FIELDS)
+                )
+        return b"".join(spans)
 
-    def _build_server_span(self, record: RequestRecord, span_id: bytes, end: float) -> Span:
-        path, _, query = record.target.partition("?")
-        host, port = _split_authority(record.host)
-        span = self._build_span(
-            record,
-            bytes.fromhex(record.client_traceparent[36:52].decode()),
-            span_id,
-            _get_span_name(record.method),
-            (record.started_at, end),
-            {
-                **_get_method_attributes(record.method),
-                "url.scheme": record.scheme,
-                "url.path": path,
-                "url.query": _redact_query(query),
-                "http.response.status_code": record.status,
-                "http.request.body.size": record.bytes_received,
-                "http.response.body.size": record.bytes_sent,
-                "server.address": host,
-                "server.port": port,
-                "client.address": record.client,
-                "network.protocol.version": record.version,
-                "user_agent.original": record.user_agent,
-                "loadbalancer.request_id": record.request_id,
-                **({"loadbalancer.service": record.service} if record.service else {}),
-            },
+    def _encode_span(
+        self, trace_id: bytes, parent_id: bytes, span_id: bytes, times: tuple[float, float], fields: bytes
+    ) -> bytes:
+        parent = _PARENT_SPAN_ID + parent_id if parent_id else b""
+        start = self._encode_time(times[0])
+        end = self._encode_time(times[1])
+        parts = (_TRACE_ID, trace_id, _SPAN_ID, span_id, parent, _START_TIME, start, _END_TIME, end, fields)
+        return encode_field(_SPANS_FIELD, b"".join(parts))
+
+    def _encode_time(self, time: float) -> bytes:
+        return _pack_time(int((time + self._offset) * 1e9))
+
+
+def _encode_server_fields(record: RequestRecord) -> bytes:
+    path, _, query = record.target.partition("?")
+    host, port = _split_authority(record.host)
+    return b"".join(
+        (
+            _encode_method(record.method),
+            _encode_shared_server_fields(
+                record.scheme, record.version, record.service, record.status, record.is_complete
+            ),
+            _encode_string("url.path", path),
+            _encode_string("url.query", _redact_query(query)),
+            _encode_integer("http.request.body.size", record.bytes_received),
+            _encode_integer("http.response.body.size", record.bytes_sent),
+            _encode_string("server.address", host.decode("utf-8", "replace")),
+            _encode_integer("server.port", port),
+            _encode_string("client.address", record.client),
+            _encode_string("user_agent.original", record.user_agent.decode("utf-8", "replace")),
+            _encode_string("loadbalancer.request_id", record.request_id),
         )
-        span.kind = Span.SPAN_KIND_SERVER
-        if record.status >= 500:
-            _mark_failed(span, str(record.status))
-        elif not record.is_complete:
-            _mark_failed(span, "incomplete")
-        return span
+    )
 
-    def _build_attempt_span(
-        self,
-        record: RequestRecord,
-        parent: bytes,
-        span_id: bytes,
-        attempt: UpstreamAttempt,
-        number: int,
-        end: float,
-    ) -> Span:
-        authority = f"[{attempt.host}]" if ":" in attempt.host else attempt.host
-        path, separator, query = _get_upstream_target(record).partition("?")
-        span = self._build_span(
-            record,
-            parent,
-            span_id,
-            _get_span_name(record.method),
-            (attempt.started_at, end if attempt.failed_at is None else attempt.failed_at),
-            {
-                **_get_method_attributes(record.method),
-                "url.full": f"http://{authority}:{attempt.port}{path}{separator}{_redact_query(query)}",
-                "server.address": attempt.host,
-                "server.port": attempt.port,
-                "http.response.status_code": attempt.status,
-                "http.request.resend_count": number,
-                "loadbalancer.replica": attempt.replica,
-            },
-        )
-        span.kind = Span.SPAN_KIND_CLIENT
-        if attempt.responded_at is not None:
-            span.events.add(
-                name="head of the answer", time_unix_nano=self._to_unix_nanos(attempt.responded_at)
-            )
-        if attempt.error or attempt.status >= 400:
-            _mark_failed(span, attempt.error or str(attempt.status))
-        return span
 
-    def _build_span(
-        self,
-        record: RequestRecord,
-        parent: bytes,
-        span_id: bytes,
-        name: str,
-        times: tuple[float, float],
-        attributes: Mapping[str, AttributeValue] | None = None,
-    ) -> Span:
-        return Span(
-            trace_id=bytes.fromhex(record.traceparent[3:35].decode()),
-            span_id=span_id,
-            parent_span_id=parent,
-            name=name,
-            kind=Span.SPAN_KIND_INTERNAL,
-            start_time_unix_nano=self._to_unix_nanos(times[0]),
-            end_time_unix_nano=self._to_unix_nanos(times[1]),
-            attributes=encode_attributes(attributes or {}),
-        )
+@lru_cache(maxsize=1024)
+def _encode_shared_server_fields(
+    scheme: str, version: str, service: str, status: int, is_complete: bool
+) -> bytes:
+    attributes: dict[str, AttributeValue] = {
+        "url.scheme": scheme,
+        "network.protocol.version": version,
+        "loadbalancer.service": service,
+        "http.response.status_code": status,
+    }
+    span = Span(kind=Span.SPAN_KIND_SERVER, attributes=encode_attributes(attributes))
+    if status >= 500:
+        _mark_failed(span, str(status))
+    elif not is_complete:
+        _mark_failed(span, "incomplete")
+    return span.SerializeToString()
 
-    def _to_unix_nanos(self, time: float) -> int:
-        return int((time + self._offset) * 1e9)
+
+def _encode_attempt_fields(record: RequestRecord, attempt: UpstreamAttempt, number: int) -> bytes:
+    authority = f"[{attempt.host}]" if ":" in attempt.host else attempt.host
+    path, separator, query = _get_upstream_target(record).partition("?")
+    url = f"http://{authority}:{attempt.port}{path}{separator}{_redact_query(query)}"
+    shared = _encode_shared_attempt_fields(
+        attempt.replica, attempt.host, attempt.port, number, attempt.status, attempt.error
+    )
+    return _encode_method(record.method) + _encode_string("url.full", url) + shared
+
+
+@lru_cache(maxsize=4096)
+def _encode_shared_attempt_fields(
+    replica: str, host: str, port: int, number: int, status: int, error: str
+) -> bytes:
+    attributes: dict[str, AttributeValue] = {
+        "server.address": host,
+        "server.port": port,
+        "http.response.status_code": status,
+        "http.request.resend_count": number,
+        "loadbalancer.replica": replica,
+    }
+    span = Span(kind=Span.SPAN_KIND_CLIENT, attributes=encode_attributes(attributes))
+    if error or status >= 400:
+        _mark_failed(span, error or str(status))
+    return span.SerializeToString()
+
+
+@lru_cache(maxsize=16)
+def _encode_method(method: str) -> bytes:
+    attributes = encode_attributes(_get_method_attributes(method))
+    return Span(name=_get_span_name(method), attributes=attributes).SerializeToString()
+
+
+def _encode_string(key: str, value: str) -> bytes:
+    """Encode a span attribute, unless its value is empty."""
+    data = value.encode()
+    return _encode_string_prefix(key, len(data)) + data if data else b""
+
+
+@lru_cache(maxsize=4096)
+def _encode_string_prefix(key: str, length: int) -> bytes:
+    return _encode_attribute(key, encode_field(AnyValue.STRING_VALUE_FIELD_NUMBER, bytes(length)))[:-length]
+
+
+@lru_cache(maxsize=1024)
+def _encode_integer(key: str, value: int) -> bytes:
+    """Encode a span attribute, unless its value is 0."""
+    return _encode_attribute(key, AnyValue(int_value=value).SerializeToString()) if value else b""
+
+
+def _encode_attribute(key: str, any_value: bytes) -> bytes:
+    pair = encode_field(_KEY_FIELD, key.encode())
+    pair += encode_field(_VALUE_FIELD, any_value)
+    return encode_field(_ATTRIBUTES_FIELD, pair)
+
+
+def encode_field(number: int, data: bytes) -> bytes:
+    """Encode a Protobuf field that holds a string or an encoded message."""
+    return _encode_varint(number << 3 | 2) + _encode_varint(len(data)) + data
+
+
+@lru_cache(maxsize=2048)
+def _encode_varint(value: int) -> bytes:
+    return bytes([value]) if value < 0x80 else bytes([value & 0x7F | 0x80]) + _encode_varint(value >> 7)
 
 
 def encode_attributes(values: Mapping[str, AttributeValue]) -> list[KeyValue]:
@@ -188,6 +254,9 @@ def _get_upstream_target(record: RequestRecord) -> str:
 
 
 def _redact_query(query: str) -> str:
+    # Substring tests are much faster than the regex, and few URLs are signed.
+    if "sig=" not in query and "Signature=" not in query and "AWSAccessKeyId=" not in query:
+        return query
     return _SIGNATURE_PARAMETERS.sub(r"\1REDACTED", query)
 
 

@@ -4,6 +4,7 @@ from dataclasses import replace
 from typing import Any, cast
 
 import pytest
+from opentelemetry.proto.trace.v1.trace_pb2 import ScopeSpans
 
 from loadbalancer.proxy.message.strip_prefix import StripPrefix
 from loadbalancer.proxy.services.request_recorder import RequestRecorder
@@ -101,7 +102,7 @@ async def test_attempt_span_has_upstream_url(prefix: StripPrefix | None, asked: 
         client.disconnect()
     told = [
         {one.key: one.value.string_value for one in span.attributes}
-        for span in SpanBuilder(0.0, lambda: bytes(8)).build_spans(kept[0])
+        for span in ScopeSpans.FromString(SpanBuilder(0.0, lambda: bytes(8)).encode_spans(kept[0])).spans
     ]
     assert told[0]["url.path"] == "/api/a"
     assert [one["url.full"] for one in told if "url.full" in one] == [f"http://127.0.0.1:1{asked}"]
