@@ -5,6 +5,7 @@ data is kept when the policy object is replaced. Callers supply the clock.
 """
 
 import math
+from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Callable
 from typing import Protocol
@@ -90,30 +91,55 @@ class RecentLatency:
     responses. The Prequal policy uses it.
     """
 
-    __slots__ = ("_clock", "_samples")
+    __slots__ = ("_ascending", "_clock", "_descending", "_latest", "_samples")
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._samples: deque[tuple[float, int, float]] = deque(maxlen=REMEMBERED)
+        self._samples: deque[tuple[float, int, float]] = deque()
         """The time, in-flight count and latency of each response."""
+        self._ascending: list[tuple[float, float]] = [(math.inf, 0.0)]
+        """The in-flight count and latency of each sample in sorted order, followed by a sentinel."""
+        self._descending: list[tuple[float, float]] = [(math.inf, 0.0)]
+        """The same with negated counts, so that the lower latency comes first in this direction too."""
+        self._latest = 0.0
 
     def estimate(self, in_flight: int) -> float:
         """Return the expected latency, in seconds, with `in_flight` requests in flight, or 0 if it is
         unknown. The estimate is the median of the recent samples with the most similar in-flight counts.
         """
         oldest = self._clock() - FORGOTTEN_AFTER
-        recent = [
-            (abs(sample_in_flight - in_flight), seconds)
-            for observed_at, sample_in_flight, seconds in self._samples
-            if observed_at > oldest
-        ]
-        if not recent and in_flight and self._samples:
-            return self._samples[-1][2]  # A trial request is already in flight.
-        if not recent:
-            return 0.0
-        nearest = sorted(recent)[:NEAR]
-        return sorted(seconds for _, seconds in nearest)[len(nearest) // 2]
+        samples = self._samples
+        while samples and samples[0][0] <= oldest:
+            self._drop_oldest()
+        if not samples:
+            return self._latest if in_flight else 0.0  # A trial request may already be in flight.
+        # The search moves outward from `in_flight`. At equal distances, the lower latency wins.
+        above = bisect_left(self._ascending, (in_flight,))
+        below = len(samples) - above
+        nearest = []
+        for _ in range(NEAR if len(samples) > NEAR else len(samples)):
+            count_above, seconds_above = self._ascending[above]
+            negated_count_below, seconds_below = self._descending[below]
+            difference = (count_above - in_flight) - (in_flight + negated_count_below)
+            if difference < 0 or (difference == 0 and seconds_above < seconds_below):
+                nearest.append(seconds_above)
+                above += 1
+            else:
+                nearest.append(seconds_below)
+                below += 1
+        nearest.sort()
+        return nearest[len(nearest) // 2]
 
     def observe(self, seconds: float, in_flight: int, *, failed: bool) -> None:
         if not failed or seconds > self.estimate(in_flight):
+            self._latest = seconds
             self._samples.append((self._clock(), in_flight, seconds))
+            insort(self._ascending, (in_flight, seconds))
+            insort(self._descending, (-in_flight, seconds))
+            if len(self._samples) > REMEMBERED:
+                self._drop_oldest()
+
+    def _drop_oldest(self) -> None:
+        _, in_flight, seconds = self._samples.popleft()
+        del self._ascending[bisect_left(self._ascending, (in_flight, seconds))]
+        del self._descending[bisect_left(self._descending, (-in_flight, seconds))]

@@ -1,9 +1,11 @@
 """Latency-aware policies: peak EWMA and Prequal. See `policies` for the policy interface."""
 
 import random
+from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import TypeVar
 
 from loadbalancer.routing.draws import draw, draw_two
@@ -86,7 +88,7 @@ class PeakEwmaChoice:
         return seconds * (upstream.in_flight + 1)
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, slots=True)
 class _Probe:
     """A sample of an upstream's load and latency.
 
@@ -103,6 +105,10 @@ class _Probe:
     in_flight: int
     latency: float
     uses: int = USES
+
+
+_BY_LATENCY = attrgetter("latency", "in_flight")
+_BY_LOAD = attrgetter("in_flight", "latency")
 
 
 class Prequal:
@@ -123,9 +129,10 @@ class Prequal:
         self._upstreams = tuple(upstreams)
         self._rng = rng
         self._clock = clock
-        self._pool: deque[_Probe] = deque()
-        self._recent_loads: deque[int] = deque(maxlen=REMEMBERED)
+        self._pool: deque[_Probe] = deque(maxlen=POOL)
+        self._recent_loads: deque[int] = deque()
         """The in-flight counts of recent probes."""
+        self._sorted_loads: list[int] = []
         self._evict_oldest_next = True
         self._latencies = _attach_latency_records(upstreams, RecentLatency, clock)
 
@@ -135,51 +142,67 @@ class Prequal:
         returned.
         """
         self._refresh_probes()
-        usable = [probe for probe in self._pool if probe.upstream not in tried]
+        usable = [probe for probe in self._pool if probe.upstream not in tried] if tried else self._pool
         if not usable:
             return draw(self._upstreams, tried, self._rng)
-        chosen = min(usable, key=self._rank)
+        chosen = self._find_best(usable)
+        upstream = chosen.upstream
         chosen.uses -= 1
+        if chosen.uses <= 0:
+            self._pool.remove(chosen)
         for probe in self._pool:
-            if probe.upstream is chosen.upstream:
+            if probe.upstream is upstream:
                 probe.in_flight += 1
-        self._evict_probes()
-        return chosen.upstream
+        self._evict_probe()
+        return upstream
 
     def _refresh_probes(self) -> None:
         """Discard expired probes, sample the load and latency of `PROBES` random upstreams, and recompute the
         in-flight count above which an upstream is heavily loaded.
         """
         now = self._clock()
+        loads = self._sorted_loads
         while self._pool and self._pool[0].at < now - PROBE_AGE:
             self._pool.popleft()
         for _ in range(PROBES if self._upstreams else 0):
             upstream = self._upstreams[int(self._rng.random() * len(self._upstreams))]
             in_flight = upstream.in_flight
             self._recent_loads.append(in_flight)
+            insort(loads, in_flight)
+            if len(loads) > REMEMBERED:
+                del loads[bisect_left(loads, self._recent_loads.popleft())]
             latency = self._latencies[upstream].estimate(in_flight)
             self._pool.append(_Probe(upstream, now, in_flight, latency))
-        while len(self._pool) > POOL:
-            self._pool.popleft()
-        loads = sorted(self._recent_loads)
         self._hot_threshold = loads[int(HOT * (len(loads) - 1))] if loads else 0
 
-    def _rank(self, probe: _Probe) -> tuple[bool, float, float]:
-        """Return a probe's sort key, where lower is better. Lightly loaded upstreams come first, ordered by
-        latency. Heavily loaded upstreams follow, ordered by in-flight count.
+    def _find_best(self, probes: Collection[_Probe]) -> _Probe:
+        """Return the fastest probe of a lightly loaded upstream or, if there is none, the least loaded probe.
 
         An upstream whose last request failed counts as heavily loaded, because failures are often fast.
         """
-        if probe.in_flight > self._hot_threshold or probe.upstream.consecutive_failures:
-            return True, probe.in_flight, probe.latency
-        return False, probe.latency, probe.in_flight
+        best: _Probe | None = None
+        for probe in probes:
+            if probe.in_flight > self._hot_threshold or probe.upstream.consecutive_failures:
+                continue
+            if (
+                best is None
+                or probe.latency < best.latency
+                or (probe.latency == best.latency and probe.in_flight < best.in_flight)
+            ):
+                best = probe
+        return best or min(probes, key=_BY_LOAD)
 
-    def _evict_probes(self) -> None:
-        """Discard the probes that have been used `USES` times. Also discard one more probe, alternating
-        between the oldest and the worst-ranked.
-        """
-        remaining = [probe for probe in self._pool if probe.uses > 0]
-        if len(remaining) > 1:
-            remaining.remove(remaining[0] if self._evict_oldest_next else max(remaining, key=self._rank))
+    def _find_worst(self) -> _Probe:
+        """Return the probe that `_find_best` ranks last."""
+        hot = [
+            probe
+            for probe in self._pool
+            if probe.in_flight > self._hot_threshold or probe.upstream.consecutive_failures
+        ]
+        return max(hot, key=_BY_LOAD) if hot else max(self._pool, key=_BY_LATENCY)
+
+    def _evict_probe(self) -> None:
+        """Discard one probe, alternating between the oldest and the worst."""
+        if len(self._pool) > 1:
+            self._pool.remove(self._pool[0] if self._evict_oldest_next else self._find_worst())
             self._evict_oldest_next = not self._evict_oldest_next
-        self._pool = deque(remaining)

@@ -7,7 +7,15 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from loadbalancer.routing.latency import DECAY, FORGOTTEN_AFTER, SETTLING, PeakEwma, RecentLatency
+from loadbalancer.routing.latency import (
+    DECAY,
+    FORGOTTEN_AFTER,
+    NEAR,
+    REMEMBERED,
+    SETTLING,
+    PeakEwma,
+    RecentLatency,
+)
 from loadbalancer.routing.policies import Policy, make_policy
 from loadbalancer.routing.ring import Ring
 from loadbalancer.routing.upstream import Upstream
@@ -176,3 +184,23 @@ def test_estimate_uses_similar_load_and_expires() -> None:
     now = FORGOTTEN_AFTER + 1
     assert recent.estimate(0) == 0, "one request tries it again"
     assert recent.estimate(1) == 0.08, "the others wait for the answer"
+
+
+def test_estimate_is_the_median_of_the_nearest_recent_samples() -> None:
+    rng = random.Random(1)
+    now = 0.0
+    recent = RecentLatency(lambda: now)
+    samples = []
+    for _ in range(2000):
+        now += rng.choice([0] * 10 + [1, FORGOTTEN_AFTER / 2])
+        count = rng.randrange(1, 9)
+        seconds = rng.randrange(10) / 10
+        recent.observe(seconds, count, failed=False)
+        samples.append((now, count, seconds))
+        load = rng.randrange(11)
+        nearest = sorted(
+            (abs(count - load), seconds)
+            for at, count, seconds in samples[-REMEMBERED:]
+            if at > now - FORGOTTEN_AFTER
+        )[:NEAR]
+        assert recent.estimate(load) == sorted(seconds for _, seconds in nearest)[len(nearest) // 2]
