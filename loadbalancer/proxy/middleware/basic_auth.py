@@ -5,7 +5,6 @@ a slow bcrypt check, which `password_checks` schedules. Checking an unknown user
 known one.
 """
 
-import base64
 import binascii
 import hashlib
 from collections.abc import Iterable
@@ -75,7 +74,7 @@ class BasicAuth(RequestMiddleware):
             (challenge,),
             code=ErrorCode.BASIC_AUTH_REQUIRED,
         )
-        self._key = new_token(16).encode()
+        self._keyed_hash = hashlib.blake2s(key=new_token(16).encode())
         self._verified: dict[bytes, bytes] = {}
         """Maps each user who has authenticated to a keyed digest of the password, so that later requests can
         skip bcrypt.
@@ -148,7 +147,9 @@ class BasicAuth(RequestMiddleware):
         return self._verified.get(user) == self._digest(password)
 
     def _digest(self, data: bytes) -> bytes:
-        return hashlib.blake2s(data, key=self._key).digest()
+        keyed_hash = self._keyed_hash.copy()
+        keyed_hash.update(data)
+        return keyed_hash.digest()
 
 
 def _parse_credentials(head: bytes) -> tuple[bytes, bytes] | None:
@@ -157,13 +158,14 @@ def _parse_credentials(head: bytes) -> tuple[bytes, bytes] | None:
         scheme, _, encoded = authorization.partition(b" ")
         if scheme.lower() == b"basic":
             try:
-                user, colon, password = base64.b64decode(encoded.strip(), validate=True).partition(b":")
+                decoded = binascii.a2b_base64(encoded.strip(), strict_mode=True)
             except binascii.Error:
                 return None
+            user, colon, password = decoded.partition(b":")
             return (user, password[:MAX_PASSWORD_BYTES]) if colon else None
     return None
 
 
 def _set_authenticated_user(context: MiddlewareContext, user: bytes) -> None:
     context.strip_headers(_STRIPPED_HEADERS)
-    context.add_headers([(REMOTE_USER_HEADER, user)])
+    context.add_header_lines(b"%b: %b\r\n" % (REMOTE_USER_HEADER, user))
