@@ -4,6 +4,7 @@ one.
 The modules, in reading order:
 
 - `loop`: asyncio event loop with virtual time.
+- `completion_order`: makes `asyncio.as_completed` deterministic.
 - `network`: simulated network that delays, drops, duplicates and reorders messages.
 - `messages`: message types shared by several algorithms.
 - `message_copy`: copies messages so that nodes share no mutable state.

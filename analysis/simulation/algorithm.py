@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from analysis.simulation.clients import Client
+from analysis.simulation.completion_order import install_ordered_as_completed
 from analysis.simulation.error_messages import describe_error
 from analysis.simulation.hazards import NETWORK_AND_CRASHES, Hazards
 from analysis.simulation.work_limit import COUNTER_NAME, WorkMeter, instrument_loops
@@ -136,6 +137,7 @@ def compile_algorithm(source: str, path: str, name: str) -> Algorithm:
     Raises:
         AlgorithmError: The code is invalid or defines no node class.
     """
+    install_ordered_as_completed()  # The source may import the function by name.
     module = types.ModuleType(f"simulated_{name}")
     module.__file__ = path
     sys.modules[module.__name__] = module  # Dataclasses and annotations look up their module here.
@@ -171,6 +173,7 @@ def algorithm_from_class(node: type[Node], name: str) -> Algorithm:
     Raises:
         AlgorithmError: The `client` attribute is not a `Client` subclass.
     """
+    install_ordered_as_completed()
     path = sys.modules[node.__module__].__file__ or ""
     client = getattr(node, "client", Client)
     if not (isinstance(client, type) and issubclass(client, Client)):

@@ -53,8 +53,8 @@ MAX_EXTRA_TIMERS = 20
 NUMBER_WORDS = ("one", "two", "three", "four", "five")
 NONDETERMINISM_MESSAGE = (
     "the run cannot be repeated: does the algorithm use a real clock, `random`, `uuid`, or variables that "
-    "its nodes share? Take time and random numbers from self.now() and self.rng. Pass requests or "
-    "tasks to `asyncio.as_completed`, because it starts coroutines in a random order"
+    "its nodes share? Take time and random numbers from self.now() and self.rng. Do not depend on "
+    "the order of a set, such as those that `asyncio.wait` returns"
 )
 
 
