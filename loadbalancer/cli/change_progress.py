@@ -9,6 +9,7 @@ from typing import Any
 from loadbalancer.cli import admin_client, job_output
 from loadbalancer.cli.deploy_commands import DetachedError, wait_for_deployment
 from loadbalancer.error_codes import ErrorCode
+from loadbalancer.fleet.model.names import format_keys
 
 
 def format_change(change: str) -> str:
@@ -18,8 +19,8 @@ def format_change(change: str) -> str:
     The API keeps the old words, because existing clients depend on them.
     """
     service, separator, details = change.partition(": ")
-    labels = {"comes": "added", "goes": "removed", "container-template": "image or Compose settings"}
-    return service + separator + ", ".join(labels.get(item, item) for item in details.split(", "))
+    labels = {"comes": "added", "goes": "removed"}
+    return service + separator + format_keys(labels.get(item, item) for item in details.split(", "))
 
 
 def follow_changes(

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from loadbalancer.config.access_controls import Controls, hold_dropped_access, select_access
 from loadbalancer.control.desired_state import ServiceEntry
 from loadbalancer.control.failure_causes import ConfigFailureCause
+from loadbalancer.fleet.model.names import format_keys
 from loadbalancer.fleet.state.changes import ChangeStage, ConfigChange
 
 
@@ -91,7 +92,7 @@ def _describe_undeployed(
         return ChangeStatus(change.stage, None, change.reason or "")
     if change.stage is ChangeStage.FAILED and change.deployment is None:
         return _describe_error(active, change.reason or "")
-    subject = f"the change to {', '.join(fields)}" if fields else "the change"
+    subject = f"the change to {format_keys(fields)}" if fields else "the change"
     message = f"{subject} was not applied: {change.reason}"
     if change.stage is ChangeStage.ABORTED:
         message = (

@@ -30,7 +30,7 @@ async def test_dashboard_shows_middleware_and_rejections(page: Page, lb: MultiSe
     await open_dashboard(page, lb)
     middleware, rejected = (page.locator(f"#services tbody td:nth-child({column})") for column in (4, 8))
     await expect(middleware).to_have_text(
-        ["redirect-host, rate-limit, answer-header", "basic-auth, compress", re.compile("^[^-,]*$")]
+        ["redirect-host, rate-limit, response-header", "basic-auth, compress", re.compile("^[^-,]*$")]
     )
     await expect(rejected).to_have_text(["1", "2", "0"])
     await check_layout_and_accessibility(page)

@@ -10,7 +10,7 @@ const COLUMNS = {
   Service: (entry) => element("a", { href: `/lb/services/${entry.service}/`, text: entry.service }),
   State: (entry) => element("span", { class: "badge", "data-level": entry.level, text: entry.state }),
   Address: address,
-  Middleware: ({ front }) => front.map((entry) => entry.rule).join(", ") || "none",
+  Middleware: ({ front }) => front.map((entry) => ruleName(entry.rule)).join(", ") || "none",
   Processes: processes,
   Requests: (entry) => number(entry.traffic.requests),
   Errors: ({ traffic: { errors } }) => element("span", { class: errors > 0 && "bad", text: number(errors) }),
@@ -18,6 +18,9 @@ const COLUMNS = {
   Version: ({ version, commit, drift }) => [version, commit && shortCommit(commit), drift?.length && "(differs from the configuration)"].filter(Boolean).join(" ") || "none yet",
   Certificate: certificate,
 };
+
+/** The API reports `response-header` by its former name, because clients depend on that. */
+const ruleName = (name) => (name === "answer-header" ? "response-header" : name);
 
 const find = (selector) => document.querySelector(selector);
 
@@ -67,7 +70,7 @@ function showDrift(advice) {
 
 function rule({ rule: name, value, refused }) {
   const count = refused === null ? "" : element("span", { text: `${number(refused)} ${name === "redirect-host" ? "redirected" : "rejected"}` });
-  return element("li", {}, element("p", {}, element("b", { text: name }), element("code", { text: value })), count);
+  return element("li", {}, element("p", {}, element("b", { text: ruleName(name) }), element("code", { text: value })), count);
 }
 
 function showSummary(level, text, problems) {

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from loadbalancer.config.defaults import DEFAULT_SERVICE
-from loadbalancer.fleet.model.names import MOVED_TAG, cli_hint
+from loadbalancer.fleet.model.names import MOVED_TAG, cli_hint, format_keys
 
 EDITED_FOLDER = "folder-contents"
 """A pseudo field name like `MOVED_TAG`. The directory that `folder` names differs from the version's copy."""
@@ -26,7 +26,7 @@ def advise_on_drift(service: str, fields: Sequence[str], *, is_project: bool) ->
             # `apply --force` would delete the variables that only `deploy` has set, which are often secrets.
             advice = f"to see where each variable came from, run: `{cli_hint('env', service)}`"
         sentences.append(
-            f"the running version differs from the configuration in {', '.join(differing)}; {advice}"
+            f"the running version differs from the configuration in {format_keys(differing)}; {advice}"
         )
     if MOVED_TAG in fields:
         command = "loadbalancer up" if is_project else cli_hint("deploy", service)

@@ -1,13 +1,15 @@
-"""Chooses hostnames and ring numbers for new replicas, and formats the commands that messages suggest."""
+"""Chooses hostnames and ring numbers for new replicas, and formats commands and keys for messages."""
 
 import random
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import count
 
 MOVED_TAG = "image-id"
 """A pseudo field name in the list of differences between a version and the configuration. It means that the
 version's image tag now points to another image.
 """
+
+_KEY_LABELS = {"answer-header": "response-header", "container-template": "image or Compose settings"}
 
 
 class HostnameGenerator:
@@ -59,6 +61,11 @@ def cli_hint(arguments: str, service: str) -> str:
         service: The service name, or an empty string for the unnamed service.
     """
     return f"loadbalancer {arguments} --service {service}" if service else f"loadbalancer {arguments}"
+
+
+def format_keys(keys: Iterable[str]) -> str:
+    """List keys by the names that users know. The admin API keeps its own, because clients depend on them."""
+    return ", ".join(_KEY_LABELS.get(key, key) for key in keys)
 
 
 def explain_held_controls(controls: Sequence[str]) -> tuple[str, str]:

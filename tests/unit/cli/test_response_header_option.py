@@ -6,9 +6,11 @@ from typing import Any
 import click
 import pytest
 
+from loadbalancer.cli.change_progress import format_change
 from loadbalancer.cli.serve_options import ServeOptionsCommand
 from loadbalancer.config.loader.sources import SettingsError, load_configuration, load_settings
-from loadbalancer.config.settings import strip_option_variables
+from loadbalancer.config.settings import FLAG_OPTIONS, strip_option_variables, to_option_name
+from loadbalancer.control.desired_state import SERVICE_FIELDS, ServiceEntry
 
 both_names = pytest.mark.parametrize("name", ["response-header", "answer-header"])
 
@@ -55,3 +57,9 @@ def test_a_table_with_both_names_is_rejected() -> None:
 def test_an_error_names_the_variable_that_is_set(variable: str) -> None:
     with pytest.raises(SettingsError, match=variable):
         load_settings({}, None, {variable: "no colon"})
+
+
+def test_plan_names_every_option_as_its_flag_does() -> None:
+    for field in FLAG_OPTIONS.keys() & SERVICE_FIELDS:
+        (key,) = ServiceEntry(name="shop").diff(ServiceEntry(name="shop", options={field: "1"}))
+        assert format_change(f"shop: {key}") == f"shop: {to_option_name(field).removeprefix('--')}"
