@@ -207,22 +207,29 @@ def deploy(
 @add_service_options
 def rollback(version: int | None, url: str, token: str | None) -> int:
     """Roll back to VERSION, or to the previous version, during or after a deployment."""
+    from loadbalancer.cli import deploy_progress
+
     path = "/lb/deploy" if version is None else f"/lb/deploy?version={version}"
     initial = admin_client.call_across_restart(url, "DELETE", path, token)
     # Rolling back further than the latest deployment starts a new deployment, which ends as "done".
-    wait_for_deployment(initial, url, token, "rolled-back" if initial["state"].startswith("roll") else "done")
+    wait_for_deployment(
+        initial, url, token, "rolled-back" if deploy_progress.is_reversed(initial) else "done"
+    )
+    history: dict[str, Any] = {}
+    with suppress(admin_client.CommandError):  # The rollback has succeeded regardless.
+        history = admin_client.call(url, "GET", "/lb/versions", token)
+    print(deploy_progress.describe_rollback(initial, history.get("versions", ())), flush=True)
     if url.startswith(admin_client.CONTAINER_SCHEME):
         print(
             "the rollback covers the web service and its workers; it does not restore other Compose "
             "services, mounted files or data",
             file=sys.stderr,
         )
-    with suppress(admin_client.CommandError):  # The rollback has succeeded regardless.
-        history = admin_client.call(url, "GET", "/lb/versions", token)
-        drift = {admin_client.parse_service_name(url): history.get("drift", ())}
-        print_drift(drift, is_project=bool(history.get("project")))
-        if held := history.get("held_controls"):
-            print("; ".join(explain_held_controls(held)), file=sys.stderr)
+    print(deploy_progress.describe_unversioned_keys(history.get("unversioned_keys", ())), file=sys.stderr)
+    drift = {admin_client.parse_service_name(url): history.get("drift", ())}
+    print_drift(drift, is_project=bool(history.get("project")))
+    if held := history.get("held_controls"):
+        print("; ".join(explain_held_controls(held)), file=sys.stderr)
     return 0
 
 

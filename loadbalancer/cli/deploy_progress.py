@@ -199,6 +199,37 @@ def describe_failure(state: DeploymentJson, *, is_rollback: bool) -> str:
     )
 
 
+def describe_rollback(initial: DeploymentJson, versions: Sequence[dict[str, Any]]) -> str:
+    """Say which version a successful rollback has restored, and whether that has changed the code.
+
+    Args:
+        initial: The response to the request for the rollback.
+        versions: The versions that `GET /lb/versions` lists.
+    """
+    restored = initial["from" if is_reversed(initial) else "to"]
+    left = initial["to" if is_reversed(initial) else "from"]
+    if restored is None:
+        return "the service has no version now, because its first deployment was rolled back"
+    line = f"the service is back at {_format_version(restored)}"
+    numbers = {version["version"] for version in (restored, left) if version}
+    builds = {(one.get("image_id"), one.get("folder")) for one in versions if one["version"] in numbers}
+    return f"{line}, whose code replaces that of {_format_version(left)}" if len(builds) > 1 else line
+
+
+def is_reversed(state: DeploymentJson) -> bool:
+    """Return whether a deployment is returning, or has returned, to the version that it started from."""
+    return state["state"] in ("rolling-back", "rolled-back")
+
+
+def describe_unversioned_keys(keys: Sequence[str]) -> str:
+    """Say what a rollback has left in force. Even without `keys`, a removed key stays removed."""
+    kept = f", so these stay in force: {', '.join(keys)}" if keys else ""
+    return (
+        f"a rollback does not restore keys that are not part of a version{kept}; to undo a change to such a "
+        "key, edit the configuration"
+    )
+
+
 def describe_drift(service: str, fields: Sequence[str], *, is_project: bool = False) -> list[str]:
     """Return the sentences of `advise_on_drift` as lines for a terminal."""
     prefix = f"{service}: " if service else ""

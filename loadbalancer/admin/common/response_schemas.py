@@ -133,6 +133,7 @@ class VersionList:
     drift: list[str]
     project: str | None
     held_controls: list[str]
+    unversioned_keys: list[str]
 
 
 @dataclass

@@ -26,6 +26,7 @@ from loadbalancer.artifacts.uploads import Digest
 from loadbalancer.config.command_line import describe_shell_operator, find_shell_operator
 from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS, DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
 from loadbalancer.config.option_types import Seconds
+from loadbalancer.config.services import list_unversioned_keys
 from loadbalancer.config.uploaded_options import COMMIT_PATTERN, FOLDER_NAME_PATTERN
 from loadbalancer.config.validators import RESERVED_VARIABLES, check_image, is_valid_text, is_variable_name
 from loadbalancer.error_codes import ErrorCode
@@ -326,5 +327,6 @@ def add_deployment_routes(app: Quart) -> None:
                 "drift": drift,
                 "project": current_service().project or None,
                 "held_controls": fleet.store.desired.list_held_controls(),
+                "unversioned_keys": list_unversioned_keys(current_service().service),
             }
         )

@@ -8,7 +8,7 @@ import pytest
 
 from loadbalancer.cli.admin_client import CommandError
 from loadbalancer.cli.deploy_commands import _parse_env_options, wait_for_deployment
-from loadbalancer.cli.deploy_progress import describe_deployment, follow_deployment
+from loadbalancer.cli.deploy_progress import describe_deployment, describe_rollback, follow_deployment
 
 
 def make_deployment(stage: str, replaced: int = 0, reason: str | None = None) -> dict[str, object]:
@@ -111,3 +111,17 @@ def test_failure_says_whether_it_has_rolled_back(
         wait_for_deployment(make_deployment(stage, reason="it died") | fields, "http://unused", None, "done")
     advice = "has already been rolled back to version 1 (shop:1); do not run `rollback`"
     assert (advice in str(failure.value)) == is_rolled_back
+
+
+@pytest.mark.wording
+@pytest.mark.parametrize(
+    ("stage", "folder", "ending"),
+    [
+        ("rolling-back", "a", "back at version 1 (shop:1)"),
+        ("rolling-back", "b", "back at version 1 (shop:1), whose code replaces that of version 2 (shop:2)"),
+        ("replacing", "a", "back at version 2 (shop:2)"),
+    ],
+)
+def test_rollback_names_the_restored_version(stage: str, folder: str, ending: str) -> None:
+    versions = [{"version": 1, "folder": "a"}, {"version": 2, "folder": folder}]
+    assert describe_rollback(make_deployment(stage), versions).endswith(ending)
