@@ -30,6 +30,7 @@ from loadbalancer.control.process_context import (
 from loadbalancer.control.service_manager import ServiceManager
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
+from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.names import MOVED_TAG
 from loadbalancer.fleet.state.changes import ChangeStage
@@ -40,7 +41,10 @@ from loadbalancer.util.time_slicing import run_in_steps, yield_if_needed
 SHUTDOWN_MESSAGE = (
     "the load balancer is shutting down before the change is complete; the next one will continue it"
 )
-REPLACED_MESSAGE = "a later configuration has replaced this change; to restore it, apply it again"
+REPLACED_MESSAGE = (
+    "a later configuration has replaced this change; to restore it, apply it again; if its version has "
+    "served in the meantime, `loadbalancer versions` lists it, and `rollback` can return to it"
+)
 
 log = structlog.get_logger("loadbalancer")
 
@@ -249,6 +253,14 @@ class ConfigCommands:
             change = controllers[name].change
             if status.message:
                 result.failures.append(f"{name}: {status.message}")
+                # A Compose project has a load balancer of its own, so its routes are in nobody's way.
+                if (
+                    project
+                    and controllers[name].active.is_new
+                    and entry.routes
+                    and "container_template" not in entry.options
+                ):
+                    result.failures.append(f"{name}: {projects.describe_held_routes(entry)}")
             elif status.stage is ChangeStage.RUNNING and change is not None:
                 result.running[name] = change.id
                 deployment = controllers[name].fleet.store.desired.follow("", change.deployment)
@@ -348,8 +360,23 @@ class ConfigCommands:
             )
             if keys:
                 result.changes.append(f"{name}: {', '.join(dict.fromkeys(keys))}")
+            if keys and not fields and desired.in_progress is None:
+                result.notes.append(f"{name}: this change creates no version, so `rollback` will not undo it")
+            if fields and (number := await _find_redeployed(controller.fleet, spec)):
+                result.notes.append(f"{name}: this deploys again what was rolled back in version {number}")
             if controller.wanted is not None and not controller.wanted.project:
                 result.notes.append(f"{name}: moves from the server's own configuration to this project")
             if kept := projects.list_kept_variables(desired, dict(spec.env)):
                 result.notes.append(f"{name}: keeps the variables that deploy has set: {', '.join(kept)}")
         return result
+
+
+async def _find_redeployed(fleet: Fleet, spec: ServiceSpec) -> int | None:
+    """Return the result of `projects.find_redeployed`. The image is looked up only if it can matter."""
+    desired = fleet.store.desired
+    image_id = None
+    if spec.container_template is not None:
+        image_id = spec.container_template.image_id
+    elif spec.image and not spec.code and projects.list_rolled_back(desired):
+        image_id = await fleet.history.find_image_id(spec)
+    return projects.find_redeployed(desired, spec, image_id)

@@ -6,13 +6,14 @@ configuration, which `apply`, SIGHUP and a start change. Its project is then the
 
 from collections.abc import Collection, Sequence
 
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.config.uploaded_options import UploadedCode
 from loadbalancer.control.desired_state import DesiredServices, ServiceEntry, check_routes, index_by_name
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError, ConflictError
 from loadbalancer.fleet.state import config_merge
-from loadbalancer.fleet.state.desired import DesiredFleet
+from loadbalancer.fleet.state.desired import DeploymentStage, DesiredFleet
 
 
 def replace_own_services(state: DesiredServices, services: Sequence[ServiceEntry]) -> list[ServiceEntry]:
@@ -97,6 +98,48 @@ def find_deployed_code(desired: DesiredFleet, digest: str) -> UploadedCode | Non
                 digest=digest, folder=spec.files or None, image=spec.image or None, commit=version.commit
             )
     return None
+
+
+def list_rolled_back(desired: DesiredFleet) -> list[ServiceVersion]:
+    """Return the retained versions that a user has rolled back, during or after their deployment."""
+    aborted = {
+        record.new
+        for record in desired.deployments
+        if record.is_manual_rollback
+        and record.stage in (DeploymentStage.ROLLING_BACK, DeploymentStage.ROLLED_BACK)
+    }
+    numbers = {*desired.rejected} | (aborted - desired.served.keys())
+    return [version for version in desired.versions if version.number in numbers]
+
+
+def find_redeployed(desired: DesiredFleet, spec: ServiceSpec, image_id: str | None) -> int | None:
+    """Return the number of the rolled-back version that deploying `spec` would bring back, or None.
+
+    Args:
+        image_id: The image to which the tag in `spec` points now, if that is known.
+    """
+
+    def has_same_code(version: ServiceVersion) -> bool:
+        if spec.code or version.spec.code:
+            return version.spec.code == spec.code
+        return version.image_id == image_id if image_id else version.spec.image == spec.image
+
+    wanted = config_merge.add_deployed_variables(spec, desired.baseline[1], desired.applied)
+    changes_code = not has_same_code(desired.baseline[1])
+    for version in reversed(list_rolled_back(desired)):
+        # If the running version has this code too, only the version's other fields were rolled back.
+        if has_same_code(version) and (changes_code or not config_merge.diff_fields(version.spec, wanted)):
+            return version.number
+    return None
+
+
+def describe_held_routes(entry: ServiceEntry) -> str:
+    """Say that a new service reserves its routes although it has failed to start, and how to free them."""
+    routes = ", ".join(f"{host or '*'}{path}" for host, path in entry.routes)
+    return (
+        f"has failed to start, but still holds {routes}; fix the error and run `loadbalancer up` again, "
+        f"or remove the service with `loadbalancer down {entry.name}`"
+    )
 
 
 def describe_plan(line: str, fields: Sequence[str]) -> list[str]:

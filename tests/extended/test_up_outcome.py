@@ -79,3 +79,21 @@ def test_first_project_of_the_manual(lb: LoadBalancer, tmp_path: Path) -> None:
     assert_succeeds(run_up(lb, project))
     assert lb.call("GET", "/").body == b"Hello"
     assert lb.call("GET", "/lb.toml").status == 404
+
+
+@pytest.mark.wording
+def test_rollback_says_what_it_restores_and_what_it_leaves(lb: LoadBalancer, tmp_path: Path) -> None:
+    table = '[service.site]\nstatic = "."\n'
+    site = tmp_path / "site"
+    for page in ("first", "second"):
+        assert_succeeds(run_up(lb, write_files(site, {"lb.toml": table, "index.html": page})))
+    result = run_up(lb, write_files(site, {"lb.toml": f'{table}response-header = "A: 1"'}))
+    assert "site: response-header" in result.stdout
+    assert "`rollback` will not undo it" in result.stderr
+
+    result = loadbalancer("rollback", "--url", url_of(lb))
+    assert_succeeds(result)
+    assert "back at version 1, whose code replaces that of version 2" in result.stdout
+    assert "stay in force: response-header;" in result.stderr
+    assert lb.call("GET", "/").body == b"first"
+    assert "rolled back in version 2" in run_up(lb, site).stderr

@@ -117,12 +117,14 @@ class VersionHistory:
         fields = config_merge.diff_fields(version.spec, options) if version.number else []
         (looked_up, at, has_moved), now = self._last_lookup, asyncio.get_running_loop().time()
         if looked_up != version or now - at >= max_age:
-            has_moved = False
-            with suppress(BackendError, TimeoutError):  # An image is not pulled just to compare it.
-                async with asyncio.timeout(LOOKUP_TIMEOUT_SECONDS):
-                    local = version.spec.model_copy(update={"pull": "never"})
-                    has_moved = (
-                        bool(version.image_id) and await self._backend.resolve(local) != version.image_id
-                    )
+            image_id = await self.find_image_id(version.spec) if version.image_id else None
+            has_moved = image_id not in (None, version.image_id)
             self._last_lookup = version, now, has_moved
         return [*fields, MOVED_TAG] if has_moved else fields
+
+    async def find_image_id(self, spec: ServiceSpec) -> str | None:
+        """Return the ID of the image that `spec` names, or None if it is unknown. Nothing is pulled."""
+        with suppress(BackendError, TimeoutError):
+            async with asyncio.timeout(LOOKUP_TIMEOUT_SECONDS):
+                return await self._backend.resolve(spec.model_copy(update={"pull": "never"}))
+        return None

@@ -7,7 +7,7 @@ import pytest
 
 from loadbalancer.error_codes import ErrorCode
 from tests.unit.control.rig import ControlPlaneRig, ServiceBackend, scenario
-from tests.unit.fleet.fakes import advance_time
+from tests.unit.fleet.fakes import MISSING_IMAGE, advance_time
 
 BACKGROUND: dict[str, Any] = {
     "process": {"worker": {"command": "work"}},
@@ -99,3 +99,76 @@ async def test_sample_service_does_not_return_with_a_changed_option(world: Contr
     await world.restart("stop", heartbeat_interval=3)
     await world.settle()
     assert world.running_images() == {"web": ["shop:1"]}
+
+
+async def roll_back(world: ControlPlaneRig) -> None:
+    await world.call("DELETE", "/web/deploy")
+    await world.settle()
+
+
+async def start_up(world: ControlPlaneRig, query: str = "", **options: Any) -> Any:
+    """Send the request of `up` for the project `shop`, without waiting for its deployment."""
+    service = {"options": {"image": "shop:1", "host": "shop", "replicas": 1, **options}}
+    body = {"services": {"web": service}, "names": ["web"]}
+    return (await world.admin_request("PUT", f"/lb/projects/shop{query}", body))[1]
+
+
+@pytest.mark.wording
+@scenario
+async def test_keys_outside_a_version_are_named(world: ControlPlaneRig) -> None:
+    await world.start("")
+    await up(world, "shop", env=["A=1"])
+    (note,) = (await up(world, "shop", env=["A=1"], response_header="A: 1", request_header="B: 1"))["notes"]
+    assert "`rollback` will not undo it" in note
+    keys = (await world.call("GET", "/web/versions"))["unversioned_keys"]
+    assert keys == ["host", "request-header", "response-header", "replicas"]
+
+
+@pytest.mark.wording
+@pytest.mark.parametrize("is_done", [True, False])
+@pytest.mark.parametrize("edit", [{"image": "shop:2"}, {"env": ["A=1"]}])
+@scenario
+async def test_plan_names_a_rolled_back_version(
+    world: ControlPlaneRig, edit: dict[str, Any], is_done: bool
+) -> None:
+    await world.start("")
+    await up(world, "shop")
+    assert not (await start_up(world, **edit))["notes"]
+    if is_done:
+        await world.settle()
+    await roll_back(world)
+
+    (note,) = (await start_up(world, "?check=true", **edit))["notes"]
+    assert "rolled back in version 2" in note
+    assert not (await start_up(world, "?check=true", image="shop:3"))["notes"]
+    assert not (await start_up(world, "?check=true", env=["A=2"]))["notes"]
+    assert note not in (await start_up(world, "?check=true"))["notes"]
+
+
+@pytest.mark.parametrize(("has_served", "target"), [(True, "shop:2"), (False, "shop:1")])
+@scenario
+async def test_replaced_up_is_the_rollback_target_only_if_it_has_served(
+    world: ControlPlaneRig, has_served: bool, target: str
+) -> None:
+    await world.start("")
+    await up(world, "shop")
+    first = await start_up(world, image="shop:2")
+    if has_served:
+        await world.settle()
+    await up(world, "shop", image="shop:3")
+    assert (await world.call("GET", f"/web/change?id={first['running']['web']}"))["stage"] == "failed"
+    await roll_back(world)
+    assert world.running_images() == {"web": [target]}
+
+
+@pytest.mark.wording
+@pytest.mark.parametrize("image", [MISSING_IMAGE, "bad:1"])
+@scenario
+async def test_failed_first_up_says_how_to_free_its_host(world: ControlPlaneRig, image: str) -> None:
+    await world.start("")
+    for _ in range(2):
+        failure = (await up(world, "shop", image=image))["failures"][-1]
+        assert "holds shop;" in failure
+        assert "loadbalancer down web" in failure
+    await down(world, "shop")
+    assert not (await up(world, "blog", "blog", host="shop"))["failures"]
