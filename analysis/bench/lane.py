@@ -2,15 +2,13 @@
 
 `python -m analysis.bench.lane` prints the time for messages that are typical of various clients and servers.
 
-The real proxy server runs on an event loop that gives each protocol a fake transport. The benchmark feeds a
-request to the downstream protocol and then a response to the upstream protocol. It uses only the
-`asyncio.Protocol` interface, so it does not depend on the proxy's internals.
+The real proxy server gets a fake transport for each connection. The benchmark feeds a request to the
+downstream protocol and then a response to the upstream protocol.
 """
 
 import argparse
 import asyncio
 import random
-import socket
 import sys
 import time
 from collections.abc import Callable, Sequence
@@ -24,6 +22,7 @@ from hpack.hpack import Encoder
 from analysis.bench import http2_layers, traffic
 from loadbalancer.config.settings import Settings
 from loadbalancer.proxy.dispatch.dispatcher import Dispatcher
+from loadbalancer.proxy.downstream.http1 import Http1DownstreamConnection
 from loadbalancer.proxy.http2.frames import (
     PREFACE,
     encode_header_frames,
@@ -34,6 +33,8 @@ from loadbalancer.proxy.message.raw_head import Header
 from loadbalancer.proxy.server import ProxyServer
 from loadbalancer.proxy.services.accounting import RequestAccounting
 from loadbalancer.proxy.services.route_table import RouteTable
+from loadbalancer.proxy.upstream.http1 import Http1UpstreamConnection
+from loadbalancer.proxy.upstream.http1_pool import Http1Pool
 from loadbalancer.routing.snapshot import snapshot_maker
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.snapshot_publisher import SnapshotPublisher
@@ -123,9 +124,9 @@ class FakeTransport(asyncio.Transport):
     transport to the `written` list.
     """
 
-    def __init__(self, protocol: asyncio.BaseProtocol, written: "list[FakeTransport]") -> None:
+    def __init__(self, protocol: Any, written: "list[FakeTransport]") -> None:
         super().__init__({"peername": ("127.0.0.1", 40_000), "sockname": ("127.0.0.1", 8301)})
-        self.protocol: asyncio.Protocol = protocol  # type: ignore[assignment]
+        self.protocol: asyncio.Protocol = protocol
         self.last = b""
         self._written = written
         self._closing = False
@@ -166,33 +167,17 @@ class FakeTransport(asyncio.Transport):
 
 
 class SocketlessLoop(uvloop.Loop):
-    """An event loop that gives each protocol a `FakeTransport` instead of a socket."""
+    """An event loop that opens upstream connections with a `FakeTransport` instead of a socket."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.accepted: asyncio.Queue[FakeTransport] = asyncio.Queue()
-        """The transports of new client connections."""
         self.to_replicas: list[FakeTransport] = []
         """The upstream transports that were written to, with one entry per write."""
 
-    async def connect_accepted_socket(  # type: ignore[override]
-        self, factory: Any, sock: socket.socket, **options: Any
-    ) -> Any:
-        """Replace an accepted socket with a `FakeTransport`, and add that to `accepted`."""
-        sock.close()
-        protocol = factory()
-        transport, connected = FakeTransport(protocol, []), self.create_future()
-        self.call_soon(connected.set_result, None)
-        await connected  # The proxy expects this method to suspend, as it does in a real event loop.
-        self.accepted.put_nowait(transport)
-        return transport, protocol
-
-    async def create_connection(  # type: ignore[override]
-        self, factory: Any, *args: Any, **options: Any
-    ) -> Any:
-        """Simulate connecting to a replica, and return a `FakeTransport` with a new protocol."""
-        protocol = factory()
-        return FakeTransport(protocol, self.to_replicas), protocol
+    async def open_upstream(self, pool: Http1Pool) -> Http1UpstreamConnection:
+        connection = Http1UpstreamConnection(pool, pool.batch)
+        FakeTransport(connection, self.to_replicas)
+        return connection
 
 
 async def measure_exchanges(
@@ -211,30 +196,21 @@ async def measure_exchanges(
     make = snapshot_maker("consistent-hash", "default", 1.25, random.Random(1))
     source = SnapshotPublisher(make(upstreams), lambda: False)
     accounting = RequestAccounting(ServiceMetrics())
-    with socket.socket() as listener:
-        listener.bind(("127.0.0.1", 0))
-        listener.listen()
-        settings = Settings.model_validate({})
-        async with ProxyServer(
-            RouteTable.from_settings(
-                Dispatcher.from_settings(source, settings, accounting.metrics), settings, accounting
-            ),
-            settings,
-            accounting,
-            "/nowhere",
-        ) as lane:
-            await lane.listen(listener)
-            clients = []
-            for _ in range(CLIENTS):  # The proxy calls `accept` itself, so each client really connects.
-                with socket.create_connection(listener.getsockname()):
-                    async with asyncio.timeout(60):
-                        clients.append(await loop.accepted.get())
-            durations = []
-            for number, (request, response) in enumerate(zip(requests, responses, strict=True)):
-                started_at = time.perf_counter()
-                await _exchange(clients[number % CLIENTS], request, response, loop.to_replicas)
-                durations.append(time.perf_counter() - started_at)
-            return quantiles(durations[len(durations) // 10 :], n=10)[0] * 1e6
+    settings = Settings.model_validate({})
+    dispatcher = Dispatcher.from_settings(source, settings, accounting.metrics)
+    route_table = RouteTable.from_settings(dispatcher, settings, accounting)
+    (service,) = route_table.services
+    async with ProxyServer(route_table, settings, accounting, "/nowhere") as server:
+        for upstream in upstreams:
+            pool: Any = server.get_http1_pool(service, upstream)
+            pool.open = partial(loop.open_upstream, pool)
+        clients = [FakeTransport(Http1DownstreamConnection(server), []) for _ in range(CLIENTS)]
+        durations = []
+        for number, (request, response) in enumerate(zip(requests, responses, strict=True)):
+            started_at = time.perf_counter()
+            await _exchange(clients[number % CLIENTS], request, response, loop.to_replicas)
+            durations.append(time.perf_counter() - started_at)
+        return quantiles(durations[len(durations) // 10 :], n=10)[0] * 1e6
 
 
 async def _exchange(

@@ -6,9 +6,11 @@ The modules, in reading order:
 - `udp`: the UDP socket for HTTP/3.
 - `hostnames`: hostname normalization and certificate name matching.
 - `client_identity`: groups the IP addresses that count as one client.
+- `poller`: waits for the sockets of clients and upstreams.
+- `tcp_transport`: reads and writes such a socket for an asyncio protocol.
 - `tls_transport`: TLS on top of a TCP transport, for clients and upstreams.
 - `upstream_tls`: opens connections to upstreams, and verifies their certificates.
 - `loop_detection`: recognizes requests that return to the load balancer.
-- `sockets`: sets TCP options that some builds of Python do not define.
+- `sockets`: sets TCP options, and connects sockets without blocking.
 - `fd_limit`: the file descriptor limit and budget.
 """

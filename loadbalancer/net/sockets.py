@@ -1,13 +1,14 @@
-"""TCP options, and a socket class for accepted connections.
+"""Sets TCP options, and connects sockets without blocking.
 
 Whether `socket` defines an option depends on the system on which Python was built, and not on the running
 kernel. This module therefore has its own numbers, and lets the kernel decide.
 """
 
 import errno
+import os
 import socket
 import sys
-from typing import Any, Literal
+from typing import Any, Final, Literal
 
 TcpOption = Literal["TCP_KEEPIDLE", "TCP_KEEPINTVL", "TCP_KEEPCNT", "TCP_NOTSENT_LOWAT"]
 
@@ -18,6 +19,10 @@ _OPTION_NUMBERS: dict[TcpOption, int] = (
     if sys.platform == "linux"
     else {}
 )
+
+_UNIX: Final = int(socket.AF_UNIX)
+_STREAM: Final = int(socket.SOCK_STREAM)
+_IS_LINUX: Final = sys.platform == "linux"
 
 
 def set_tcp_option(sock: socket.SocketType, name: TcpOption, value: int) -> None:
@@ -31,14 +36,30 @@ def set_tcp_option(sock: socket.SocketType, name: TcpOption, value: int) -> None
             raise
 
 
-class AcceptedSocket(socket.socket):
-    """A socket whose `family` and `type` are plain integers.
+def make_stream_socket(family: int, fd: int | None = None) -> socket.SocketType:
+    """Return a non-blocking socket that sends without delay. It is new, or takes over the descriptor `fd`."""
+    sock = socket.SocketType(family, _STREAM, 0, fd)  # Its subclass `socket.socket` is several times slower.
+    try:
+        sock.setblocking(False)
+        if family != _UNIX:
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    except OSError:
+        sock.close()
+        raise
+    return sock
 
-    `socket.socket` converts them to enumerations on each access. Accepting a connection and creating its
-    transport read them five times, which costs as much as forwarding a request.
+
+def start_connecting(sock: socket.SocketType, address: Any) -> bool:
+    """Connect a non-blocking socket to a resolved address, and return whether it is connected already.
+
+    Linux usually completes the handshake with a process or container on the same machine within the call.
+
+    Raises:
+        OSError: The connection has failed already.
     """
-
-    __slots__ = ()
-
-    family: Any = vars(socket.SocketType)["family"]
-    type: Any = vars(socket.SocketType)["type"]
+    code = sock.connect_ex(address)
+    if code == errno.EINPROGRESS and _IS_LINUX:
+        code = sock.connect_ex(address)  # Only a second call tells the result.
+    if code and code not in (errno.EINPROGRESS, errno.EALREADY):
+        raise OSError(code, os.strerror(code))
+    return not code

@@ -2,12 +2,18 @@
 
 import asyncio
 import errno
+import os
 import socket
 import ssl
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any
 
+from loadbalancer.net.client_identity import pack_address
 from loadbalancer.net.hostnames import is_ip_address
+from loadbalancer.net.poller import get_poller
+from loadbalancer.net.sockets import make_stream_socket, start_connecting
+from loadbalancer.net.tcp_transport import TcpTransport
 from loadbalancer.net.tls_transport import TlsTransport
 from loadbalancer.routing.origin import Origin
 
@@ -55,17 +61,57 @@ async def connect(
     return tls
 
 
-async def _connect_tcp(protocol: Any, host: str, port: int) -> Any:
+async def connect_address(protocol: Any, family: int, address: Any) -> TcpTransport:
+    """Connect an asyncio protocol to a resolved address or a Unix socket, without TLS."""
+    sock = make_stream_socket(family)
     try:
-        transport, _ = await asyncio.get_running_loop().create_connection(lambda: protocol, host, port)
+        is_connected = start_connecting(sock, address)
+        if not is_connected:
+            await _finish_connecting(sock)
+    except BaseException:
+        sock.close()
+        raise
+    transport = TcpTransport(get_poller(), sock, protocol, is_connected)
+    transport.start()
+    return transport
+
+
+async def _finish_connecting(sock: socket.SocketType) -> None:
+    """Wait for the handshake that `start_connecting` has begun. Raise `OSError` if it fails."""
+    loop = asyncio.get_running_loop()
+    writable = asyncio.Event()
+    loop.add_writer(sock.fileno(), writable.set)
+    try:
+        await writable.wait()
+    finally:
+        loop.remove_writer(sock.fileno())
+    if code := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+        raise OSError(code, os.strerror(code))
+
+
+async def _resolve(host: str, port: int) -> list[tuple[int, Any]]:
+    """Return the family and the socket address of each address of a host."""
+    if pack_address(host) and "%" not in host:  # Only the resolver finds the interface of an IPv6 zone.
+        return [(socket.AF_INET6 if ":" in host else socket.AF_INET, (host, port))]
+    found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    return [(family, address) for family, _, _, _, address in found]
+
+
+async def _connect_tcp(protocol: Any, host: str, port: int) -> TcpTransport:
+    """Try the addresses of a host in order. If all fail, raise the error of the first, preferred one."""
+    first, *others = await _resolve(host, port)
+    try:
+        return await connect_address(protocol, *first)
     except OSError as error:
+        for other in others:
+            with suppress(OSError):
+                return await connect_address(protocol, *other)
         # EADDRNOTAVAIL means a lack of local ports, which is temporary, or of a local address, which is not.
         if error.errno in (errno.ENETUNREACH, errno.EAFNOSUPPORT) or (
             error.errno == errno.EADDRNOTAVAIL and _lacks_source_address(host, port)
         ):
             raise NoRouteToServerError(errno.ENETUNREACH, f"this machine has no route to {host}") from None
         raise
-    return transport
 
 
 def _lacks_source_address(host: str, port: int) -> bool:

@@ -80,8 +80,6 @@ class ProxyServer(ProxyContext):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        for acceptor in self._acceptors.values():
-            acceptor.abort()
         self._stop_accepting()
         self._unsubscribe()
         for connection in (*self._connections, *self.rejected):
@@ -181,7 +179,6 @@ class ProxyServer(ProxyContext):
                         await asyncio.sleep(LINGER_SECONDS)  # QUIC handshakes are not in `_connections` yet.
                     if self._admission.opening:
                         await asyncio.wait(self._admission.opening)
-                    await asyncio.sleep(0)  # The last accepted connections reach their protocols.
                     if self._connections:
                         await self._no_connections.wait()
         finally:

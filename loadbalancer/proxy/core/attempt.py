@@ -139,8 +139,8 @@ def acquire_channel(
     """
     session.stage = CONNECTING
     started_at = session.context.now
-    outcome: Any = None
-    if isinstance(pool, Http1Pool) and pool.may_connect():
+    outcome: Any = pool.connect_at_once() if isinstance(pool, Http1Pool) else None
+    if outcome is None and isinstance(pool, Http1Pool) and pool.may_connect():
         attempt = pool.start_connect(session.resume)
         try:
             session.set_deadline()

@@ -14,7 +14,7 @@ import math
 import socket
 from collections import OrderedDict
 from collections.abc import Coroutine
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Any
 
 from loadbalancer.config.admin_paths import is_admin_target
@@ -89,14 +89,12 @@ class AdmissionControl:
         """
         return connection if self._has_headroom else PendingConnection(self, connection, address)
 
-    def ensure_capacity(self, unconnected: int = 0) -> bool:
+    def ensure_capacity(self) -> bool:
         """Return whether a file descriptor is free for another connection. If none is, close rejected or
         stalled connections, so that the next call may succeed.
-
-        `unconnected` is the number of accepted connections that are about to reach their protocols.
         """
         context = self.context
-        total = context.connection_count + len(self.opening) + len(self.pending) + unconnected
+        total = context.connection_count + len(self.opening) + len(self.pending)
         limits = context.limits
         # Far from the limit, the two system calls for finding the next descriptor can wait for `tick`.
         self._has_headroom = (
@@ -126,7 +124,7 @@ class AdmissionControl:
             context.cancel(task)
         return False
 
-    def try_reject(self, connection: socket.socket, address: str) -> bool:
+    def try_reject(self, connection: socket.SocketType, address: str) -> bool:
         """Reject a newly accepted client at once if the server is overloaded and the client's request has
         already arrived. Return whether the client was rejected.
 
@@ -142,7 +140,6 @@ class AdmissionControl:
         ):
             return False
         try:
-            connection.setblocking(False)
             peeked = connection.recv(MAX_PEEK_BYTES, socket.MSG_PEEK)
         except OSError:
             return False  # No data has arrived yet.
@@ -152,7 +149,7 @@ class AdmissionControl:
         response = context.route_table.build_rejection(TooManyConnectionsError(reason), "http")
         context.accounting.count_rejected(response.status)
         context.rejection_log.log(reason=reason)
-        with connection, suppress(OSError):  # The client may have disconnected.
+        with closing(connection), suppress(OSError):  # The client may have disconnected.
             connection.recv(MAX_PEEK_BYTES)
             connection.send(encode_closing_response(response, head_only=peeked.startswith(b"HEAD ")))
         return True

@@ -30,7 +30,6 @@ from loadbalancer.proxy.message.request import ProxyRequest
 from loadbalancer.proxy.message.response import ResponseChunk, encode_closing_response, to_response_chunk
 from loadbalancer.proxy.transport.batching import (
     FAIR_SHARE_BYTES,
-    FULL_READ_BYTES,
     BatchedTransport,
     BatchReceiver,
 )
@@ -134,12 +133,8 @@ class Http1DownstreamConnection(DownstreamSession, BatchReceiver):
         Body data of the current request is forwarded to the upstream.
         """
         parser = self.parser
-        if len(data) > FAIR_SHARE_BYTES and (
-            parser.chunked_reader is not None or len(data) > FULL_READ_BYTES
-        ):
-            data = self.transport.take_fair_share(
-                data, len(data) if parser.chunked_reader is None else FAIR_SHARE_BYTES, self.data_received
-            )
+        if len(data) > FAIR_SHARE_BYTES and parser.chunked_reader is not None:
+            data = self.transport.take_fair_share(data, FAIR_SHARE_BYTES, self.data_received)
         self.context.byte_counters.bytes_received += len(data)
         if parser.state is not IDLE and parser.state is not HEAD:
             self._receive_after_head(data)

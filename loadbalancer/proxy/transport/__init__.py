@@ -3,7 +3,6 @@
 The modules, in reading order:
 
 - `acceptor`: accepts connections and performs their handshakes.
-- `plain_transport`: creates the transport of an accepted socket.
 - `proxy_protocol`: parses HAProxy's PROXY protocol header.
 - `tls_alpn_challenge`: detects ACME TLS-ALPN-01 validation connections.
 - `plaintext_on_tls`: rejects plaintext HTTP on an HTTPS port.

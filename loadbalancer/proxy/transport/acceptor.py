@@ -17,10 +17,11 @@ import structlog
 from loadbalancer.errors import is_resource_exhaustion
 from loadbalancer.log_codes import LogCode
 from loadbalancer.net.fd_limit import FdBudget, peek_next_fd
-from loadbalancer.net.sockets import AcceptedSocket, set_tcp_option
+from loadbalancer.net.poller import get_poller
+from loadbalancer.net.sockets import make_stream_socket, set_tcp_option
+from loadbalancer.net.tcp_transport import TcpTransport
 from loadbalancer.net.tls_transport import TlsTransport
 from loadbalancer.proxy.message.trusted_proxies import TrustedProxies, normalize_ip
-from loadbalancer.proxy.transport.plain_transport import TransportOpener
 from loadbalancer.proxy.transport.plaintext_on_tls import PlaintextRejectionProtocol, is_plaintext_http
 from loadbalancer.proxy.transport.proxy_protocol import (
     MAX_HEADER_BYTES,
@@ -107,7 +108,7 @@ class HandshakeOptions:
         return self.tls is None and self.proxies is None
 
 
-def _has_free_fds(_opening: int) -> bool:
+def _has_free_fds() -> bool:
     return peek_next_fd() < FdBudget.from_rlimit().traffic_limit
 
 
@@ -119,12 +120,10 @@ class Acceptor:
         make_protocol: Creates the asyncio protocol for a connection, given the client's address.
         spawn: Runs the handshakes of a connection in a supervised task.
         handshakes: The handshakes that precede the first request.
-        ensure_capacity: Returns whether another connection can be accepted, given the number of
-            connections whose protocols are about to be connected. If not, connections wait in the listen
-            backlog.
-        try_reject: Called with each new socket, which is still blocking, and its address, unless there are
-            handshakes.
-            Returns True if it has rejected the client and closed the socket.
+        ensure_capacity: Returns whether another connection can be accepted. If not, connections wait in the
+            listen backlog.
+        try_reject: Called with each new socket and its address, unless there are handshakes. Returns True if
+            it has rejected the client and closed the socket.
     """
 
     def __init__(
@@ -133,12 +132,12 @@ class Acceptor:
         make_protocol: Callable[[str], Any],
         spawn: Spawn,
         handshakes: HandshakeOptions,
-        ensure_capacity: Callable[[int], bool] = _has_free_fds,
-        try_reject: Callable[[socket.socket, str], bool] | None = None,
+        ensure_capacity: Callable[[], bool] = _has_free_fds,
+        try_reject: Callable[[socket.SocketType, str], bool] | None = None,
     ) -> None:
         self._try_reject = try_reject
         self._has_handshakes = not handshakes.is_empty
-        self._opener = TransportOpener()
+        self._poller = get_poller()
         self._family = int(listener.family)
         self._ensure_capacity = ensure_capacity
         self._listener: Any = listener
@@ -171,19 +170,14 @@ class Acceptor:
         self._loop.remove_reader(self._listener.fileno())
         self._listener.close()
 
-    def abort(self) -> None:
-        """Stop, and abort the connections that have been accepted but have not reached their protocols."""
-        self.stop()
-        self._opener.abort()
-
     def _accept(self) -> bool:
         """Accept up to `MAX_ACCEPTS_PER_ITERATION` connections, and return whether more may be waiting."""
         for _ in range(MAX_ACCEPTS_PER_ITERATION):
-            if not self._ensure_capacity(len(self._opener.opening)):
+            if not self._ensure_capacity():
                 self._pause(FULL_BACKOFF_SECONDS)
                 return False
             try:
-                fd, peer = self._listener._accept()  # `accept` would create a plain `socket.socket`.
+                fd, peer = self._listener._accept()  # `accept` would create a slower `socket.socket`.
             except (BlockingIOError, InterruptedError):
                 return False
             except OSError as error:
@@ -194,13 +188,15 @@ class Acceptor:
                 log.error("accepting connections failed", code=LogCode.ACCEPT_FAILED, reason=error.strerror)
                 self._pause(ERROR_BACKOFF_SECONDS)
                 return False
-            connection = AcceptedSocket(self._family, socket.SOCK_STREAM, 0, fd)
+            try:
+                connection = make_stream_socket(self._family, fd)
+            except OSError:  # Some systems refuse options once the client has reset the connection.
+                continue
             address = normalize_ip(peer[0]) if isinstance(peer, tuple) else ""
             if self._has_handshakes:
-                connection.setblocking(False)
                 self._spawn(self._open(connection, address))
             elif self._try_reject is None or not self._try_reject(connection, address):
-                self._opener.open(connection, self._make_protocol(address))
+                TcpTransport(self._poller, connection, self._make_protocol(address)).start()
         return True
 
     def _pause(self, seconds: float) -> None:
@@ -211,7 +207,7 @@ class Acceptor:
         self._resume_timer = None
         self._loop.add_reader(self._listener.fileno(), self._accept)
 
-    async def _open(self, connection: socket.socket, peer: str) -> None:
+    async def _open(self, connection: socket.SocketType, peer: str) -> None:
         """Perform the handshakes of a connection, and hand it to its protocol."""
         try:
             protocol = await self._select_protocol(connection, peer)
@@ -224,7 +220,7 @@ class Acceptor:
             elif not isinstance(error, OSError):  # An `OSError` means a disconnect or a timeout.
                 raise
             return
-        self._opener.open(connection, protocol)
+        TcpTransport(self._poller, connection, protocol).start()
         if isinstance(protocol, TlsTransport):
             try:
                 async with asyncio.timeout(self._handshakes.timeout):
@@ -234,7 +230,7 @@ class Acceptor:
                 if not isinstance(error, TimeoutError):
                     raise
 
-    async def _select_protocol(self, connection: socket.socket, peer: str) -> Any:
+    async def _select_protocol(self, connection: socket.SocketType, peer: str) -> Any:
         """Read the PROXY header, if there must be one, and return the protocol for the data that follows."""
         handshakes, source = self._handshakes, peer
         if handshakes.proxies is not None and handshakes.proxies.trusts(peer):
@@ -250,7 +246,7 @@ class Acceptor:
             return TlsTransport(challenge_context, TlsAlpnChallengeProtocol(), handshakes.shutdown_timeout)
         return TlsTransport(tls, self._make_protocol(source), handshakes.shutdown_timeout)
 
-    async def _read_proxy_header(self, connection: socket.socket) -> str | None:
+    async def _read_proxy_header(self, connection: socket.SocketType) -> str | None:
         """Read exactly the PROXY header and nothing after it, because a TLS handshake may follow.
 
         Returns:
@@ -271,7 +267,7 @@ class Acceptor:
                 raise ProxyProtocolError("the connection ended inside its PROXY protocol header")
             consumed += connection.recv(len(peeked))  # The header is incomplete, so all bytes belong to it.
 
-    async def _peek_first_byte(self, connection: socket.socket) -> bytes:
+    async def _peek_first_byte(self, connection: socket.SocketType) -> bytes:
         """Return the first byte of a connection without consuming it, or b"" if the connection closes first.
 
         Raises:
@@ -281,7 +277,7 @@ class Acceptor:
             await self._wait_readable(connection)
         return connection.recv(1, socket.MSG_PEEK)
 
-    async def _peek_first_record(self, connection: socket.socket) -> bytes:
+    async def _peek_first_record(self, connection: socket.SocketType) -> bytes:
         """Return the first TLS record of a connection without consuming it. The record is incomplete if the
         connection closes early.
 
@@ -301,7 +297,7 @@ class Acceptor:
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
         return peeked
 
-    async def _wait_readable(self, connection: socket.socket) -> None:
+    async def _wait_readable(self, connection: socket.SocketType) -> None:
         readable: asyncio.Future[None] = self._loop.create_future()
 
         def wake() -> None:

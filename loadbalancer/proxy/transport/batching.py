@@ -17,6 +17,9 @@ from typing import Any, Final
 
 from mypy_extensions import trait
 
+from loadbalancer.net.poller import get_poller
+from loadbalancer.net.tcp_transport import TcpTransport
+
 BATCHING_THRESHOLD: Final = 8
 """Reads and writes are batched only above this number of in-flight requests, or when an HTTP/2 flush has
 already been scheduled. With fewer requests, a batch would hold just one or two messages.
@@ -30,11 +33,6 @@ in a batch is delayed.
 FAIR_SHARE_BYTES: Final = 32 * 1024
 """The maximum number of bytes of a chunked body or of HTTP/2 frames that one connection parses per event loop
 iteration. Chunks and frames can be tiny, and each one costs CPU time.
-"""
-
-FULL_READ_BYTES: Final = 250_000
-"""A read larger than this has filled the event loop's receive buffer. Unless reading is paused, the loop then
-reads from the same socket again, up to 32 times in one iteration.
 """
 
 
@@ -72,14 +70,23 @@ class IoBatch:
         on_internal_error: Called with an unexpected exception that no connection handles.
     """
 
-    __slots__ = ("_flushes", "_messages", "_on_internal_error", "_packets", "in_flight", "is_scheduled")
+    __slots__ = (
+        "_flushes",
+        "_messages",
+        "_on_internal_error",
+        "_packets",
+        "_poller",
+        "in_flight",
+        "is_scheduled",
+    )
 
     def __init__(self, on_internal_error: Callable[[BaseException], None]) -> None:
         self._on_internal_error = on_internal_error
+        self._poller = get_poller()
         self.is_scheduled = False
         """Whether work has been deferred in this iteration, so that `_finish_iteration` will run."""
         self._packets: dict[BatchReceiver, bytes] = {}
-        self._messages: list[tuple[asyncio.Transport, bytes]] = []
+        self._messages: list[tuple[Any, bytes]] = []
         self._flushes: list[Callable[[], None]] = []
         self.in_flight = 0
         """The server's number of in-flight requests, maintained by `handle_request`."""
@@ -140,10 +147,24 @@ class IoBatch:
         messages, self._messages = self._messages, []
         for transport, message in messages:
             try:
-                if not transport.is_closing():  # The connection may have closed in the meantime.
+                if isinstance(transport, TcpTransport):  # noqa: SIM114 (with the type, a compiled call is direct)
+                    transport.write(message)
+                elif not transport.is_closing():  # The connection may have closed in the meantime.
                     transport.write(message)
             except Exception as error:
                 self._on_internal_error(error)
+
+    def close_transport(self, transport: Any) -> None:
+        """Write all queued messages, and close a connection. If the last message is its own, both take only
+        one packet.
+        """
+        if self._messages and self._messages[-1][0] is transport and isinstance(transport, TcpTransport):
+            _, message = self._messages.pop()
+            self.flush_writes()
+            transport.close_with(message)
+        else:
+            self.flush_writes()
+            transport.close()
 
     def _process_packets(self) -> None:
         packets, self._packets = self._packets, {}
@@ -171,7 +192,7 @@ class IoBatch:
 
     def _schedule(self) -> None:
         self.is_scheduled = True
-        asyncio.get_running_loop().call_soon(self._finish_iteration)
+        self._poller.defer(self._finish_iteration)
 
     def _finish_iteration(self) -> None:
         while self._packets:  # TLS can deliver a connection's last bytes while it is being closed.
@@ -197,16 +218,19 @@ class BatchedTransport:
         batch: The server's I/O batch.
     """
 
-    __slots__ = ("_batch", "_deferred_reads", "_transport", "is_closing", "is_read_paused")
+    __slots__ = ("_batch", "_deferred_reads", "_tcp", "_transport", "is_read_paused")
 
-    def __init__(self, transport: asyncio.Transport, batch: IoBatch) -> None:
-        self._transport = transport
+    def __init__(self, transport: Any, batch: IoBatch) -> None:
+        self._transport: asyncio.Transport = transport
         self._batch = batch
         self.is_read_paused = False
         self._deferred_reads = 0
         """The number of `take_fair_share` calls whose remainder has not been processed yet."""
-        self.is_closing: Callable[[], bool] = transport.is_closing
-        """Returns whether the connection is closed or closing."""
+        self._tcp = transport if isinstance(transport, TcpTransport) else None
+        """The transport if it has no TLS, with a type whose attributes compiled code reads directly."""
+
+    def is_closing(self) -> bool:
+        return self._transport.is_closing() if self._tcp is None else self._tcp.has_begun_closing
 
     def write_batched(self, message: bytes) -> None:
         """Write a message now or, if the server is busy, by the end of this event loop iteration."""
@@ -231,8 +255,7 @@ class BatchedTransport:
 
     def close(self) -> None:
         """Close the connection after all data has been written."""
-        self._batch.flush_writes()
-        self._transport.close()
+        self._batch.close_transport(self._transport)
 
     def abort(self) -> None:
         """Close the connection immediately."""

@@ -115,7 +115,7 @@ async def serve_https_redirects(
     try:
         yield acceptor.stop
     finally:
-        acceptor.abort()
+        acceptor.stop()
         await tasks.cancel()
 
 

@@ -15,7 +15,7 @@ from loadbalancer.errors import LoadBalancerError, UpstreamRemovedError
 from loadbalancer.net.fd_limit import FdBudget, peek_next_fd
 from loadbalancer.net.hostnames import is_loopback
 from loadbalancer.net.tls_transport import TlsTransport
-from loadbalancer.net.upstream_tls import connect
+from loadbalancer.net.upstream_tls import connect, connect_address
 from loadbalancer.proxy.message.limits import ProxyLimits
 from loadbalancer.proxy.transport.acceptor import UPSTREAM_KEEPALIVE, enable_tcp_keepalive
 from loadbalancer.proxy.upstream.connect_attempts import ConnectAttempt, ConnectAttempts, OutcomeCallback
@@ -78,12 +78,7 @@ class UpstreamConnector(ABC, Generic[ConnectionT, ChannelT]):
         if isinstance(transport, TlsTransport):
             self._latest_tls = transport.get_extra_info("ssl_object")
         if self._needs_keepalive and (sock := transport.get_extra_info("socket")) is not None:
-            # uvloop's stand-in for a socket would create a socket object for each option.
-            borrowed = socket.SocketType(fileno=sock.fileno())
-            try:
-                enable_tcp_keepalive(borrowed, UPSTREAM_KEEPALIVE)
-            finally:
-                borrowed.detach()
+            enable_tcp_keepalive(sock, UPSTREAM_KEEPALIVE)
 
     def on_connection_lost(self, connection: ConnectionT) -> None:
         """Stop tracking a closed connection. A repeated call has no effect."""
@@ -157,25 +152,17 @@ class UpstreamConnector(ABC, Generic[ConnectionT, ChannelT]):
         if not self.may_use_fd(peek_next_fd()):
             raise OSError(errno.EMFILE, "the open file limit is almost reached (ulimit -n)")
         connection = self._make_protocol()
-        protocol: Any = connection  # It implements `asyncio.Protocol` without inheriting from it.
-        try:
-            if self._port:
-                await connect(
-                    protocol,
-                    self._host,
-                    self._port,
-                    self.origin,
-                    http2=self.is_http2,
-                    previous=self._latest_tls,
-                )
-            else:
-                await asyncio.get_running_loop().create_unix_connection(lambda: protocol, self._host)
-        except asyncio.CancelledError:
-            # uvloop closes the socket without calling `connection_lost`, even after `connection_made`. The
-            # cancellation cannot be deferred, because connecting may hang.
-            if connection in self._connected:
-                protocol.connection_lost(None)
-            raise
+        if self._port:
+            await connect(
+                connection,
+                self._host,
+                self._port,
+                self.origin,
+                http2=self.is_http2,
+                previous=self._latest_tls,
+            )
+        else:
+            await connect_address(connection, socket.AF_UNIX, self._host)
         return connection
 
     def may_use_fd(self, fd: int) -> bool:

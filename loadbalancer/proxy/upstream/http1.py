@@ -2,7 +2,6 @@
 `Http1ClientState`.
 """
 
-import os
 import socket
 from contextlib import suppress
 from typing import Any, Final
@@ -22,7 +21,7 @@ from loadbalancer.proxy.http1.client import (
 from loadbalancer.proxy.message.raw_head import Header
 from loadbalancer.proxy.message.request import ProxyRequest
 from loadbalancer.proxy.message.response import ResponseChunk
-from loadbalancer.proxy.transport.batching import FULL_READ_BYTES, BatchedTransport, BatchReceiver, IoBatch
+from loadbalancer.proxy.transport.batching import BatchedTransport, BatchReceiver, IoBatch
 from loadbalancer.proxy.upstream.channel import HandlerRunner, UpstreamChannel
 from loadbalancer.proxy.upstream.connector import UpstreamConnector
 from loadbalancer.routing.origin import Origin
@@ -47,8 +46,8 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
         "_chunked",
         "_driver",
         "_origin",
-        "_spare_fd",
         "_tls",
+        "_upload_socket",
         "idle_since",
         "is_authenticated",
         "is_reused",
@@ -75,7 +74,8 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
         self.idle_since = 0.0
         self._chunked = False
         """Whether the body of the in-flight request is chunked."""
-        self._spare_fd: int | None = None
+        self._upload_socket: socket.SocketType | None = None
+        """The socket, while the in-flight request has a streamed body. See `_read_early_response`."""
         self._tls: TlsTransport | None = None
         self._driver: HandlerRunner | None = None
         """The client session that is waiting for the response, or None if no request is in flight."""
@@ -97,8 +97,6 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
             self.pool.on_closed_while_idle(self)
             self.abort()  # The data belongs to no request. It may be a 408 that announces a close.
             return None
-        if len(data) > FULL_READ_BYTES:
-            self.transport.take_fair_share(data, len(data), self.data_received)
         chunk = self.parser.receive(data)
         return (
             self._apply_connection_headers(driver, chunk)
@@ -135,7 +133,6 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
                 driver.resume(chunk)
         elif self.parser.state is IDLE:
             self.pool.on_closed_while_idle(self)
-        self._close_spare_fd()
         self.parser.state = CLOSED
 
     def pause_writing(self) -> None:
@@ -164,7 +161,7 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
         head = request.outgoing if self._origin is None else _adapt_head(request.outgoing, self._origin)
         data = head + (encode_chunk(body, trailers) if request.chunked else body)
         if trailers is None:
-            self._duplicate_socket()
+            self._upload_socket = self.transport.get_extra_info("socket")
             self.transport.write(data)
         else:
             self.transport.write_batched(data)
@@ -189,8 +186,8 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
         client. Any other returns to the pool.
         """
         driver, self._driver = self._driver, None
-        if self._spare_fd is not None or self.transport.is_read_paused:
-            self._close_spare_fd()
+        self._upload_socket = None
+        if self.transport.is_read_paused:
             self.set_read_paused(False)
         if is_request_complete and not self.transport.is_closing() and self.parser.try_reuse():
             self.is_reused = True
@@ -264,43 +261,22 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
             message = f"{self.name} closed the connection before responding: {reason}"
         return ResponseChunk(error=error_type(message))
 
-    def _duplicate_socket(self) -> None:
-        """Keep a duplicate of the socket's file descriptor while a request body is streaming, so that an
-        early response can still be read.
-
-        A replica may respond and close the connection without reading the whole body (RFC 9112, section 9.5).
-        The next write then fails, and the event loop closes its descriptor although the kernel still holds
-        the response.
-        """
-        sock = self.transport.get_extra_info("socket")
-        if sock is None:
-            return
-        with suppress(OSError):
-            self._spare_fd = os.dup(sock.fileno())
-        if self._spare_fd is not None and not self.pool.may_use_fd(self._spare_fd):
-            self._close_spare_fd()  # Waiting clients and heartbeats need it more.
-
     def _read_early_response(self, driver: HandlerRunner) -> ResponseChunk | None:
         """Return the rest of the response that the replica sent before it closed the connection in the
-        middle of the request body, or None if the response is incomplete. It is read from the descriptor that
-        `_duplicate_socket` kept.
+        middle of the request body, or None if the response is incomplete.
+
+        A replica may respond without reading the whole body (RFC 9112, section 9.5). The next write then
+        fails, which ends the connection although the kernel still holds the response.
         """
-        if self._spare_fd is None or self.parser.state not in (AWAITING_HEAD, READING_BODY):
+        sock = self._upload_socket
+        if sock is None or self.parser.state not in (AWAITING_HEAD, READING_BODY):
             return None
         data = bytearray()
-        with socket.socket(fileno=self._spare_fd) as sock:
-            self._spare_fd = None
-            sock.setblocking(False)
-            with suppress(OSError):
-                while len(data) < MAX_EARLY_RESPONSE_BYTES and (part := sock.recv(65536)):
-                    data += part
+        with suppress(OSError):
+            while len(data) < MAX_EARLY_RESPONSE_BYTES and (part := sock.recv(65536)):
+                data += part
         plaintext = bytes(data) if self._tls is None else self._tls.decrypt_unread(bytes(data))
         if not plaintext:
             return None
         chunk = self._apply_connection_headers(driver, self.parser.receive(plaintext))
         return chunk if chunk.is_complete or chunk.error is not None else None
-
-    def _close_spare_fd(self) -> None:
-        fd, self._spare_fd = self._spare_fd, None
-        if fd is not None:
-            os.close(fd)

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import deque
-from typing import Final
+from typing import Any, Final
 
 from mypy_extensions import mypyc_attr
 
@@ -11,6 +11,9 @@ from loadbalancer.errors import (
     UpstreamRefusedError,
     is_resource_exhaustion,
 )
+from loadbalancer.net.poller import get_poller
+from loadbalancer.net.sockets import make_stream_socket, start_connecting
+from loadbalancer.net.tcp_transport import TcpTransport
 from loadbalancer.proxy.http1.client import Http1ClientPhase
 from loadbalancer.proxy.message.limits import CoarseClock, ProxyLimits
 from loadbalancer.proxy.transport.batching import IoBatch
@@ -80,6 +83,10 @@ class Http1Pool(UpstreamConnector[Http1UpstreamConnection, Http1UpstreamConnecti
         the request may now open its own connection.
         """
         self._closed = False
+        self._poller = get_poller()
+        self._local_family = 0
+        self._local_address: object = None
+        """The replica's socket address if it has accepted a connection at once, as one on this machine does."""
 
     def take_idle(self, require_fresh: bool = False) -> Http1UpstreamConnection | None:
         """Remove and return the most recently used idle connection, or return None if there is none.
@@ -90,8 +97,7 @@ class Http1Pool(UpstreamConnector[Http1UpstreamConnection, Http1UpstreamConnecti
         idle = self._idle
         while idle:
             connection = idle.pop()
-            is_closing = connection.transport.is_closing
-            if connection.parser.state is _CLOSED or is_closing():
+            if connection.parser.state is _CLOSED or connection.transport.is_closing():
                 continue
             if require_fresh and self._clock.now - connection.idle_since > FRESH_SECONDS:
                 if self._clock.now - connection.idle_since > self._replica_timeout.safe_seconds:
@@ -103,6 +109,38 @@ class Http1Pool(UpstreamConnector[Http1UpstreamConnection, Http1UpstreamConnecti
                     continue
             return connection
         return None
+
+    def connect_at_once(self) -> Http1UpstreamConnection | None:
+        """Open a connection to a replica on this machine, without the task and the timer of `start_connect`.
+
+        Return None if that is not possible now. The caller then uses `start_connect` or `acquire`, which
+        report errors, and which keep a burst of requests from opening thousands of connections together.
+        """
+        address = self._local_address
+        if address is None or len(self._connected) >= self._max_connects or not self.may_connect():
+            return None
+        try:
+            sock = make_stream_socket(self._local_family)
+        except OSError:
+            return None
+        try:
+            is_connected = self.may_use_fd(sock.fileno()) and start_connecting(sock, address)
+        except OSError:
+            is_connected = False
+        if not is_connected:
+            sock.close()
+            self._local_address = None
+            return None
+        connection = self._make_protocol()
+        TcpTransport(self._poller, sock, connection, connected_at_once=True).start()
+        return connection
+
+    def on_connected(self, connection: Http1UpstreamConnection, transport: Any) -> None:
+        super().on_connected(connection, transport)
+        is_unknown = self._local_address is None and self._port != 0
+        if is_unknown and isinstance(transport, TcpTransport) and transport.connected_at_once:
+            self._local_family = transport.get_extra_info("socket").family
+            self._local_address = transport.get_extra_info("peername")
 
     def may_connect(self) -> bool:
         """Return whether a request may call `start_connect`, which costs less than `acquire`."""

@@ -1,0 +1,122 @@
+"""Waits for the sockets of `tcp_transport`.
+
+On Linux, they share an epoll instance, and the event loop watches only that. Watching a socket then takes one
+system call, and no object of the event loop. On other systems, the event loop watches each socket itself.
+"""
+
+import asyncio
+import mmap
+import select
+from collections.abc import Callable
+from contextvars import Context
+from typing import Any, Final
+
+READABLE: Final = 1
+WRITABLE: Final = 4
+"""The values of `EPOLLIN` and `EPOLLOUT`."""
+
+MAX_READ_BYTES: Final = 256 * 1024
+"""The most that is read from one socket in an event loop iteration."""
+
+
+class Watcher:
+    """The owner of a socket that a `Poller` watches."""
+
+    __slots__ = ()
+
+    def on_events(self, events: int) -> None:
+        """Handle a mask of events without raising. Any bit besides `READABLE` and `WRITABLE` is an error or a
+        hang-up. The socket may no longer be ready.
+        """
+        raise NotImplementedError
+
+
+class Poller:
+    """Passes the events of sockets to their watchers, once for each socket in an event loop iteration."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, *, uses_epoll: bool) -> None:
+        self.loop = loop
+        self.read_buffer: Any = mmap.mmap(-1, MAX_READ_BYTES, mmap.MAP_PRIVATE)
+        """The buffer that all sockets read into. Unlike a slice of a `bytearray`, its slices are `bytes`."""
+        self._uses_epoll = uses_epoll
+        self._epoll: Any = None
+        """Opened with the first socket, because a simulated event loop cannot watch it."""
+        self._watchers: dict[int, Watcher] = {}
+        self._is_dispatching = False
+        self._deferred: list[Callable[[], None]] = []
+
+    def watch(self, fd: int, watcher: Watcher, events: int) -> None:
+        """Set the events that a socket waits for. They must be set to 0 before the socket is closed, because
+        epoll would go on watching it for as long as a duplicate of `fd` exists.
+        """
+        if not self._uses_epoll:
+            self._watch_with_loop(fd, watcher, events)
+        elif not events:
+            del self._watchers[fd]
+            self._epoll.unregister(fd)
+        elif fd in self._watchers:
+            self._epoll.modify(fd, events)
+        else:
+            if self._epoll is None:
+                self._epoll = select.epoll()
+                # The context of the first caller would otherwise apply to all connections and their logs.
+                Context().run(self.loop.add_reader, self._epoll.fileno(), self._dispatch)
+            self._epoll.register(fd, events)
+            self._watchers[fd] = watcher
+
+    def defer(self, callback: Callable[[], None]) -> None:
+        """Call a function after the events that are being dispatched, or else in the next iteration."""
+        if self._is_dispatching:
+            self._deferred.append(callback)
+        else:
+            self.loop.call_soon(callback)
+
+    def report_error(self, error: Exception) -> None:
+        """Pass an unexpected exception to the event loop's exception handler."""
+        self.loop.call_exception_handler({"message": "a connection's callback failed", "exception": error})
+
+    def _dispatch(self) -> None:
+        watchers = self._watchers
+        # Timeouts assume that one iteration reads from every socket that has data.
+        ready: list[tuple[int, int]] = self._epoll.poll(0, len(watchers) + 1)
+        self._is_dispatching = True
+        try:
+            for fd, events in ready:
+                watcher = watchers.get(fd)
+                if watcher is not None:
+                    watcher.on_events(events)
+            for callback in self._deferred:  # The list may grow meanwhile.
+                try:
+                    callback()
+                except Exception as error:
+                    self.report_error(error)
+        finally:
+            self._is_dispatching = False
+            self._deferred.clear()
+
+    def _watch_with_loop(self, fd: int, watcher: Watcher, events: int) -> None:
+        if events & READABLE:
+            self.loop.add_reader(fd, watcher.on_events, READABLE)
+        else:
+            self.loop.remove_reader(fd)
+        if events & WRITABLE:
+            self.loop.add_writer(fd, watcher.on_events, WRITABLE)
+        else:
+            self.loop.remove_writer(fd)
+
+
+_pollers: Final[dict[asyncio.AbstractEventLoop, Poller]] = {}
+
+
+def get_poller() -> Poller:
+    """Return the poller of the running event loop."""
+    loop = asyncio.get_running_loop()
+    poller = _pollers.get(loop)
+    if poller is None:
+        # An event loop does not announce that it closes.
+        for other in list(_pollers):
+            if other.is_closed():
+                _pollers.pop(other, None)
+        poller = Poller(loop, uses_epoll=hasattr(select, "epoll"))
+        _pollers[loop] = poller
+    return poller
