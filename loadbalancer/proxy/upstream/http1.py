@@ -94,7 +94,8 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
     def read(self, data: bytes) -> ResponseChunk | None:
         driver = self._driver
         if driver is None:
-            self.pool.on_closed_while_idle(self)
+            if self.parser.state is IDLE:  # Otherwise this is the response to an aborted request.
+                self.pool.on_closed_while_idle(self)
             self.abort()  # The data belongs to no request. It may be a 408 that announces a close.
             return None
         chunk = self.parser.receive(data)
