@@ -16,6 +16,7 @@ from typing import Any
 
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import LoadBalancerError
+from loadbalancer.net.listeners import MAX_UNSENT_BYTES
 from loadbalancer.proxy.core.session import DownstreamSession
 from loadbalancer.proxy.message.raw_head import Header
 from loadbalancer.proxy.message.request import ProxyRequest
@@ -23,6 +24,7 @@ from loadbalancer.proxy.message.response import ResponseChunk
 from loadbalancer.proxy.static.content_cache import MAX_CACHED_FILE_BYTES
 from loadbalancer.proxy.static.open_files import OpenFiles
 from loadbalancer.proxy.static.site_loader import disk_threads
+from loadbalancer.proxy.transport.unsent_limit import UnsentLimit
 from loadbalancer.proxy.upstream.channel import HandlerRunner, UpstreamChannel
 
 BLOCK_BYTES = MAX_CACHED_FILE_BYTES
@@ -42,6 +44,14 @@ sends in an event loop iteration.
 
 CACHE_CHECK_SECONDS = 0.02
 """How long the result of that lookup is trusted. The kernel may evict pages while a client is not reading."""
+
+RAISE_LIMIT_AFTER_BYTES = 2 * MAX_UNSENT_BYTES
+"""After this many bytes, the client is evidently reading, and the kernel may queue more for it."""
+
+TAIL_BYTES = 16 * 1024
+"""The end of a download, which waits for the usual limit on unsent bytes. A response must not count as
+complete while megabytes of it are still queued.
+"""
 
 _open_files = OpenFiles()
 
@@ -63,6 +73,8 @@ class FileChannel(UpstreamChannel):
         """A duplicate of the client's socket for `sendfile`, or -1. The original may be closed, and its
         number reused, while a thread is sending.
         """
+        self._unsent_limit: UnsentLimit
+        """Exists while `_socket` is open."""
         self._may_read_on_loop = length > BLOCK_BYTES
         """False after the first miss in the page cache. Later hits would be pages that the kernel has read
         ahead, and reading those starts more disk access.
@@ -96,6 +108,8 @@ class FileChannel(UpstreamChannel):
         self._is_closed = True
         if self._socket >= 0 and not self._is_busy:
             self._loop.remove_writer(self._socket)
+            self._unsent_limit.close()
+            del self._unsent_limit
             os.close(self._socket)
             self._socket = -1
 
@@ -114,11 +128,14 @@ class FileChannel(UpstreamChannel):
         if self._socket < 0 and self.may_bypass_handler and (socket := self._session.get_raw_socket()) >= 0:
             with suppress(OSError):  # Without a spare file descriptor, the file is read in blocks.
                 self._socket = os.dup(socket)
+                interval = self._session.limits.idle_timeout / 10
+                self._unsent_limit = UnsentLimit(self._socket, interval, self._on_client_progress)
         if self._socket < 0:
             self._read(min(self._remaining, BLOCK_BYTES))
         elif self._find_cached(1) >= 0:
             self._wait_for_socket(self._send_cached)
         else:
+            self._unsent_limit.set_raised(False)
             self._run(self._on_sent, _send_block, min(self._remaining, MAX_SENDFILE_BYTES), self._socket)
 
     def _find_cached(self, size: int) -> int:
@@ -150,13 +167,19 @@ class FileChannel(UpstreamChannel):
         """
         count = 0
         if (descriptor := self._find_cached(1)) >= 0:
+            size = self._cached_end - self._offset
+            if self._unsent_limit.is_raised:
+                size = min(size, self._remaining - TAIL_BYTES)
             try:
-                count = os.sendfile(self._socket, descriptor, self._offset, self._cached_end - self._offset)
+                count = os.sendfile(self._socket, descriptor, self._offset, size)
             except BlockingIOError:
                 return
             except OSError:
                 count = 0
             self._may_read_on_loop = count > 0
+            self._unsent_limit.set_raised(
+                self.bypassed_bytes + count > RAISE_LIMIT_AFTER_BYTES and self._remaining - count > TAIL_BYTES
+            )
         if count in (0, self._remaining):
             self._stop_waiting()
         if count:
@@ -205,6 +228,10 @@ class FileChannel(UpstreamChannel):
         self.bypassed_bytes += count
         self._session.context.counters.bytes_sent += count
         self._advance(count, b"")
+
+    def _on_client_progress(self) -> None:
+        if not self._is_closed:
+            self._session.set_deadline()
 
     def _wait_for_socket(self, on_writable: Callable[[], None]) -> None:
         self._session.set_write_paused(True)

@@ -23,16 +23,19 @@ the interval for checking a closing connection.
 def is_send_queue_empty(transport: Any) -> bool:
     """Whether the client has acknowledged all written data. This also works on a closing transport.
 
-    Only the kernel's send queue is checked (tcp(7), SIOCOUTQ). The event loop's write buffer needs no check,
-    because it holds data only while the kernel's queue is full.
+    Only the kernel's send queue is checked. The transport's write buffer needs no check, because it holds
+    data only while the kernel's queue is full.
     """
     sock = transport.get_extra_info("socket")
-    if sock is None:  # The connection is closed.
-        return True
+    return sock is None or not get_send_queue_size(sock.fileno())
+
+
+def get_send_queue_size(fd: int) -> int:
+    """Return the number of written bytes that the peer has not acknowledged (tcp(7), SIOCOUTQ)."""
     try:
-        return not any(fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(4)))
+        return int.from_bytes(fcntl.ioctl(fd, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
     except (OSError, ValueError):  # The socket has just closed, or the system lacks this ioctl.
-        return True
+        return 0
 
 
 class LingeringClose:
