@@ -7,6 +7,9 @@ subclassed freely. The shortcut applies only while the classes that it stands in
 import math
 from typing import Any, Final
 
+from xxhash import xxh3_64_intdigest
+
+from loadbalancer.routing.hashing import hash_text
 from loadbalancer.routing.placement import HELD
 from loadbalancer.routing.policies import ConsistentHash
 from loadbalancer.routing.ring import Ring
@@ -19,6 +22,7 @@ IS_COMPILED: Final = not __file__.endswith(".py")
 MAX_WALK_STEPS: Final = 8
 """After this many virtual servers of full upstreams, the policy takes over."""
 
+_xxh3: Final[Any] = xxh3_64_intdigest
 _MARK: Final = bytes([HELD])
 _SNAPSHOT: Final[Any] = Snapshot
 _POLICY: Final[Any] = ConsistentHash
@@ -54,6 +58,7 @@ class RingLookup:
         self._factor: int = policy._factor
         self._ring: Ring = policy._ring
         self._hash_key: Any = self._ring.preset.hash_key
+        self._has_default_hash = self._hash_key is hash_text
         self._slots: Any = self._ring.slots
         self._owners: Any = self._ring._owners
         self._find: Any = self._ring._held.find
@@ -68,7 +73,8 @@ class RingLookup:
             return self._snapshot.pick(key)
         if self._is_limited and (last := self._find_last_free()) is not None:
             return last
-        slot = self._hash_key(key) % self._slots
+        is_plain = self._has_default_hash and key.isascii()
+        slot = (_xxh3(key.encode()) if is_plain else self._hash_key(key)) % self._slots
         upstream = self._by_number[self._owners[slot] or self._ring._search(slot)]
         total: int = self._load.in_flight
         bound = self._factor * (total + 1)

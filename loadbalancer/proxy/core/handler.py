@@ -242,6 +242,7 @@ def _wait_for_upstream(
     # The protocol of the upstream is not known yet, and a gRPC client understands only gRPC errors.
     session.grpc_call = GrpcCall.from_request(session.request)
     dispatcher = session.dispatcher
+    started_at = session.context.now
     try:
         entry = dispatcher.join_queue(retry_state)
         if entry is not None:
@@ -254,7 +255,9 @@ def _wait_for_upstream(
             upstream = yield from session.run_in_task(
                 partial(dispatcher.wait_for_upstream, retry_state, retry_state.last_error)
             )
-        if session.is_disconnected:
+        # Asking the kernel about the client is not worth its cost after a short wait for a free slot.
+        was_short = entry is not None and session.context.now == started_at and not session.is_half_closed
+        if not was_short and session.is_disconnected:
             raise ClientDisconnectedError
     except BaseException as error:
         retry_state.release_reserved()

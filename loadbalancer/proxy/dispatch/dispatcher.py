@@ -106,6 +106,7 @@ class Dispatcher:
         self.adds_response_headers = sticky is not None or bool(self.https_headers)
         """Whether `add_response_headers` has anything to add. If not, callers can skip it."""
         self._budget = budget
+        self._loop: asyncio.AbstractEventLoop | None = None
         self._queue_timeout = queue_timeout
         self._wake_timeout = wake_timeout
         self._busy_timeout = max(queue_timeout, busy_timeout) if queue_timeout else 0.0
@@ -299,7 +300,7 @@ class Dispatcher:
         ) is not None:
             retry_state.reserve(upstream)
             return None
-        loop = asyncio.get_running_loop()
+        loop = self._get_loop()
         now: float = loop.time()
         self._start_wait(retry_state, now)
         self.source.request_waits()
@@ -312,6 +313,11 @@ class Dispatcher:
     def leave_queue(self, entry: QueueEntry[Waiter]) -> None:
         self._concurrency_queue.leave(entry)
 
+    def _get_loop(self) -> asyncio.AbstractEventLoop:
+        if self._loop is None:
+            self._loop = asyncio.get_running_loop()  # Before Python 3.12, each call makes a system call.
+        return self._loop
+
     def _start_wait(self, retry_state: RetryState, now: float) -> None:
         self.metrics.waiting += 1
         timeline = retry_state.timeline
@@ -322,7 +328,7 @@ class Dispatcher:
         started, retry_state.wait_started = retry_state.wait_started, None
         if started is not None:
             self.metrics.waiting -= 1
-            self.metrics.record_wait(asyncio.get_running_loop().time() - started[0])
+            self.metrics.record_wait(self._get_loop().time() - started[0])
             if retry_state.timeline is not None:
                 retry_state.timeline.record_wait(started[1])
 

@@ -69,7 +69,8 @@ class GrpcCall:
     @classmethod
     def from_request(cls, request: ProxyRequest) -> "GrpcCall | None":
         """Return a `GrpcCall` with the request's timeout, or None if the content type is not gRPC."""
-        if not _MEDIA_TYPE.fullmatch(get_header(request.head, b"content-type")):
+        media_type = get_header(request.head, b"content-type")
+        if not media_type or not _MEDIA_TYPE.fullmatch(media_type):
             return None
         match = _TIMEOUT.fullmatch(get_header(request.head, b"grpc-timeout"))
         return cls(int(match[1]) * _SECONDS_BY_UNIT[match[2]] if match is not None else None)

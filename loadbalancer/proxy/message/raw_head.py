@@ -205,6 +205,9 @@ def remove_lines(head: bytes, prefixes: list[bytes]) -> bytes:
     `compile_significant_pattern`.
     """
     for prefix in prefixes:
-        before, _, after = head.partition(prefix)
-        head = before + (after if after[0] == 0x0A else after[after.find(b"\n") :])
+        if prefix[-1] == 0x0D:  # The prefix is the whole line.
+            head = head.replace(prefix, b"", 1)
+        else:
+            before, _, after = head.partition(prefix)
+            head = before + after[after.find(b"\n") :]
     return head

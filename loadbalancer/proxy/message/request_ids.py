@@ -102,7 +102,7 @@ def get_incoming_traceparent(head: bytes) -> bytes:
 
 def get_outgoing_traceparent(head: bytes) -> bytes:
     """Return the `traceparent` from the last line of an upstream head."""
-    return head.rpartition(b" ")[2][:-4]
+    return head[head.rfind(b" ") + 1 : -4]
 
 
 def _generate_batches(rng: random.Random, sample: float) -> Iterator[Iterator[tuple[str, bytes]]]:

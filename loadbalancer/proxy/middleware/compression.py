@@ -76,6 +76,7 @@ _response_forbids = re.compile(rb"\n(?i:(?:%b):|%b)" % (b"|".join(_FORBIDDING_NA
 
 _DECIDING_REQUEST_HEADERS: Final = HeaderFilter((b"accept-encoding", b"cache-control"))
 _DECIDING_RESPONSE_HEADERS: Final = HeaderFilter((b"content-type", b"cache-control", *_FORBIDDING_NAMES))
+_CONTENT_TYPE: Final = HeaderFilter((b"content-type",))
 _IDENTITY_ONLY_HEADERS: Final = HeaderNameSet((b"content-length", b"accept-ranges"))
 _find_complete_length = re.compile(rb"/0*(\d{1,18})\Z").search
 
@@ -196,6 +197,11 @@ def _is_range_of_compressible(head: bytes) -> bool:
     return _may_be_compressible(remove_headers(head, range_headers), int(length[1]) if length else 0)
 
 
+def _guess_media_type(path: bytes) -> bytes:
+    extension = posixpath.splitext(path)[1] if b"." in path else b""
+    return mimetypes.types_map.get(extension.decode("latin-1").lower(), "").encode()
+
+
 def _adapt_not_modified(head: bytes, request: ProxyRequest) -> bytes:
     """Give a 304 response the `ETag` and `Vary` headers that the full 200 response would have (RFC 9110,
     section 15.4.5).
@@ -204,9 +210,9 @@ def _adapt_not_modified(head: bytes, request: ProxyRequest) -> bytes:
     be compressed. If in doubt, it counts as compressed. An unnecessary ETag suffix only causes one extra
     download, whereas a missing suffix could make a client combine compressed and uncompressed data.
     """
-    extension = posixpath.splitext(request.target.partition(b"?")[0])[1].decode("latin-1").lower()
-    media_type = get_header(head, b"content-type") or mimetypes.types_map.get(extension, "").encode()
-    typed_head = remove_headers(head, (b"content-type",)) + b"content-type: %b\r\n" % media_type
+    media_type = get_header(head, b"content-type") or _guess_media_type(request.target.partition(b"?")[0])
+    lines = _DECIDING_RESPONSE_HEADERS.select(_CONTENT_TYPE.remove_from(head))
+    typed_head = lines + b"\ncontent-type: %b\r\n" % media_type
     is_compressible = _may_be_compressible(typed_head, get_content_length(head))
     accepted = _select_encoding(request)
     coding = find_cached_coding(request.head, head, accepted)

@@ -31,7 +31,10 @@ def add_etag_suffix(head: bytes, coding: bytes) -> bytes:
     If the application's own ETag already ends in such a suffix, another suffix is always added.
     `remove_etag_suffixes` then restores the original value correctly.
     """
-    tag = get_header(head, b"etag")
+    tags = get_header_values(head, b"etag")
+    if not tags:
+        return head
+    tag = tags[0]
     has_suffix = b"-lb" in tag and _SUFFIX.search(tag) is not None
     if not (coding or has_suffix):
         return head
@@ -68,12 +71,11 @@ def find_cached_coding(request_head: bytes, response_head: bytes, coding: bytes)
     """Return the content coding of the cached copy that a 304 response confirms. The result is `coding`,
     empty bytes for an uncompressed copy, or None if the ETags do not reveal it.
     """
-    client_tags = _OPAQUE_TAG.findall(b",".join(get_header_values(request_head, b"if-none-match")))
-    plain, encoded = (
-        get_header(add_etag_suffix(response_head, candidate), b"etag") for candidate in (b"", coding)
-    )
+    plain = get_header(add_etag_suffix(response_head, b""), b"etag")
+    encoded = get_header(add_etag_suffix(response_head, coding), b"etag")
     if plain == encoded:  # A weak or missing tag is the same for all codings.
         return None
+    client_tags = _OPAQUE_TAG.findall(b",".join(get_header_values(request_head, b"if-none-match")))
     if encoded in client_tags or encoded.replace(b'-lb-gzip"', b'-lb"') in client_tags:
         return coding
     return b"" if plain in client_tags else None

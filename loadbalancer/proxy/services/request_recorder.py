@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Final
 
 from loadbalancer.proxy.message.raw_head import get_header
 from loadbalancer.proxy.message.request import ProxyRequest
-from loadbalancer.proxy.message.request_ids import get_incoming_traceparent
+from loadbalancer.proxy.message.request_ids import SAMPLED_FLAG_DIGITS, get_incoming_traceparent
 from loadbalancer.proxy.middleware.base import MiddlewareContext
 from loadbalancer.telemetry.access_log import AccessLog
 from loadbalancer.telemetry.request_record import RequestRecord, RequestTimeline
@@ -77,6 +77,9 @@ class RequestRecorder:
 
     def record_request(self, request: ProxyRequest, stats: RequestStats, seconds: float) -> None:
         """Log a finished request that took `seconds`, and export its spans if the trace is sampled."""
+        traceparent = request.traceparent
+        if self.log is None and traceparent[-1] not in SAMPLED_FLAG_DIGITS:
+            return
         head, info, identity = request.head, request.info, request.identity
         record = RequestRecord(
             request.method.decode(),
@@ -88,7 +91,7 @@ class RequestRecorder:
             identity.client,
             identity.scheme,
             request.request_id,
-            request.traceparent,
+            traceparent,
             get_incoming_traceparent(head) if info.has_ids else b"",
             stats.status,
             stats.is_complete,
