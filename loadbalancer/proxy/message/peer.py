@@ -1,7 +1,7 @@
 """The remote end of a client connection, and the forwarding headers that are derived from it."""
 
 from collections.abc import Callable, Collection
-from typing import Final
+from typing import Any, Final
 
 from loadbalancer.proxy.message.raw_head import HeaderFilter, get_header_values
 from loadbalancer.proxy.message.trusted_proxies import ClientIdentity, TrustedProxies, parse_forwarded_proto
@@ -10,6 +10,9 @@ _FOR: Final = b"x-forwarded-for"
 _PROTO: Final = b"x-forwarded-proto"
 _HOST: Final = b"x-forwarded-host"
 _MERGED_HEADERS: Final = HeaderFilter((_FOR, _PROTO, _HOST))
+
+_make_tuple: Final[Any] = tuple.__new__
+"""The constructor of a `NamedTuple` is interpreted even in the compiled build."""
 
 
 class DownstreamPeer:
@@ -56,7 +59,9 @@ class DownstreamPeer:
         is_trusted = proxies.trusts(address)
         self.is_trusted = is_trusted
         """Whether the peer is a trusted proxy."""
-        self.identity = ClientIdentity(address, scheme, address if is_trusted else "")
+        self.identity: ClientIdentity = _make_tuple(
+            ClientIdentity, (address, scheme, address if is_trusted else "")
+        )
         """The client address and scheme of the connection itself. They apply to every request that has no
         forwarding headers from a trusted proxy.
         """
@@ -95,4 +100,5 @@ class DownstreamPeer:
             b"\r\nx-forwarded-host: ".join(hosts),
         )
         client = self.proxies.find_client_address(self.address, hops)
-        return merged, ClientIdentity(client, parse_forwarded_proto(schemes[0]) or self.scheme, self.address)
+        scheme = parse_forwarded_proto(schemes[0]) or self.scheme
+        return merged, _make_tuple(ClientIdentity, (client, scheme, self.address))

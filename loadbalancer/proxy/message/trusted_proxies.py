@@ -13,7 +13,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_network
 from itertools import accumulate
 from typing import Final, NamedTuple
 
-from loadbalancer.net.client_identity import format_address, pack_address
+from loadbalancer.net.client_identity import MAX_CACHED_ADDRESSES, format_address, pack_address
 
 SEPARATOR_PATTERN: Final = rb"[-!#$%&'*+.^_`|~]"
 """Regex for a separator in a header name: any token character (RFC 9110, section 5.6.2) except a letter or
@@ -27,6 +27,9 @@ CANONICAL_TABLE: Final = bytes.maketrans(
 _IPV6: Final = rb"([0-9A-Fa-f]*:[0-9A-Fa-f:.]*)(?:%[^\]]*)?"
 _HOP: Final = re.compile(rb"([0-9.]+)(?::\d+)?|%b|\[%b\](?::\d+)?" % (_IPV6, _IPV6))
 """One address in `X-Forwarded-For`. Some proxies add a port, and brackets around IPv6 addresses."""
+
+MAX_CACHED_VALUE_BYTES: Final = 96
+"""The length of the longest `X-Forwarded-For` whose client is cached."""
 
 
 def canonicalize_name(name: bytes) -> bytes:
@@ -129,6 +132,8 @@ class TrustedProxies:
 
     def __init__(self, networks: Iterable[str]) -> None:
         self._networks = NetworkSet(networks)
+        self._clients: dict[bytes, str] = {}
+        """The untrusted client that each value of `X-Forwarded-For` names. A full cache starts over."""
 
     def trusts(self, address: str) -> bool:
         return self._networks.contains(address)
@@ -144,15 +149,25 @@ class TrustedProxies:
             peer: The normalized address of the trusted proxy.
             hops: The `X-Forwarded-For` values, in order.
         """
+        forwarded_for = b",".join(hops)
+        if (known := self._clients.get(forwarded_for)) is not None:
+            return known
         client = peer
-        for hop in reversed(b",".join(hops).split(b",")):
+        for hop in reversed(forwarded_for.split(b",")):
             address, packed = _parse_hop(hop.strip(b" \t"))
             if not packed:
                 break
             client = address
             if not self._networks.contains_packed(packed):
+                self._cache_client(forwarded_for, client)
                 break
         return client
+
+    def _cache_client(self, forwarded_for: bytes, client: str) -> None:
+        if len(forwarded_for) <= MAX_CACHED_VALUE_BYTES:
+            if len(self._clients) >= MAX_CACHED_ADDRESSES:
+                self._clients.clear()
+            self._clients[forwarded_for] = client
 
     def identify(self, headers: Iterable[tuple[bytes, bytes]], *, peer: str, scheme: str) -> ClientIdentity:
         """Return the original client of a request. The forwarding headers are used only if `peer` is the
@@ -200,6 +215,8 @@ def parse_forwarded_proto(forwarded_proto: bytes) -> str:
 
     A chain of proxies produces a list, whose first item is the client's scheme.
     """
+    if forwarded_proto == b"https":
+        return "https"
     match forwarded_proto.partition(b",")[0].strip(b" \t").lower():
         case b"https" | b"wss":
             return "https"

@@ -68,6 +68,9 @@ class RateLimiter(RequestMiddleware):
         """
         buckets = self._full_at
         for _ in range(2):
-            if not buckets or (len(buckets) < MAX_TRACKED_CLIENTS and buckets[next(iter(buckets))] > now):
+            if not buckets:
                 return
-            buckets.popitem(last=False)
+            oldest = next(iter(buckets))
+            if buckets[oldest] > now and len(buckets) < MAX_TRACKED_CLIENTS:
+                return
+            del buckets[oldest]
