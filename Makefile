@@ -16,7 +16,7 @@ MAIN_TESTS = tests/unit $(sort $(shell grep -rlF --include='test_*.py' pytest.ma
 # Tests that ARGS names run whatever their tier.
 MAIN_TIER = $(if $(filter tests/%,$(ARGS)),,-m 'not long and not slow')
 DATA_PATH_TOPICS := http1 http2 http3 lane grpc websocket front compression tls workers static_files skew_protection external_servers
-DATA_PATH_TESTS := $(wildcard tests/*/proxy tests/unit/routing/test_ring_lookup.py $(patsubst %,tests/*/test_%.py,$(DATA_PATH_TOPICS)))
+DATA_PATH_TESTS := $(wildcard tests/*/proxy tests/unit/net tests/unit/routing/test_ring_lookup.py $(patsubst %,tests/*/test_%.py,$(DATA_PATH_TOPICS)))
 DATA_PATH_TESTS := $(filter-out tests/browser/% tests/docker/% tests/swarm/%,$(DATA_PATH_TESTS))
 # uv installs much faster than pip. If it is not on the PATH, it is installed into the virtual environment first.
 UV     := $(or $(shell command -v uv),$(BIN)/uv)

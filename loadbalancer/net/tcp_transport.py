@@ -21,8 +21,8 @@ _write: Final = os.write
 class TcpTransport(Watcher):
     """The part of `asyncio.Transport` that the load balancer needs.
 
-    After `start`, the protocol gets exactly one call of `connection_lost`, and never from within a method that
-    it has called itself. The socket is still open during that call.
+    After `start`, the protocol gets exactly one call of `connection_lost`, and never from within a method
+    that it has called itself. The socket is still open during that call.
 
     Args:
         poller: The poller of the running event loop.

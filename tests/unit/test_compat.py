@@ -20,7 +20,9 @@ REMOVED = {
     "loadbalancer.fleet.beforehand.run_once",
     "loadbalancer.fleet.deployment.Rollout",
     "loadbalancer.fleet.health.log_filter.filter_heartbeats",
+    "loadbalancer.net.sockets.AcceptedSocket",
     "loadbalancer.net.upstream_tls.connecting_to",
+    "loadbalancer.proxy.transport.plain_transport.TransportOpener",
     "loadbalancer.publication.at_once",
     "server.ratings.table.number",
 }

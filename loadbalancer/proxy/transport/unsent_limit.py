@@ -1,8 +1,8 @@
 """Lets the kernel queue more of a large file for a client.
 
-Under the usual limit (`MAX_UNSENT_BYTES`), a download wakes the proxy every few hundred kilobytes, which takes
-a third of its CPU time. Under a higher limit, the socket of a slow client stays unwritable for so long that
-the client appears to be stalled. Its progress is therefore read from the kernel.
+Under the usual limit (`MAX_UNSENT_BYTES`), a download wakes the proxy every few hundred kilobytes, which
+takes a third of its CPU time. Under a higher limit, the socket of a slow client stays unwritable for so long
+that the client appears to be stalled. Its progress is therefore read from the kernel.
 """
 
 import asyncio

@@ -86,7 +86,7 @@ class Http1Pool(UpstreamConnector[Http1UpstreamConnection, Http1UpstreamConnecti
         self._poller = get_poller()
         self._local_family = 0
         self._local_address: object = None
-        """The replica's socket address if it has accepted a connection at once, as one on this machine does."""
+        """The replica's socket address if it has accepted a connection at once, as a local one does."""
 
     def take_idle(self, require_fresh: bool = False) -> Http1UpstreamConnection | None:
         """Remove and return the most recently used idle connection, or return None if there is none.

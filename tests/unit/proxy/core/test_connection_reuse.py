@@ -84,6 +84,26 @@ async def test_post_reuses_a_connection_that_is_idle_for_less_than_others_surviv
 
 
 @scenario
+async def test_response_to_an_aborted_request_says_nothing_about_the_idle_timeout() -> None:
+    async with proxy_rig() as rig:
+        carrier = await post(rig)
+        rig.add_in_flight(100)
+        client = rig.connect_client()
+        client.send(POST)
+        await rig.settle()
+        carrier.written = b""
+        carrier.send(OK)  # The busy proxy defers this response.
+        client.disconnect()
+        await rig.settle()
+        rig.add_in_flight(-100)
+        await post(rig)
+        await advance_time(2)
+        kept = await post(rig)
+        await advance_time(0.8)
+        assert await post(rig) is kept
+
+
+@scenario
 async def test_bursts_of_posts_reuse_connections_once_those_have_survived_the_pause() -> None:
     burst_size = 20
     async with proxy_rig() as lane:

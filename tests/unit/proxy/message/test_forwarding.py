@@ -211,3 +211,12 @@ def test_unmaps_untrusted_peer_address() -> None:
 @pytest.mark.parametrize("name", [b"X_Forwarded_For", b"X.Forwarded.For", b"Forwarded", b"X-Real-IP"])
 def test_reads_only_x_forwarded_for(name: bytes) -> None:
     assert identify([(name, b"203.0.113.7")], "10.0.0.1").client == "10.0.0.1"
+
+
+def test_cached_client_depends_on_neither_the_peer_nor_other_proxies() -> None:
+    proxies = TrustedProxies(["10.0.0.0/8"])
+    hops = [b"2001:DB8::1, 10.0.0.9"]
+    for peer in ("10.0.0.1", "10.0.0.2"):
+        assert proxies.find_client_address(peer, hops) == "2001:db8::1"
+        assert proxies.find_client_address(peer, [b"unknown"]) == peer
+        assert TrustedProxies([peer]).find_client_address(peer, hops) == "10.0.0.9"

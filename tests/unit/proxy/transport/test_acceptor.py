@@ -47,9 +47,9 @@ class AcceptorRig:
 
     async def close(self) -> None:
         self.acceptor.stop()
-        await asyncio.sleep(0)  # The last connections get their transports.
         for one in self.made:
             one.transport.close()
+        await asyncio.sleep(0)
 
 
 @pytest.fixture
