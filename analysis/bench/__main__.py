@@ -12,6 +12,7 @@ from pathlib import Path
 
 from analysis.bench import comparison
 from analysis.bench.workloads import EXTRA_ROWS, ROWS, BenchmarkOptions, ThroughputWorkload
+from analysis.context import describe_commit
 
 CHART_NAME = "performance.svg"
 """The file for the chart of the summary, next to the page of `--report`."""
@@ -44,12 +45,13 @@ def _run(options: argparse.Namespace) -> None:
         profiles=options.instructions,
         chart=options.report and options.report.with_name(CHART_NAME),
     )
+    heading = _format_heading(sizes)  # The checkout may change during a long run.
     sections: dict[str, list[str]] = {}
     for name in options.only:
         section = sections.setdefault("summary" if name == "summary" else "bench", [])
         section += (ROWS | EXTRA_ROWS)[name](sizes)
     for marker, tables in sections.items():
-        text = "\n".join([*_format_heading(sizes), *tables])
+        text = "\n".join([*heading, *tables])
         print(text)
         if options.report:
             _replace_section(options.report, marker, text)
@@ -132,7 +134,7 @@ def _format_heading(sizes: BenchmarkOptions) -> list[str]:
         else f"Median of {sizes.runs} runs of {sizes.seconds} s, taken in turns of 50 ms"
     )
     return [
-        f"{method}; {os.cpu_count()} cores, "
+        f"{method}; commit {describe_commit() or 'not recorded'}; {os.cpu_count()} cores, "
         f"{platform.system()} {platform.machine()}, Python {platform.python_version()}. Each load balancer "
         "is pinned to one core, and the load generator and the replicas to another. Unless a table says "
         "otherwise, the setup is three replicas, keep-alive on both sides, 66-byte responses and no access "
