@@ -35,7 +35,7 @@ def make_transports(count: int, batch: IoBatch) -> tuple[list[FakeTransport], li
     made = [FakeTransport() for _ in range(count)]
     for wire in made:
         wire.connect(Sink())
-    return made, [BatchedTransport(wire, batch) for wire in made]  # type: ignore[arg-type]
+    return made, [BatchedTransport(wire, batch) for wire in made]
 
 
 def reraise(error: BaseException) -> None:

@@ -56,7 +56,7 @@ class ControlledPool(Http1Pool):
 
     def make_connection(self) -> Http1UpstreamConnection:
         connection = Http1UpstreamConnection(self, self.batch)
-        connection.transport = BatchedTransport(Transport(), self.batch)  # type: ignore[arg-type]
+        connection.transport = BatchedTransport(Transport(), self.batch)
         return connection
 
 
@@ -175,7 +175,7 @@ async def test_close_fails_waiters() -> None:
 
 def idle_connection(pool: Http1Pool) -> Http1UpstreamConnection:
     connection = Http1UpstreamConnection(pool, pool.batch)
-    connection.transport = BatchedTransport(Transport(), pool.batch)  # type: ignore[arg-type]
+    connection.transport = BatchedTransport(Transport(), pool.batch)
     pool.release(connection)
     return connection
 
