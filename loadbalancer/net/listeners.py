@@ -29,7 +29,7 @@ thousands.
 MAX_UNSENT_BYTES = 1 << 19
 """Maximum unsent bytes that the kernel buffers per client, not counting bytes in flight. Without a limit, the
 kernel buffers megabytes and reports the socket as writable only after a third of them have been sent, so a
-slow client would appear to be stalled.
+slow client would appear to be stalled. A large download raises the limit (`proxy.transport.unsent_limit`).
 """
 
 HANDOFF_PROBE_SECONDS = 0.5

@@ -13,6 +13,9 @@ from loadbalancer.net.poller import READABLE, WRITABLE, Poller, Watcher
 HIGH_WATER_BYTES: Final = 64 * 1024
 """Above this number of unsent bytes, the protocol pauses writing until all of them have been sent."""
 
+MAX_FINAL_READS: Final = 32
+"""The most reads that follow a failed write. They are enough to empty the kernel's receive buffer."""
+
 _MSG_MORE: Final = int(getattr(socket, "MSG_MORE", 0))
 _write: Final = os.write
 """Costs less than `socket.send`, which parses its arguments and handles timeouts."""
@@ -61,6 +64,7 @@ class TcpTransport(Watcher):
         self._unsent: Any = None
         """A `bytearray` of the data that the kernel has not accepted yet, or None if there is none."""
         self._error: Exception | None = None
+        """The first error of the connection. Nothing is sent after it."""
         self._is_read_paused = False
         self._is_write_paused = False
         self._has_received_eof = False
@@ -84,7 +88,8 @@ class TcpTransport(Watcher):
                 try:
                     size = self._socket.recv_into(buffer)
                 except OSError as read_error:
-                    self._check_error(read_error)
+                    if not isinstance(read_error, BlockingIOError):
+                        self._lose(read_error.with_traceback(None))
                 else:
                     if size:
                         self._protocol.data_received(buffer[:size])
@@ -99,7 +104,7 @@ class TcpTransport(Watcher):
 
     def write(self, data: Any) -> None:
         """Send a bytes-like object. On a closing connection, the data is dropped."""
-        if self.has_begun_closing:
+        if self.has_begun_closing or self._error is not None:
             return
         if self._has_written_eof:
             raise RuntimeError("cannot write after write_eof")
@@ -107,9 +112,9 @@ class TcpTransport(Watcher):
             try:
                 sent = _write(self._fd, data)
             except OSError as error:
-                self._check_error(error)
+                self._check_write_error(error)
                 sent = 0
-            if sent == len(data) or self._is_lost:
+            if sent == len(data) or self._error is not None:
                 return
             self._unsent = bytearray(memoryview(data)[sent:])
             self._update_events()
@@ -122,11 +127,11 @@ class TcpTransport(Watcher):
     def close_with(self, data: bytes) -> None:
         """Like `write` followed by `close`, but the last packet of the data also carries the FIN."""
         sent = 0
-        if self._unsent is None and not self.has_begun_closing and not self._has_written_eof:
+        if self._unsent is None and not (self.has_begun_closing or self._has_written_eof or self._error):
             try:
                 sent = self._socket.send(data, _MSG_MORE)
             except OSError as error:
-                self._check_error(error)
+                self._check_write_error(error)
         if sent < len(data):
             self.write(data[sent:])
         else:
@@ -202,7 +207,8 @@ class TcpTransport(Watcher):
 
     def _on_eof(self) -> None:
         self._has_received_eof = True
-        if self._protocol.eof_received():
+        # A failed write consumes the error of a reset, which then looks like EOF.
+        if self._error is None and self._protocol.eof_received():
             self._update_events()
         else:
             self.close()
@@ -211,7 +217,7 @@ class TcpTransport(Watcher):
         try:
             sent = self._socket.send(self._unsent)
         except OSError as error:
-            self._check_error(error)
+            self._check_write_error(error)
             return
         if sent < len(self._unsent):
             del self._unsent[:sent]
@@ -230,11 +236,21 @@ class TcpTransport(Watcher):
         try:
             self._socket.shutdown(socket.SHUT_WR)
         except OSError as error:
-            self._check_error(error)
+            self._check_write_error(error)
 
-    def _check_error(self, error: OSError) -> None:
-        if not isinstance(error, BlockingIOError):
-            self._lose(error.with_traceback(None))  # Its frames would keep the connection alive.
+    def _check_write_error(self, error: OSError) -> None:
+        if not isinstance(error, BlockingIOError) and self._error is None:
+            self._error = error.with_traceback(None)  # Its frames would keep the connection alive.
+            self._unsent = None
+            self._poller.defer(self._end_after_input)
+
+    def _end_after_input(self) -> None:
+        """Deliver what the peer sent before a write failed, such as a WebSocket's close frame, and abort."""
+        for _ in range(MAX_FINAL_READS):
+            if not self._events & READABLE:
+                break
+            self.on_events(READABLE)
+        self.abort()
 
     def _fail(self, error: Exception) -> None:
         self._poller.report_error(error)
@@ -246,7 +262,7 @@ class TcpTransport(Watcher):
         self._is_lost = True
         self.has_begun_closing = True
         self._unsent = None
-        self._error = error
+        self._error = self._error or error
         self._update_events()
         self._poller.defer(self._release)
 

@@ -46,7 +46,7 @@ CACHE_CHECK_SECONDS = 0.02
 """How long the result of that lookup is trusted. The kernel may evict pages while a client is not reading."""
 
 RAISE_LIMIT_AFTER_BYTES = 2 * MAX_UNSENT_BYTES
-"""After this many bytes, the client is evidently reading, and the kernel may queue more for it."""
+"""After this many bytes, the client is probably reading, and the kernel may queue more for it."""
 
 TAIL_BYTES = 16 * 1024
 """The end of a download, which waits for the usual limit on unsent bytes. A response must not count as

@@ -11,6 +11,7 @@ from loadbalancer.errors import (
     UpstreamRefusedError,
     is_resource_exhaustion,
 )
+from loadbalancer.net.client_identity import pack_address
 from loadbalancer.net.poller import get_poller
 from loadbalancer.net.sockets import make_stream_socket, start_connecting
 from loadbalancer.net.tcp_transport import TcpTransport
@@ -137,7 +138,8 @@ class Http1Pool(UpstreamConnector[Http1UpstreamConnection, Http1UpstreamConnecti
 
     def on_connected(self, connection: Http1UpstreamConnection, transport: Any) -> None:
         super().on_connected(connection, transport)
-        is_unknown = self._local_address is None and self._port != 0
+        # A name may come to stand for another address.
+        is_unknown = self._local_address is None and bool(pack_address(self._host))
         if is_unknown and isinstance(transport, TcpTransport) and transport.connected_at_once:
             self._local_family = transport.get_extra_info("socket").family
             self._local_address = transport.get_extra_info("peername")

@@ -150,6 +150,17 @@ async def test_reset_is_reported_as_an_error(rig: TransportRig, is_flushing: boo
     assert isinstance(await protocol.lost, ConnectionError)
 
 
+async def test_failed_write_does_not_lose_the_peers_last_data(rig: TransportRig) -> None:
+    transport, protocol, peer = rig.open()
+    peer.send(b"bye")
+    peer.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    peer.close()
+    transport.write(b"too late")
+    assert isinstance(await protocol.lost, ConnectionError)
+    assert protocol.events.get_nowait() == b"bye"
+    assert protocol.events.empty(), "a reset is not EOF"
+
+
 async def test_aborted_transport_leaves_the_next_owner_of_its_descriptor_alone(rig: TransportRig) -> None:
     transport, protocol, peer = rig.open()
     duplicate = os.dup(transport.get_extra_info("socket").fileno())
