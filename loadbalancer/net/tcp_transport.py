@@ -111,10 +111,12 @@ class TcpTransport(Watcher):
         if self._unsent is None:
             try:
                 sent = _write(self._fd, data)
+            except BlockingIOError:
+                sent = 0
             except OSError as error:
                 self._check_write_error(error)
-                sent = 0
-            if sent == len(data) or self._error is not None:
+                return
+            if sent == len(data):
                 return
             self._unsent = bytearray(memoryview(data)[sent:])
             self._update_events()
