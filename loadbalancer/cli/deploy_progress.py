@@ -212,7 +212,11 @@ def describe_rollback(initial: DeploymentJson, versions: Sequence[dict[str, Any]
         return "the service has no version now, because its first deployment was rolled back"
     line = f"the service is back at {_format_version(restored)}"
     numbers = {version["version"] for version in (restored, left) if version}
-    builds = {(one.get("image_id"), one.get("folder")) for one in versions if one["version"] in numbers}
+    builds = {
+        (version.get("image_id"), version.get("folder"))
+        for version in versions
+        if version["version"] in numbers
+    }
     return f"{line}, whose code replaces that of {_format_version(left)}" if len(builds) > 1 else line
 
 
@@ -222,8 +226,8 @@ def is_reversed(state: DeploymentJson) -> bool:
 
 
 def describe_unversioned_keys(keys: Sequence[str]) -> str:
-    """Say what a rollback has left in force. Even without `keys`, a removed key stays removed."""
-    kept = f", so these stay in force: {', '.join(keys)}" if keys else ""
+    """Say which keys a rollback has not restored. Even without `keys`, a removed key stays removed."""
+    kept = f", so these stay active: {', '.join(keys)}" if keys else ""
     return (
         f"a rollback does not restore keys that are not part of a version{kept}; to undo a change to such a "
         "key, edit the configuration"

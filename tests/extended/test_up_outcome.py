@@ -94,6 +94,6 @@ def test_rollback_says_what_it_restores_and_what_it_leaves(lb: LoadBalancer, tmp
     result = loadbalancer("rollback", "--url", url_of(lb))
     assert_succeeds(result)
     assert "back at version 1, whose code replaces that of version 2" in result.stdout
-    assert "stay in force: response-header;" in result.stderr
+    assert "stay active: response-header;" in result.stderr
     assert lb.call("GET", "/").body == b"first"
     assert "rolled back in version 2" in run_up(lb, site).stderr
