@@ -200,6 +200,12 @@ def list_unversioned_keys(service: ServiceSettings) -> list[str]:
     return keys
 
 
+def format_route(route: RouteKey) -> str:
+    """Return a route as `HOST/PATH`, with `*` for any host."""
+    host, path = route
+    return (host or "*") + path
+
+
 def expand_routes(
     hosts: Sequence[str], paths: Sequence[str], excluded: Collection[RouteKey] = ()
 ) -> list[RouteKey]:

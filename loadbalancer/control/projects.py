@@ -7,7 +7,7 @@ configuration, which `apply`, SIGHUP and a start change. Its project is then the
 from collections.abc import Collection, Sequence
 
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.config.services import DEFAULT_SERVICE
+from loadbalancer.config.services import DEFAULT_SERVICE, format_route
 from loadbalancer.config.uploaded_options import UploadedCode
 from loadbalancer.control.desired_state import DesiredServices, ServiceEntry, check_routes, index_by_name
 from loadbalancer.error_codes import ErrorCode
@@ -135,7 +135,7 @@ def find_redeployed(desired: DesiredFleet, spec: ServiceSpec, image_id: str | No
 
 def describe_held_routes(entry: ServiceEntry) -> str:
     """Say that a new service reserves its routes although it has failed to start, and how to free them."""
-    routes = ", ".join(f"{host or '*'}{path}" for host, path in entry.routes)
+    routes = ", ".join(map(format_route, entry.routes))
     return (
         f"has failed to start, but still holds {routes}; fix the error and run `loadbalancer up` again, "
         f"or remove the service with `loadbalancer down {entry.name}`"

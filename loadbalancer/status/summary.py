@@ -10,7 +10,7 @@ from enum import StrEnum
 from typing import Self
 
 from loadbalancer.config.middleware_options import REJECTING_MIDDLEWARE
-from loadbalancer.config.services import ConfigWarning, ServiceSettings
+from loadbalancer.config.services import ConfigWarning, ServiceSettings, format_route
 from loadbalancer.fleet.cron import CronJobView
 from loadbalancer.fleet.model import exit_reasons
 from loadbalancer.fleet.model.api_views import ProcessTypeState
@@ -135,7 +135,7 @@ def get_effective_status(state: ServiceStatus, certificate: CertificateState | N
 
 def format_routes(service: ServiceSettings) -> list[str]:
     """Return each route of a service as `HOST/PATH`, with `*` for any host."""
-    return [(host or "*") + path for host, path in service.routes]
+    return [format_route(route) for route in service.routes]
 
 
 def find_worst_certificate(

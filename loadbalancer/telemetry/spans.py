@@ -30,7 +30,8 @@ KNOWN_METHODS = frozenset({"GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "P
 distinct span names is bounded.
 """
 
-_SIGNATURE_PARAMETERS = re.compile(r"((?:^|[?&])(?:AWSAccessKeyId|Signature|sig|X-Goog-Signature)=)[^&]*")
+_SIGNATURE_NAMES = ("AWSAccessKeyId", "Signature", "sig", "X-Goog-Signature")
+_SIGNATURE_PARAMETERS = re.compile(rf"((?:^|[?&])(?:{'|'.join(_SIGNATURE_NAMES)})=)[^&]*")
 """Matches the query parameters of signed URLs, which the OpenTelemetry semantic conventions require to be
 redacted.
 """
@@ -255,9 +256,10 @@ def _get_upstream_target(record: RequestRecord) -> str:
 
 def _redact_query(query: str) -> str:
     # Substring tests are much faster than the regex, and few URLs are signed.
-    if "sig=" not in query and "Signature=" not in query and "AWSAccessKeyId=" not in query:
-        return query
-    return _SIGNATURE_PARAMETERS.sub(r"\1REDACTED", query)
+    for name in _SIGNATURE_NAMES:
+        if name in query:
+            return _SIGNATURE_PARAMETERS.sub(r"\1REDACTED", query)
+    return query
 
 
 def _split_authority(authority: bytes) -> tuple[bytes, int]:

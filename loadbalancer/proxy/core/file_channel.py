@@ -109,7 +109,7 @@ class FileChannel(UpstreamChannel):
         if self._socket >= 0 and not self._is_busy:
             self._loop.remove_writer(self._socket)
             self._unsent_limit.close()
-            del self._unsent_limit
+            del self._unsent_limit  # Its callback forms a reference cycle with this object.
             os.close(self._socket)
             self._socket = -1
 

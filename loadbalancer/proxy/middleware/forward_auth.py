@@ -32,7 +32,7 @@ from loadbalancer.proxy.message.raw_head import (
     split_tokens,
 )
 from loadbalancer.proxy.message.request import ProxyRequest
-from loadbalancer.proxy.message.trusted_proxies import build_name_pattern, canonicalize_name
+from loadbalancer.proxy.message.trusted_proxies import canonicalize_name
 from loadbalancer.proxy.middleware.auth_connections import AuthServiceError
 from loadbalancer.proxy.middleware.base import (
     REMOTE_USER_HEADER,
@@ -79,18 +79,6 @@ response replaces them in the request to the application.
 log = structlog.get_logger("loadbalancer.proxy")
 
 
-class _RareHeaderPatterns(HeaderPatterns):
-    """Header patterns that few heads match. One search for their literal prefixes saves testing each line."""
-
-    def __init__(self, patterns: Sequence[bytes]) -> None:
-        super().__init__(patterns)
-        prefixes = [build_name_pattern(canonicalize_name(pattern.partition(b"*")[0])) for pattern in patterns]
-        self._find_prefix = re.compile(rb"\n(?i:%b)" % b"|".join(prefixes)).search
-
-    def remove_from(self, head: bytes) -> bytes:
-        return super().remove_from(head) if self._find_prefix(head) else head
-
-
 class ForwardAuth(RequestMiddleware):
     """Middleware that authorizes each request with a subrequest to an authentication service.
 
@@ -120,7 +108,7 @@ class ForwardAuth(RequestMiddleware):
         self._replaced_credentials = HeaderNameSet(replaced) if replaced else None
         self._stripped = (
             HeaderNameSet(exact_names if after_basic_auth else (*exact_names, REMOTE_USER_HEADER)),
-            _RareHeaderPatterns((*patterns, *_URL_OVERRIDES)),
+            HeaderPatterns((*patterns, *_URL_OVERRIDES)),
         )
         self._error_log = ThrottledLog(
             log.error, "authentication service failed", code=LogCode.FORWARD_AUTH_FAILED, limit=1

@@ -5,7 +5,7 @@ import re
 from collections.abc import Iterable
 
 from loadbalancer.config.middleware_options import RESERVED_REQUEST_HEADERS
-from loadbalancer.proxy.message.trusted_proxies import canonicalize_name
+from loadbalancer.proxy.message.trusted_proxies import build_name_pattern, canonicalize_name
 from loadbalancer.proxy.middleware.base import HeaderNameSet
 
 _NEVER_MATCHED = frozenset(
@@ -30,6 +30,8 @@ class HeaderPatterns(HeaderNameSet):
         super().__init__(())
         globs = [b"*".join(map(canonicalize_name, pattern.split(b"*"))).decode() for pattern in patterns]
         self._match = re.compile("|".join(map(fnmatch.translate, globs)).encode() or rb"(?!)").match
+        prefixes = [build_name_pattern(glob.partition("*")[0].encode()) for glob in globs]
+        self._find_prefix = re.compile(rb"\n(?i:%b)" % b"|".join(prefixes)).search
 
     def __contains__(self, name: object) -> bool:
         """Return whether a header name matches one of the patterns. `name` must be a result of
@@ -43,4 +45,6 @@ class HeaderPatterns(HeaderNameSet):
         )
 
     def remove_from(self, head: bytes) -> bytes:
+        if not self._find_prefix(head):  # One search usually saves testing each line.
+            return head
         return _LINE.sub(lambda line: b"" if canonicalize_name(line[1]) in self else line[0], head)

@@ -15,8 +15,8 @@ GRACE_ITERATIONS: Final = 5
 """The number of extra event loop iterations that a connection attempt gets after its timeout.
 
 A busy event loop can run late, and it handles timers before sockets. The timer may therefore fire although
-the replica has accepted the connection in time. An attempt needs one iteration to start, one to detect that
-the socket is connected, and two more to run the resulting callbacks.
+the replica has accepted the connection in time. An attempt needs several iterations to start, to detect that
+the socket is connected, and to run the resulting callbacks.
 """
 
 OutcomeCallback = Callable[[object], None]

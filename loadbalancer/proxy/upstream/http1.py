@@ -269,7 +269,8 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
         middle of the request body, or None if the response is incomplete.
 
         A replica may respond without reading the whole body (RFC 9112, section 9.5). The next write then
-        fails, which ends the connection although the kernel still holds the response.
+        fails and ends the connection. If reading is paused at that moment, the kernel still holds the
+        response.
         """
         sock = self._upload_socket
         if sock is None or self.parser.state not in (AWAITING_HEAD, READING_BODY):

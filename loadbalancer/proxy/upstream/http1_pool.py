@@ -138,9 +138,12 @@ class Http1Pool(UpstreamConnector[Http1UpstreamConnection, Http1UpstreamConnecti
 
     def on_connected(self, connection: Http1UpstreamConnection, transport: Any) -> None:
         super().on_connected(connection, transport)
-        # A name may come to stand for another address.
-        is_unknown = self._local_address is None and bool(pack_address(self._host))
-        if is_unknown and isinstance(transport, TcpTransport) and transport.connected_at_once:
+        if (
+            self._local_address is None
+            and isinstance(transport, TcpTransport)
+            and transport.connected_at_once
+            and pack_address(self._host)  # A hostname may later resolve to another address.
+        ):
             self._local_family = transport.get_extra_info("socket").family
             self._local_address = transport.get_extra_info("peername")
 

@@ -92,7 +92,6 @@ class Http2UpstreamConnection(Http2FrameWriter):
 
     def connection_lost(self, error: Exception | None) -> None:
         self.machine.state = CLOSED
-        self._is_write_paused = True
         reason = getattr(error, "strerror", None) or "end of stream"
         self._fail(UpstreamClosedError(f"{self.name} closed the connection: {reason}"))
         self._pool.on_connection_lost(self)
