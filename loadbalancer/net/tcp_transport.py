@@ -31,7 +31,7 @@ class TcpTransport(Watcher):
         poller: The poller of the running event loop.
         sock: A connected, non-blocking socket, which the transport closes.
         protocol: An object with the methods of `asyncio.Protocol`.
-        connected_at_once: Whether this side opened the connection, and did not have to wait for it.
+        connected_immediately: Whether this side opened the connection, and did not have to wait for it.
     """
 
     __slots__ = (
@@ -47,14 +47,14 @@ class TcpTransport(Watcher):
         "_protocol",
         "_socket",
         "_unsent",
-        "connected_at_once",
+        "connected_immediately",
         "has_begun_closing",
     )
 
     def __init__(
-        self, poller: Poller, sock: socket.SocketType, protocol: Any, connected_at_once: bool = False
+        self, poller: Poller, sock: socket.SocketType, protocol: Any, connected_immediately: bool = False
     ) -> None:
-        self.connected_at_once = connected_at_once
+        self.connected_immediately = connected_immediately
         self._poller = poller
         self._socket = sock
         self._fd = sock.fileno()
@@ -89,7 +89,7 @@ class TcpTransport(Watcher):
                     size = self._socket.recv_into(buffer)
                 except OSError as read_error:
                     if not isinstance(read_error, BlockingIOError):
-                        self._lose(read_error.with_traceback(None))
+                        self._force_close(read_error.with_traceback(None))
                 else:
                     if size:
                         self._protocol.data_received(buffer[:size])
@@ -114,7 +114,7 @@ class TcpTransport(Watcher):
             except BlockingIOError:
                 sent = 0
             except OSError as error:
-                self._check_write_error(error)
+                self._handle_write_error(error)
                 return
             if sent == len(data):
                 return
@@ -133,7 +133,7 @@ class TcpTransport(Watcher):
             try:
                 sent = self._socket.send(data, _MSG_MORE)
             except OSError as error:
-                self._check_write_error(error)
+                self._handle_write_error(error)
         if sent < len(data):
             self.write(data[sent:])
         else:
@@ -153,14 +153,14 @@ class TcpTransport(Watcher):
     def close(self) -> None:
         """Stop reading, and close the connection after all data has been sent."""
         if self._unsent is None:
-            self._lose(None)
+            self._force_close(None)
         else:
             self.has_begun_closing = True
             self._update_events()
 
     def abort(self) -> None:
         """Close the connection, and drop the unsent data."""
-        self._lose(None)
+        self._force_close(None)
 
     def is_closing(self) -> bool:
         return self.has_begun_closing
@@ -219,14 +219,14 @@ class TcpTransport(Watcher):
         try:
             sent = self._socket.send(self._unsent)
         except OSError as error:
-            self._check_write_error(error)
+            self._handle_write_error(error)
             return
         if sent < len(self._unsent):
             del self._unsent[:sent]
             return
         self._unsent = None
         if self.has_begun_closing:
-            self._lose(None)
+            self._force_close(None)
         elif self._has_written_eof:
             self._shut_down()
         if self._is_write_paused and not self._is_lost:
@@ -238,9 +238,9 @@ class TcpTransport(Watcher):
         try:
             self._socket.shutdown(socket.SHUT_WR)
         except OSError as error:
-            self._check_write_error(error)
+            self._handle_write_error(error)
 
-    def _check_write_error(self, error: OSError) -> None:
+    def _handle_write_error(self, error: OSError) -> None:
         if not isinstance(error, BlockingIOError) and self._error is None:
             self._error = error.with_traceback(None)  # Its frames would keep the connection alive.
             self._unsent = None
@@ -256,9 +256,9 @@ class TcpTransport(Watcher):
 
     def _fail(self, error: Exception) -> None:
         self._poller.report_error(error)
-        self._lose(error)
+        self._force_close(error)
 
-    def _lose(self, error: Exception | None) -> None:
+    def _force_close(self, error: Exception | None) -> None:
         if self._is_lost:
             return
         self._is_lost = True

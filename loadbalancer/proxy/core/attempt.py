@@ -139,7 +139,7 @@ def acquire_channel(
     """
     session.stage = CONNECTING
     started_at = session.context.now
-    outcome: Any = pool.connect_at_once() if isinstance(pool, Http1Pool) else None
+    outcome: Any = pool.connect_immediately() if isinstance(pool, Http1Pool) else None
     if outcome is None and isinstance(pool, Http1Pool) and pool.may_connect():
         attempt = pool.start_connect(session.resume)
         try:

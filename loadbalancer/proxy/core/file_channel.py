@@ -49,8 +49,8 @@ RAISE_LIMIT_AFTER_BYTES = 2 * MAX_UNSENT_BYTES
 """After this many bytes, the client is probably reading, and the kernel may queue more for it."""
 
 TAIL_BYTES = 16 * 1024
-"""The end of a download, which waits for the usual limit on unsent bytes. A response must not count as
-complete while megabytes of it are still queued.
+"""The last bytes of a download are sent only once the queue is back below `MAX_UNSENT_BYTES`. A response must
+not count as complete while megabytes of it are still queued.
 """
 
 _open_files = OpenFiles()

@@ -85,8 +85,8 @@ class Http1Pool(UpstreamConnector[Http1UpstreamConnection, Http1UpstreamConnecti
         """
         self._closed = False
         self._poller = get_poller()
-        self._local_family = 0
-        self._local_address: object = None
+        self._replica_family = 0
+        self._replica_address: object = None
         """The replica's socket address if it has accepted a connection at once, as a local one does."""
 
     def take_idle(self, require_fresh: bool = False) -> Http1UpstreamConnection | None:
@@ -111,17 +111,17 @@ class Http1Pool(UpstreamConnector[Http1UpstreamConnection, Http1UpstreamConnecti
             return connection
         return None
 
-    def connect_at_once(self) -> Http1UpstreamConnection | None:
+    def connect_immediately(self) -> Http1UpstreamConnection | None:
         """Open a connection to a replica on this machine, without the task and the timer of `start_connect`.
 
         Return None if that is not possible now. The caller then uses `start_connect` or `acquire`, which
         report errors, and which keep a burst of requests from opening thousands of connections together.
         """
-        address = self._local_address
+        address = self._replica_address
         if address is None or len(self._connected) >= self._max_connects or not self.may_connect():
             return None
         try:
-            sock = make_stream_socket(self._local_family)
+            sock = make_stream_socket(self._replica_family)
         except OSError:
             return None
         try:
@@ -130,22 +130,22 @@ class Http1Pool(UpstreamConnector[Http1UpstreamConnection, Http1UpstreamConnecti
             is_connected = False
         if not is_connected:
             sock.close()
-            self._local_address = None
+            self._replica_address = None
             return None
         connection = self._make_protocol()
-        TcpTransport(self._poller, sock, connection, connected_at_once=True).start()
+        TcpTransport(self._poller, sock, connection, connected_immediately=True).start()
         return connection
 
     def on_connected(self, connection: Http1UpstreamConnection, transport: Any) -> None:
         super().on_connected(connection, transport)
         if (
-            self._local_address is None
+            self._replica_address is None
             and isinstance(transport, TcpTransport)
-            and transport.connected_at_once
+            and transport.connected_immediately
             and pack_address(self._host)  # A hostname may later resolve to another address.
         ):
-            self._local_family = transport.get_extra_info("socket").family
-            self._local_address = transport.get_extra_info("peername")
+            self._replica_family = transport.get_extra_info("socket").family
+            self._replica_address = transport.get_extra_info("peername")
 
     def may_connect(self) -> bool:
         """Return whether a request may call `start_connect`, which costs less than `acquire`."""

@@ -216,7 +216,7 @@ async def test_connect_waits_for_a_full_backlog_and_can_be_cancelled() -> None:
         second = await waiting
         accepted, address = listener.accept()
         with accepted:
-            assert not second.connected_at_once
+            assert not second.connected_immediately
             assert address == second.get_extra_info("sockname")
         first.abort()
         second.abort()

@@ -300,15 +300,15 @@ async def test_local_replica_is_connected_at_once_until_it_refuses() -> None:
     with socket.create_server(("127.0.0.1", 0), backlog=1024) as listener:
         host, port = listener.getsockname()
         pool = Http1Pool("S1", host, port, 1.5, CoarseClock(), limits, IoBatch(reraise))
-        assert pool.connect_at_once() is None, "the replica is not known to be local"
+        assert pool.connect_immediately() is None, "the replica is not known to be local"
         waited = [await pool.acquire() for _ in range(3)]
-        at_once = [made for _ in range(MAX_CONCURRENT_CONNECTS) if (made := pool.connect_at_once())]
+        at_once = [made for _ in range(MAX_CONCURRENT_CONNECTS) if (made := pool.connect_immediately())]
         assert at_once
         assert pool.open_counts["replica"] == len(waited + at_once) <= MAX_CONCURRENT_CONNECTS
         for connection in waited + at_once:
             connection.abort()
         await asyncio.sleep(0)
-    assert pool.connect_at_once() is None
+    assert pool.connect_immediately() is None
     with pytest.raises(UpstreamRefusedError):
         await pool.acquire()
     assert pool.open_counts["replica"] == 0
