@@ -213,7 +213,7 @@ def rollback(version: int | None, url: str, token: str | None) -> int:
     initial = admin_client.call_across_restart(url, "DELETE", path, token)
     # Rolling back further than the latest deployment starts a new deployment, which ends as "done".
     wait_for_deployment(
-        initial, url, token, "rolled-back" if deploy_progress.is_reversed(initial) else "done"
+        initial, url, token, "rolled-back" if deploy_progress.is_rolling_or_rolled_back(initial) else "done"
     )
     history: dict[str, Any] = {}
     with suppress(admin_client.CommandError):  # The rollback has succeeded regardless.

@@ -206,31 +206,31 @@ def describe_rollback(initial: DeploymentJson, versions: Sequence[dict[str, Any]
         initial: The response to the request for the rollback.
         versions: The versions that `GET /lb/versions` lists.
     """
-    restored = initial["from" if is_reversed(initial) else "to"]
-    left = initial["to" if is_reversed(initial) else "from"]
+    restored = initial["from" if is_rolling_or_rolled_back(initial) else "to"]
+    replaced = initial["to" if is_rolling_or_rolled_back(initial) else "from"]
     if restored is None:
         return "the service has no version now, because its first deployment was rolled back"
     line = f"the service is back at {_format_version(restored)}"
-    numbers = {version["version"] for version in (restored, left) if version}
+    numbers = {version["version"] for version in (restored, replaced) if version}
     builds = {
         (version.get("image_id"), version.get("folder"))
         for version in versions
         if version["version"] in numbers
     }
-    return f"{line}, whose code replaces that of {_format_version(left)}" if len(builds) > 1 else line
+    return f"{line}, whose code replaces that of {_format_version(replaced)}" if len(builds) > 1 else line
 
 
-def is_reversed(state: DeploymentJson) -> bool:
+def is_rolling_or_rolled_back(state: DeploymentJson) -> bool:
     """Return whether a deployment is returning, or has returned, to the version that it started from."""
     return state["state"] in ("rolling-back", "rolled-back")
 
 
 def describe_unversioned_keys(keys: Sequence[str]) -> str:
-    """Say which keys a rollback has not restored. Even without `keys`, a removed key stays removed."""
+    """Say which keys a rollback has not restored. `keys` lacks those that were removed from the file."""
     kept = f", so these stay active: {', '.join(keys)}" if keys else ""
     return (
-        f"a rollback does not restore keys that are not part of a version{kept}; to undo a change to such a "
-        "key, edit the configuration"
+        f"a rollback restores only the keys of a version{kept}; to undo any other change, such as a worker "
+        "count or a removed password, edit the configuration and run `up` or `apply`"
     )
 
 

@@ -101,4 +101,6 @@ def _describe_undeployed(
         )
     if active.has_routes_of(wanted):
         return ChangeStatus(change.stage, ConfigFailureCause.ROLLED_BACK, message)
-    return ChangeStatus(change.stage, ConfigFailureCause.ADDRESS_KEPT, f"keeps its old route: {message}")
+    if not active.is_new:
+        message = f"keeps its old route: {message}"
+    return ChangeStatus(change.stage, ConfigFailureCause.ADDRESS_KEPT, message)

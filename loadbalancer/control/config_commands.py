@@ -42,8 +42,8 @@ SHUTDOWN_MESSAGE = (
     "the load balancer is shutting down before the change is complete; the next one will continue it"
 )
 REPLACED_MESSAGE = (
-    "a later configuration has replaced this change; to restore it, apply it again; if its version has "
-    "served in the meantime, `loadbalancer versions` lists it, and `rollback` can return to it"
+    "a later configuration has replaced this change; to restore it, apply it again; if the change was "
+    "deployed first, `loadbalancer versions` lists its version"
 )
 
 log = structlog.get_logger("loadbalancer")
@@ -260,7 +260,7 @@ class ConfigCommands:
                     and entry.routes
                     and "container_template" not in entry.options
                 ):
-                    result.failures.append(f"{name}: {projects.describe_held_routes(entry)}")
+                    result.failures.append(f"{name}: {projects.describe_reserved_routes(entry)}")
             elif status.stage is ChangeStage.RUNNING and change is not None:
                 result.running[name] = change.id
                 deployment = controllers[name].fleet.store.desired.follow("", change.deployment)
@@ -360,7 +360,11 @@ class ConfigCommands:
             )
             if keys:
                 result.changes.append(f"{name}: {', '.join(dict.fromkeys(keys))}")
-            if keys and not fields and desired.in_progress is None:
+            if (
+                not fields
+                and desired.in_progress is None
+                and projects.has_unversioned_edit(desired, spec, keys)
+            ):
                 result.notes.append(f"{name}: this change creates no version, so `rollback` will not undo it")
             if fields and (number := await _find_redeployed(controller.fleet, spec)):
                 result.notes.append(f"{name}: this deploys again what was rolled back in version {number}")

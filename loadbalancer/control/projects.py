@@ -113,7 +113,7 @@ def list_rolled_back(desired: DesiredFleet) -> list[ServiceVersion]:
 
 
 def find_redeployed(desired: DesiredFleet, spec: ServiceSpec, image_id: str | None) -> int | None:
-    """Return the number of the rolled-back version that deploying `spec` would bring back, or None.
+    """Return the number of a rolled-back version whose code or settings `spec` brings back, or None.
 
     Args:
         image_id: The image to which the tag in `spec` points now, if that is known.
@@ -124,16 +124,28 @@ def find_redeployed(desired: DesiredFleet, spec: ServiceSpec, image_id: str | No
             return version.spec.code == spec.code
         return version.image_id == image_id if image_id else version.spec.image == spec.image
 
-    wanted = config_merge.add_deployed_variables(spec, desired.baseline[1], desired.applied)
-    changes_code = not has_same_code(desired.baseline[1])
+    running = desired.baseline[1]
+    wanted = config_merge.add_deployed_variables(spec, running, desired.applied)
+    edited = {*config_merge.diff_fields(running.spec, wanted)} - {"code", "image"}
+    versions = {version.number: version for version in desired.versions}
+    predecessors = {record.new: versions.get(record.old) for record in reversed(desired.deployments)}
     for version in reversed(list_rolled_back(desired)):
-        # If the running version has this code too, only the version's other fields were rolled back.
-        if has_same_code(version) and (changes_code or not config_merge.diff_fields(version.spec, wanted)):
+        # A rollback has undone only what the version changed, and not what it shares with its predecessor.
+        before = predecessors.get(version.number) or running
+        undone = {*config_merge.diff_fields(before.spec, version.spec)}
+        restored = (undone & edited) - {*config_merge.diff_fields(version.spec, wanted)}
+        if restored or (has_same_code(version) and not has_same_code(before) and not has_same_code(running)):
             return version.number
     return None
 
 
-def describe_held_routes(entry: ServiceEntry) -> str:
+def has_unversioned_edit(desired: DesiredFleet, spec: ServiceSpec, keys: Collection[str]) -> bool:
+    """Return whether any of the edited `keys` is not part of a version."""
+    fields = config_merge.diff_fields(desired.applied or spec, spec)
+    return bool({*keys} - {field.partition(".")[0] for field in fields})
+
+
+def describe_reserved_routes(entry: ServiceEntry) -> str:
     """Say that a new service reserves its routes although it has failed to start, and how to free them."""
     routes = ", ".join(map(format_route, entry.routes))
     return (

@@ -142,7 +142,18 @@ async def test_plan_names_a_rolled_back_version(
     assert "rolled back in version 2" in note
     assert not (await start_up(world, "?check=true", image="shop:3"))["notes"]
     assert not (await start_up(world, "?check=true", env=["A=2"]))["notes"]
-    assert note not in (await start_up(world, "?check=true"))["notes"]
+    assert note in (await start_up(world, "?check=true", command="unrelated", **edit))["notes"]
+    assert not (await start_up(world, "?check=true"))["notes"]
+
+
+@scenario
+async def test_code_does_not_count_as_rolled_back_with_a_setting(world: ControlPlaneRig) -> None:
+    await world.start("")
+    await up(world, "shop")
+    await up(world, "shop", env=["A=1"])
+    await roll_back(world)
+    await up(world, "shop", image="shop:2")
+    assert not (await start_up(world, "?check=true"))["notes"]
 
 
 @pytest.mark.parametrize(("has_served", "target"), [(True, "shop:2"), (False, "shop:1")])
