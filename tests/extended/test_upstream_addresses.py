@@ -30,6 +30,11 @@ def probe_name(addresses: list[str], protocol: str, failing: set[int]) -> Heartb
             elif self.type in failing:
                 raise OSError(errno.EADDRNOTAVAIL, os.strerror(errno.EADDRNOTAVAIL))
 
+        def connect_ex(self, address: Any) -> int:
+            if address[0] == "::1" and self.type in failing:
+                return errno.EADDRNOTAVAIL
+            return super().connect_ex(address)
+
     url = f"http://shop.test:{free_port()}"
     spec = ServiceSpec.model_validate(
         {"upstream": [url], "heartbeat_path": "/", "upstream_protocol": protocol}
@@ -39,6 +44,7 @@ def probe_name(addresses: list[str], protocol: str, failing: set[int]) -> Heartb
     prober = MultiProtocolProber(HeartbeatConfig("/", WAIT_TIMEOUT))
     with (
         mock.patch.object(socket, "socket", Socket),
+        mock.patch.object(socket, "SocketType", Socket),
         mock.patch.object(external_servers, "resolve_name", mock.AsyncMock(return_value=addresses)),
     ):
         return asyncio.run(external_servers.probe_addresses(prober, mock.Mock(probe_spec=spec), origin))
