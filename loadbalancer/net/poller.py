@@ -1,4 +1,4 @@
-"""Waits for the sockets of `tcp_transport`.
+"""Waits for the sockets of `tcp_transport`, and for the proxy's listeners.
 
 On Linux, they share an epoll instance, and the event loop watches only that. Watching a socket then takes one
 system call, and no object of the event loop. On other systems, the event loop watches each socket itself.
@@ -52,8 +52,8 @@ class Poller:
         if not self._uses_epoll:
             self._watch_with_loop(fd, watcher, events)
         elif not events:
-            del self._watchers[fd]
-            self._epoll.unregister(fd)
+            if self._watchers.pop(fd, None) is not None:
+                self._epoll.unregister(fd)
         elif fd in self._watchers:
             self._epoll.modify(fd, events)
         else:

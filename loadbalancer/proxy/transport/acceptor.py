@@ -17,7 +17,7 @@ import structlog
 from loadbalancer.errors import is_resource_exhaustion
 from loadbalancer.log_codes import LogCode
 from loadbalancer.net.fd_limit import FdBudget, peek_next_fd
-from loadbalancer.net.poller import get_poller
+from loadbalancer.net.poller import READABLE, Watcher, get_poller
 from loadbalancer.net.sockets import make_stream_socket, set_tcp_option
 from loadbalancer.net.tcp_transport import TcpTransport
 from loadbalancer.net.tls_transport import TlsTransport
@@ -112,8 +112,11 @@ def _has_free_fds() -> bool:
     return peek_next_fd() < FdBudget.from_rlimit().traffic_limit
 
 
-class Acceptor:
+class Acceptor(Watcher):
     """Accepts the connections of one listening socket, and performs their PROXY protocol and TLS handshakes.
+
+    The listener shares the poller with the connections. A new connection is therefore first read in the next
+    iteration, and cannot overtake those that were accepted earlier.
 
     Args:
         listener: A bound socket.
@@ -153,7 +156,7 @@ class Acceptor:
         if self._listener.family != socket.AF_UNIX:
             enable_tcp_keepalive(self._listener, DOWNSTREAM_KEEPALIVE)
         self._listener.listen(backlog)
-        self._loop.add_reader(self._listener.fileno(), self._accept)
+        self._poller.watch(self._listener.fileno(), self, READABLE)
 
     def accept_backlog(self) -> None:
         """Accept all waiting connections, which closing the listener would otherwise reset."""
@@ -167,8 +170,14 @@ class Acceptor:
             return
         if self._resume_timer is not None:
             self._resume_timer.cancel()
-        self._loop.remove_reader(self._listener.fileno())
+        self._poller.watch(self._listener.fileno(), self, 0)
         self._listener.close()
+
+    def on_events(self, events: int) -> None:
+        try:
+            self._accept()
+        except Exception as error:
+            self._poller.report_error(error)
 
     def _accept(self) -> bool:
         """Accept up to `MAX_ACCEPTS_PER_ITERATION` connections, and return whether more may be waiting."""
@@ -200,12 +209,12 @@ class Acceptor:
         return True
 
     def _pause(self, seconds: float) -> None:
-        self._loop.remove_reader(self._listener.fileno())
+        self._poller.watch(self._listener.fileno(), self, 0)
         self._resume_timer = self._loop.call_later(seconds, self._resume)
 
     def _resume(self) -> None:
         self._resume_timer = None
-        self._loop.add_reader(self._listener.fileno(), self._accept)
+        self._poller.watch(self._listener.fileno(), self, READABLE)
 
     async def _open(self, connection: socket.SocketType, peer: str) -> None:
         """Perform the handshakes of a connection, and hand it to its protocol."""
