@@ -3,13 +3,15 @@
 These functions run for each request, so they use the C library, which is ten times as fast as `ipaddress`.
 """
 
-from functools import lru_cache
 from ipaddress import ip_address
 from socket import AF_INET, AF_INET6, inet_ntop, inet_pton
 from typing import Final
 
 MAX_CACHED_ADDRESSES: Final = 16_384
 """The size of a cache of results by client address. A visitor sends many requests from one address."""
+
+_groups: Final[dict[str, str]] = {}
+"""The results of `group_address`. A full cache starts over, which costs less than keeping an order of use."""
 
 _IPV4: Final = int(AF_INET)
 _IPV6: Final = int(AF_INET6)
@@ -71,7 +73,15 @@ def group_address(address: str) -> str:
     IPv4-mapped addresses put many IPv4 clients into one /64, so each of these clients gets its own key. Text
     that is not an IPv6 address is returned unchanged.
     """
-    return _cached_group(address) if ":" in address else address
+    if ":" not in address:
+        return address
+    group = _groups.get(address)
+    if group is None:
+        if len(_groups) >= MAX_CACHED_ADDRESSES:
+            _groups.clear()
+        group = _group_ipv6(address)
+        _groups[address] = group
+    return group
 
 
 def _group_ipv6(address: str) -> str:
@@ -86,6 +96,3 @@ def _group_ipv6(address: str) -> str:
     if packed.startswith(_LOCAL_NAT64_PREFIX):
         return format_address(packed)
     return packed[:8].hex().lstrip("0") or "0"
-
-
-_cached_group: Final = lru_cache(maxsize=MAX_CACHED_ADDRESSES)(_group_ipv6)

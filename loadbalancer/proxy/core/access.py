@@ -10,6 +10,7 @@ from loadbalancer.proxy.core.session import (
 )
 from loadbalancer.proxy.dispatch.retry_state import RetryState
 from loadbalancer.proxy.message.grpc import GrpcCall
+from loadbalancer.proxy.middleware.base import MiddlewareContext
 from loadbalancer.proxy.middleware.chain import MiddlewareChain
 from loadbalancer.proxy.services.request_recorder import RequestStats
 from loadbalancer.proxy.services.route_table import ProxiedService, RouteTable
@@ -27,11 +28,14 @@ def run_request_middleware(
     # On a second run, the new chain must see the client's headers, and not those that the first one has set.
     if stats.middleware_context is not None:
         stats.middleware_context.restore_headers()
-    middleware_context = stats.middleware_context = chain.make_context(
-        session.request, session.context.auth_client
+    middleware_context = MiddlewareContext(
+        session.request, session.context.auth_client, chain.response_middleware, chain.error_pages
     )
+    stats.middleware_context = middleware_context
     for middleware in chain.request_middleware:
         result = middleware.on_request(middleware_context)
+        if result is None:
+            continue
         try:
             rejection = (yield from session.run_in_task(result)) if callable(result) else result
         except ClientDisconnectedError:

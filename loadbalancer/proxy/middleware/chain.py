@@ -8,9 +8,7 @@ from loadbalancer.config.middleware_options import parse_rate
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.local_response import LocalResponse
 from loadbalancer.proxy.message.error_pages import ErrorPages, negotiate_error_response
-from loadbalancer.proxy.message.request import ProxyRequest
-from loadbalancer.proxy.middleware.auth_client import ForwardAuthClient
-from loadbalancer.proxy.middleware.base import MiddlewareContext, RequestMiddleware, ResponseMiddleware
+from loadbalancer.proxy.middleware.base import RequestMiddleware, ResponseMiddleware
 from loadbalancer.proxy.middleware.basic_auth import BasicAuth
 from loadbalancer.proxy.middleware.compression import ETagSuffixRemover, ResponseCompression
 from loadbalancer.proxy.middleware.forward_auth import ForwardAuth
@@ -33,22 +31,19 @@ class MiddlewareChain:
         settings = service.settings
         self._key = _config_key(service)
         self.request_middleware = tuple(_build_request_middleware(service))
-        self._response_middleware = tuple(_build_response_middleware(service))
-        self._pages = (
+        self.response_middleware = tuple(_build_response_middleware(service))
+        self.error_pages = (
             ErrorPages(settings.error_pages, asyncio.get_running_loop().time, settings.error_page_contents)
             if settings.error_pages or settings.error_page_contents
             else None
         )
 
-    def make_context(self, request: ProxyRequest, auth_client: ForwardAuthClient) -> MiddlewareContext:
-        return MiddlewareContext(request, auth_client, self._response_middleware, self._pages)
-
     def render_error(self, error: LocalResponse, request_head: bytes) -> LocalResponse:
         """Apply the service's error pages and `--response-header` values to the error response for a request
         that could not be parsed.
         """
-        response = negotiate_error_response(error, request_head, self._pages)
-        for middleware in self._response_middleware:
+        response = negotiate_error_response(error, request_head, self.error_pages)
+        for middleware in self.response_middleware:
             if isinstance(middleware, ResponseHeaderEditor):
                 response = middleware.edit_generated(response)
         return response

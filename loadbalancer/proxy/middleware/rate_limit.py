@@ -4,16 +4,17 @@ GCRA is a token bucket that stores a single number per client: the time at which
 """
 
 import math
-from collections import OrderedDict
 from collections.abc import Callable
-from typing import ClassVar
+from typing import ClassVar, Final
 
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.local_response import LocalResponse, failure_response
 from loadbalancer.proxy.middleware.base import MiddlewareContext, RequestMiddleware, get_client_key
 
 MAX_TRACKED_CLIENTS = 20_000
-"""Maximum number of tracked clients (about 4 MB). The least recently seen one is evicted first."""
+"""Maximum number of tracked clients (about 3 MB). The least recently seen ones are evicted first."""
+
+MIN_REQUESTS_PER_EVICTION: Final = 64
 
 _ROUNDING_TOLERANCE = 1e-4
 """Tolerance for accumulated floating-point error, as a fraction of the time that it takes to refill one
@@ -41,17 +42,19 @@ class RateLimiter(RequestMiddleware):
         """The reference point for all stored times. Keeping the times small prevents short intervals from
         being lost to floating-point rounding.
         """
-        self._full_at: OrderedDict[str, float] = OrderedDict()
+        self._full_at: dict[str, float] = {}
         """The time at which each client's bucket is full, with the least recently seen client first."""
+        self._requests_until_eviction = MIN_REQUESTS_PER_EVICTION
 
     def on_request(self, context: MiddlewareContext) -> LocalResponse | None:
         client = get_client_key(context.request)
         now = self._clock() - self._started_at
-        buckets = self._full_at
-        full_at = max(now, buckets.pop(client, now))
+        full_at = max(now, self._full_at.pop(client, now))
         wait = full_at - now - self._burst_seconds
-        self._evict(now)
-        buckets[client] = full_at if wait > 0 else full_at + self._interval
+        self._requests_until_eviction -= 1
+        if self._requests_until_eviction <= 0 or len(self._full_at) >= MAX_TRACKED_CLIENTS:
+            self._evict(now)
+        self._full_at[client] = full_at if wait > 0 else full_at + self._interval
         if wait <= 0:
             return None
         seconds = math.ceil(wait)
@@ -63,14 +66,12 @@ class RateLimiter(RequestMiddleware):
         )
 
     def _evict(self, now: float) -> None:
-        """Forget up to two of the least recently seen clients, if their token buckets have refilled or the
-        table is full. Removing two lets the table shrink even though each request may add one client.
+        """Forget the clients whose token buckets have refilled. If less than a tenth of the table is free
+        after that, also forget the least recently seen ones.
+
+        This copies the table, so the time until the next eviction grows with its size.
         """
-        buckets = self._full_at
-        for _ in range(2):
-            if not buckets:
-                return
-            oldest = next(iter(buckets))
-            if buckets[oldest] > now and len(buckets) < MAX_TRACKED_CLIENTS:
-                return
-            del buckets[oldest]
+        limited = [client for client, full_at in self._full_at.items() if full_at > now]
+        max_kept = MAX_TRACKED_CLIENTS * 9 // 10
+        self._full_at = {client: self._full_at[client] for client in limited[-max_kept:]}
+        self._requests_until_eviction = max(MIN_REQUESTS_PER_EVICTION, len(self._full_at))

@@ -77,9 +77,9 @@ async def test_rate_limit_table_is_bounded() -> None:
         for number in range(200):
             assert await admission_status(middleware, f"198.51.100.{number}") == 200
             assert await admission_status(middleware, "192.0.2.1") == 429
-    assert len(middleware._full_at) == 50
+            assert min(number, 45) < len(middleware._full_at) <= 50
     now = 61
-    for _ in range(30):
+    for _ in range(rate_limit.MIN_REQUESTS_PER_EVICTION):
         await admission_status(middleware, "192.0.2.1")
     assert len(middleware._full_at) == 1
 
