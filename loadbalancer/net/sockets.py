@@ -20,6 +20,9 @@ _OPTION_NUMBERS: dict[TcpOption, int] = (
     else {}
 )
 
+_SOCKET_TYPE: Final[Any] = socket.SocketType
+"""Its subclass `socket.socket` is several times slower to create."""
+
 _UNIX: Final = int(socket.AF_UNIX)
 _STREAM: Final = int(socket.SOCK_STREAM)
 _IS_LINUX: Final = sys.platform == "linux"
@@ -36,12 +39,15 @@ def set_tcp_option(sock: socket.SocketType, name: TcpOption, value: int) -> None
             raise
 
 
-def make_stream_socket(family: int, fd: int | None = None) -> socket.SocketType:
-    """Return a non-blocking socket that sends without delay. It is new, or takes over the descriptor `fd`."""
-    sock = socket.SocketType(family, _STREAM, 0, fd)  # Its subclass `socket.socket` is several times slower.
+def make_stream_socket(family: int, fd: int | None = None, *, has_nodelay: bool = False) -> socket.SocketType:
+    """Return a non-blocking socket that sends without delay. It is new, or takes over the descriptor `fd`.
+
+    `has_nodelay` says that `fd` has inherited `TCP_NODELAY` from its listener.
+    """
+    sock: socket.SocketType = _SOCKET_TYPE(family, _STREAM, 0, fd)
     try:
         sock.setblocking(False)
-        if family != _UNIX:
+        if family != _UNIX and not has_nodelay:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     except OSError:
         sock.close()

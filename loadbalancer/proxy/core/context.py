@@ -211,16 +211,18 @@ class ProxyContext(CoarseClock):
             raise TooManyConnectionsError(reason)
         if limits.max_client_connections:
             self._count_by_address[address] += 1
+        if not self._connections:
+            self._no_connections.clear()
         self._connections.add(connection)
         self.counters.open_connections["http1"] += 1
-        self._no_connections.clear()
 
     def unregister(self, connection: DownstreamConnection) -> None:
         """Stop tracking a closed client connection, and stop counting it toward the connection limits."""
-        self.rejected.pop(connection, None)
-        self.admin_overflow.pop(connection, None)
+        if connection in self.admin_overflow:
+            del self.admin_overflow[connection]
         self.read_paused.discard(connection)
         if connection not in self._connections:
+            self.rejected.pop(connection, None)
             return
         self._connections.remove(connection)
         self.counters.open_connections[self._kinds.pop(connection, "http1")] -= 1

@@ -15,7 +15,7 @@ import socket
 from collections import OrderedDict
 from collections.abc import Coroutine
 from contextlib import closing, suppress
-from typing import Any
+from typing import Any, Final
 
 from loadbalancer.config.admin_paths import is_admin_target
 from loadbalancer.errors import TooManyConnectionsError
@@ -48,7 +48,7 @@ PENDING_GRACE_SECONDS = 0.005
 descriptor.
 """
 
-UNCOUNTED_FDS = 4096
+UNCOUNTED_FDS: Final = 4096
 """A generous allowance for the file descriptors that are not connections, such as pipes and files."""
 
 

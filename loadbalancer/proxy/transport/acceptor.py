@@ -8,9 +8,10 @@ import asyncio
 import errno
 import socket
 import ssl
+import sys
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 import structlog
 
@@ -35,7 +36,7 @@ from loadbalancer.proxy.transport.tls_alpn_challenge import (
 )
 from loadbalancer.tls.context import TlsServerContext
 
-MAX_ACCEPTS_PER_ITERATION = 256
+MAX_ACCEPTS_PER_ITERATION: Final = 256
 """The maximum number of connections accepted in one event loop iteration. Accepting more would delay the
 connections that are already open.
 """
@@ -149,12 +150,17 @@ class Acceptor(Watcher):
         self._handshakes = handshakes
         self._loop = asyncio.get_running_loop()
         self._resume_timer: asyncio.TimerHandle | None = None
+        self._inherits_nodelay = False
+        """Whether all waiting connections have the listener's `TCP_NODELAY`. Those that arrived before
+        `start` do not, so this is false until the backlog has been empty once.
+        """
 
     def start(self, backlog: int) -> None:
         """Start listening, with at most `backlog` connections waiting in the kernel."""
         self._listener.setblocking(False)
         if self._listener.family != socket.AF_UNIX:
             enable_tcp_keepalive(self._listener, DOWNSTREAM_KEEPALIVE)
+            self._listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._listener.listen(backlog)
         self._poller.watch(self._listener.fileno(), self, READABLE)
 
@@ -187,7 +193,8 @@ class Acceptor(Watcher):
                 return False
             try:
                 fd, peer = self._listener._accept()  # `accept` would create a slower `socket.socket`.
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError:
+                self._inherits_nodelay = sys.platform == "linux"
                 return False
             except OSError as error:
                 if error.errno in _ABORTED_ERRNOS:
@@ -198,7 +205,7 @@ class Acceptor(Watcher):
                 self._pause(ERROR_BACKOFF_SECONDS)
                 return False
             try:
-                connection = make_stream_socket(self._family, fd)
+                connection = make_stream_socket(self._family, fd, has_nodelay=self._inherits_nodelay)
             except OSError:  # Some systems refuse options once the client has reset the connection.
                 continue
             address = normalize_ip(peer[0]) if isinstance(peer, tuple) else ""

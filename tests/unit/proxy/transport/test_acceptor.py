@@ -91,6 +91,17 @@ async def test_accepts_backlog_in_one_iteration(local: AcceptorRig, waiting: int
         await until(lambda: len(local.made) == waiting)
 
 
+async def test_sets_nodelay_on_connections_from_before_and_after_start(listening: AcceptorRig) -> None:
+    with listening.connect():
+        listening.acceptor.start(1024)
+        await until(lambda: len(listening.made) == 1)
+        with listening.connect():
+            await until(lambda: len(listening.made) == 2)
+            for protocol in listening.made:
+                sock = protocol.transport.get_extra_info("socket")
+                assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+
+
 async def test_pauses_when_out_of_file_descriptors(
     listening: AcceptorRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
