@@ -7,14 +7,17 @@ goes to loopback.
 import argparse
 import asyncio
 import contextlib
+import multiprocessing
 import os
 import platform
 import subprocess
 import sys
 import tempfile
+import traceback
 import uuid
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ProcessPoolExecutor, as_completed
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -45,6 +48,9 @@ from analysis.harness.load_balancer import REPLICA_PROGRAMS, LoadBalancer, repli
 from loadbalancer.config.settings import Settings
 
 BACKENDS = ("process", "docker")
+
+Outcomes = dict[str, list[FaultResult]]
+"""The results of one fault on each backend."""
 
 
 @contextlib.contextmanager
@@ -99,6 +105,25 @@ async def run_fault(name: str, fault: Fault, backend: str, image: str) -> FaultR
                     await asyncio.to_thread(clean_up_fleet, fleet)
 
 
+RUNNERS: dict[str, FaultRunner] = {
+    name: partial(run_fault, name, fault)
+    # The slowest faults come first, so that they run beside the others.
+    for name, fault in {**RESTART_FAULTS, **DEPLOYMENTS, **FAULTS, **MANUAL_FAULTS}.items()
+} | RESTARTS
+
+
+def repeat_fault(
+    name: str, run: FaultRunner | None = None, *, backends: Sequence[str], count: int, image: str
+) -> Outcomes:
+    """Inject a fault `count` times on each backend that it applies to. `run` defaults to `RUNNERS[name]`."""
+    run = run or RUNNERS[name]
+    return {
+        backend: [asyncio.run(run(backend, image)) for _ in range(count)]
+        for backend in backends
+        if backend == "docker" or not name.startswith(DOCKER_ONLY)
+    }
+
+
 def format_recovery(outcomes: Sequence[FaultResult]) -> str:
     """Format the median and maximum recovery time as a table cell."""
     times = [outcome.recovery for outcome in outcomes if outcome.recovery is not None]
@@ -130,7 +155,8 @@ generates this page. `--only` replaces some of its rows, and `--repeat` sets the
 {runs}
 
 The tests ran on {cores} cores ({system}, Python {python}) with three replicas, the default options, and {rate:g} idempotent requests per
-second in an open loop.
+second in an open loop. Each run has its own load balancer. By default, three faults run at the same time, so the recovery times are those of
+a shared machine. `--parallel 1` runs them one at a time.
 
 - *Runs* is the number of runs that a row sums, over both backends. *Commit* is the commit at which the row was recorded.
 - *Failed* counts the requests that the load balancer should have saved but did not.
@@ -191,29 +217,47 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m analysis.chaos", description=__doc__)
     parser.add_argument("--backend", choices=[*BACKENDS, "both"], default="both", help="replica backend")
     parser.add_argument("--repeat", type=int, default=5, help="number of runs per fault")
+    parser.add_argument("--parallel", type=int, default=3, help="number of faults that run at the same time")
     parser.add_argument("--only", default="", help="inject only the faults whose names contain this text")
     parser.add_argument("--restart-engine", default="", help="command that restarts the Docker Engine")
     parser.add_argument("--restarted", default="", help="suffix for the name of the 'engine restarted' fault")
     parser.add_argument("--report", type=Path, help="page to write the report to")
     options = parser.parse_args()
     backends = BACKENDS if options.backend == "both" else (options.backend,)
-    faults = {**FAULTS, **MANUAL_FAULTS, **DEPLOYMENTS, **RESTART_FAULTS}
-    if options.restart_engine:
-        faults[f"engine restarted{options.restarted}"] = make_engine_restart_fault(options.restart_engine)
-    runs: dict[str, FaultRunner] = {name: partial(run_fault, name, fault) for name, fault in faults.items()}
+    if options.parallel < 1 or options.repeat < 1:
+        parser.error("--parallel and --repeat must be at least 1")
+    names = [name for name in RUNNERS if options.only in name]
+    engine_fault = f"engine restarted{options.restarted}"
+    restarts_engine = options.restart_engine and options.only in engine_fault
     commit = describe_commit() or "not recorded"
-    rows, lost = [], 0
+    rows: list[str] = []
+    lost = 0
+
+    def record(name: str, outcomes: Outcomes) -> None:
+        nonlocal lost
+        if outcomes:
+            rows.append(format_row(name, outcomes, commit))
+            lost += sum(outcome.failed.total() for outcome in chain.from_iterable(outcomes.values()))
+            print(rows[-1], flush=True)
+
     with build_replica_image() if "docker" in backends else contextlib.nullcontext("") as image:
-        for fault, run in (runs | RESTARTS).items():
-            outcomes = {
-                backend: [asyncio.run(run(backend, image)) for _ in range(options.repeat)]
-                for backend in backends
-                if options.only in fault and (backend == "docker" or not fault.startswith(DOCKER_ONLY))
-            }
-            if outcomes:
-                rows.append(format_row(fault, outcomes, commit))
-                lost += sum(outcome.failed.total() for outcome in chain.from_iterable(outcomes.values()))
-                print(rows[-1], flush=True)
+        repeat = partial(repeat_fault, backends=backends, count=options.repeat, image=image)
+        # Other start methods cannot import the functions of a package's `__main__`.
+        with ProcessPoolExecutor(options.parallel, multiprocessing.get_context("fork")) as pool:
+            futures = {pool.submit(repeat, name): name for name in names}
+            try:
+                for future in as_completed(futures):
+                    if (error := future.exception()) is None:
+                        record(futures[future], future.result())
+                    else:  # The rows of the other faults are still worth keeping.
+                        traceback.print_exception(error)
+                        print(f"The fault {futures[future]!r} did not finish.", file=sys.stderr)
+                        lost += 1
+            finally:
+                pool.shutdown(cancel_futures=True)
+        if restarts_engine:  # This fault runs alone, because it affects every container.
+            run = partial(run_fault, engine_fault, make_engine_restart_fault(options.restart_engine))
+            record(engine_fault, repeat(engine_fault, run))
     if options.report:
         options.report.write_text(format_report(merge_rows(options.report, rows)))
     return 1 if lost else 0
