@@ -9,7 +9,6 @@ import fcntl
 import os
 import random
 import re
-import shutil
 import statistics
 import struct
 import subprocess
@@ -30,7 +29,7 @@ from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.events import ProtocolNegotiated, QuicEvent
 from playwright.async_api import Browser, async_playwright
 
-from analysis.harness.chromium import CHROMIUM_ARGUMENTS, TOLERANT_HEARTBEATS
+from analysis.harness.chromium import CHROMIUM_ARGUMENTS, TOLERANT_HEARTBEATS, find_chromium
 from analysis.harness.http3_client import Fields, Http3Client, connect_http3, write_chromium_certificate
 from analysis.harness.load_balancer import LoadBalancer, free_port, replica_command
 from loadbalancer.net import fd_limit
@@ -202,7 +201,7 @@ async def compare_page_loads(port: int, trust: str, runs: int) -> None:
         "--no-proxy-server",
     ]
     async with async_playwright() as playwright:
-        launch = partial(playwright.chromium.launch, executable_path=shutil.which("chromium"))
+        launch = partial(playwright.chromium.launch, executable_path=find_chromium())
         browsers = {
             protocol: await launch(args=[*common_arguments, flag]) for protocol, flag in choices.items()
         }

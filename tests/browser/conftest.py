@@ -19,7 +19,7 @@ import pytest
 import pytest_asyncio
 from playwright.async_api import Browser, BrowserContext, Page, async_playwright, expect
 
-from analysis.harness.chromium import CHROMIUM_ARGUMENTS, TOLERANT_HEARTBEATS
+from analysis.harness.chromium import CHROMIUM_ARGUMENTS, TOLERANT_HEARTBEATS, find_chromium
 from tests.browser import stable_network
 from tests.harness import WAIT_TIMEOUT
 
@@ -35,13 +35,11 @@ WAIT_FOR_RENDERING = """async () => {
 }"""
 """A new color scheme takes effect with the next frame. Until then, the colors of both schemes are mixed."""
 
-BROWSER_NAMES = ("chromium-headless-shell", "chromium", "chromium-browser", "google-chrome")
-
 
 @pytest.fixture(scope="session")
 def chromium(tmp_path_factory: pytest.TempPathFactory) -> str:
     """Path of a script that starts the browser so that containers which come and go do not disturb it."""
-    executable = next(filter(None, map(shutil.which, BROWSER_NAMES)), None)
+    executable = find_chromium()
     if executable is None:
         pytest.skip("Chromium is not installed")
     script = tmp_path_factory.mktemp("chromium") / "chromium"
