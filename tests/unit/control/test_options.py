@@ -96,7 +96,7 @@ OPTIONS: dict[str, tuple[Any, dict[str, Any]]] = {
     "request_header": (["A: 1"], {"middleware.request_header._lines": b"A: 1\r\n"}),
     "answer_header": (["B: 2"], {"middleware.answer_header": b"B: 2\r\n"}),
     "compress": (True, {"middleware.compress.name": "compress"}),
-    "error_pages": ("/", {"service.middleware._pages._folder.root": "/"}),
+    "error_pages": ("/", {"service.middleware.error_pages._folder.root": "/"}),
 }
 """For each option: its value, and what then holds in the parts that `parts` names."""
 
@@ -158,7 +158,7 @@ async def get_components(world: ControlPlaneRig) -> SimpleNamespace:
         middleware=service.middleware
         and SimpleNamespace(
             **{rule.name.replace("-", "_"): rule for rule in service.middleware.request_middleware},
-            answer_header=attrgetter("_lines")(service.middleware._response_middleware[0]),
+            answer_header=attrgetter("_lines")(service.middleware.response_middleware[0]),
         ),
     )
 
