@@ -162,8 +162,8 @@ a shared machine. `--parallel 1` runs them one at a time.
 - *Failed* counts the requests that the load balancer should have saved but did not.
 - *Not 200* counts all unsuccessful requests, by status or client error. It includes unavoidable failures: no load balancer was running, or
   no replica was available for longer than `--queue-timeout`.
-- *Recovery* is the median (and maximum) time until all replicas are back in rotation. It starts at the fault, or when an unreachable Docker
-  Engine responds again.
+- *Recovery* is the median (and maximum) time until all replicas are back in rotation. It is measured from the fault. If the Docker
+  Engine was unreachable, it is measured from the moment at which the engine responds again.
 
 | Fault | Runs | Requests | Failed | Not 200 | Recovery, processes | Recovery, containers | Commit |
 |---|---|---|---|---|---|---|---|
@@ -173,13 +173,15 @@ a shared machine. `--parallel 1` runs them one at a time.
   `--response-timeout` expires first.
 - **A replica that hangs by itself** looks [busy](../guides/troubleshooting.md#busy-or-dead), so the request that it is handling gets 504.
   *Recovery* ends when its temporary replacement serves.
-- **Deployments** use four replicas and a 3 s drain timeout, and *Recovery* is their duration. *Failed* also counts WebSockets closed early,
-  replicas missing from the rotation, and leftover versions or containers. The 500 responses come from the canary.
+- **The deployment tests** use four replicas and a 3 s drain timeout. In these rows, *Recovery* is the duration of the deployment. *Failed*
+  also counts WebSockets closed early, replicas missing from the rotation, and leftover versions or containers. The responses with status
+  500 come from the canary of the faulty version.
 - **docker restart** uses one minute of load and `--on-exit keep`. *Recovery* is the time between the first and last failed request. The
   minimal server shows how much of that is due to Docker.
-- **Hot restarts and SIGTERM** use three clients that send POST requests in turn and never retry: with HTTP/1.1, with HTTP/2, and on new
-  connections. *Recovery* is the longest request of a run. *Failed* also counts a replaced replica, a wrong exit status of a command or the
-  job, and growth in memory or descriptors. After SIGTERM, the load lasts until just before the worker exits.
+- **The tests of hot restarts and SIGTERM** use three clients that send POST requests and never retry. One client uses HTTP/1.1, one uses
+  HTTP/2, and one opens a new connection for each request. In these rows, *Recovery* is the duration of the slowest request. A run also
+  fails if a replica is replaced, a command reports a wrong exit status, or the load balancer leaks memory or file descriptors. After
+  SIGTERM, the clients keep sending until just before the worker exits.
 - **SIGKILL at a random moment** has no load. *Failed* counts the replicas that were lost or ran twice after any of the kills.
 """  # noqa: E501 - the lines of a Markdown page
 
