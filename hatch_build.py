@@ -37,7 +37,7 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 ROOT = Path(__file__).parent
 PACKAGE = "loadbalancer/__init__.py"
 VERSION = re.compile(r'(?<=^__version__ = ")[^"]+', re.MULTILINE)
-EXTENSION = "loadbalancer.proxy._speedups"
+EXTENSION = "loadbalancer.net._speedups"
 
 IMAGE_FILES = ("Dockerfile.lb", "docker-entrypoint.sh", "requirements.lock", "requirements-uv.lock")
 """An installation builds its own image from these files; see `loadbalancer/cli/compose/image.py`."""

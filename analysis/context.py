@@ -18,7 +18,7 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TaskID, TextColumn, TimeElapsedColumn
 
 from analysis import CHECKOUT
-from loadbalancer.proxy.speedups import SPEEDUPS
+from loadbalancer.net.speedups import SPEEDUPS
 
 Backend = Literal["process", "docker"]
 

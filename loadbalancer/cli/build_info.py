@@ -17,7 +17,7 @@ _PACKAGE = Path(loadbalancer.__file__).parent
 
 def detect_build() -> str:
     """Return "compiled" or "interpreted", without importing the data path."""
-    is_compiled = any((_PACKAGE / f"proxy/_speedups{suffix}").exists() for suffix in EXTENSION_SUFFIXES)
+    is_compiled = any((_PACKAGE / f"net/_speedups{suffix}").exists() for suffix in EXTENSION_SUFFIXES)
     return "compiled" if is_compiled else "interpreted"
 
 

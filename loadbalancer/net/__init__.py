@@ -13,4 +13,5 @@ The modules, in reading order:
 - `loop_detection`: recognizes requests that return to the load balancer.
 - `sockets`: sets TCP options, and connects sockets without blocking.
 - `fd_limit`: the file descriptor limit and budget.
+- `speedups`: loads the C extension for socket I/O, head scanning and HPACK.
 """

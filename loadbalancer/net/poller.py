@@ -5,7 +5,6 @@ system call, and no object of the event loop. On other systems, the event loop w
 """
 
 import asyncio
-import mmap
 import select
 from collections.abc import Callable
 from contextvars import Context
@@ -14,9 +13,6 @@ from typing import Any, Final
 READABLE: Final = 1
 WRITABLE: Final = 4
 """The values of `EPOLLIN` and `EPOLLOUT`."""
-
-MAX_READ_BYTES: Final = 256 * 1024
-"""The most that is read from one socket in an event loop iteration."""
 
 
 class Watcher:
@@ -36,8 +32,6 @@ class Poller:
 
     def __init__(self, loop: asyncio.AbstractEventLoop, *, uses_epoll: bool) -> None:
         self.loop = loop
-        self.read_buffer: Any = mmap.mmap(-1, MAX_READ_BYTES, mmap.MAP_PRIVATE)
-        """The buffer that all sockets read into. Unlike a slice of a `bytearray`, its slices are `bytes`."""
         self._uses_epoll = uses_epoll
         self._epoll: Any = None
         """Opened with the first socket, because a simulated event loop cannot watch it."""

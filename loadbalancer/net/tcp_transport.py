@@ -9,6 +9,10 @@ import socket
 from typing import Any, Final
 
 from loadbalancer.net.poller import READABLE, WRITABLE, Poller, Watcher
+from loadbalancer.net.speedups import SPEEDUPS
+
+MAX_READ_BYTES: Final = 256 * 1024
+"""The most that is read from one socket in an event loop iteration."""
 
 HIGH_WATER_BYTES: Final = 64 * 1024
 """Above this number of unsent bytes, the protocol pauses writing until all of them have been sent."""
@@ -17,8 +21,8 @@ MAX_FINAL_READS: Final = 32
 """The most reads that follow a failed write. They are enough to empty the kernel's receive buffer."""
 
 _MSG_MORE: Final = int(getattr(socket, "MSG_MORE", 0))
-_write: Final = os.write
-"""Costs less than `socket.send`, which parses its arguments and handles timeouts."""
+_read: Final[Any] = SPEEDUPS.read_socket if SPEEDUPS else os.read
+_write: Final[Any] = SPEEDUPS.write_socket if SPEEDUPS else os.write
 
 
 class TcpTransport(Watcher):
@@ -84,15 +88,14 @@ class TcpTransport(Watcher):
         # An error or a hang-up shows in the result of either a read or a write.
         try:
             if events != WRITABLE and self._events & READABLE:
-                buffer = self._poller.read_buffer
                 try:
-                    size = self._socket.recv_into(buffer)
+                    data: bytes = _read(self._fd, MAX_READ_BYTES)
                 except OSError as read_error:
                     if not isinstance(read_error, BlockingIOError):
                         self._force_close(read_error.with_traceback(None))
                 else:
-                    if size:
-                        self._protocol.data_received(buffer[:size])
+                    if data:
+                        self._protocol.data_received(data)
                     else:
                         self._on_eof()
             if events != READABLE and self._unsent is not None:
@@ -110,7 +113,7 @@ class TcpTransport(Watcher):
             raise RuntimeError("cannot write after write_eof")
         if self._unsent is None:
             try:
-                sent = _write(self._fd, data)
+                sent: int = _write(self._fd, data)
             except BlockingIOError:
                 sent = 0
             except OSError as error:

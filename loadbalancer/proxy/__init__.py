@@ -3,5 +3,4 @@
 The modules, in reading order:
 
 - `server`: the proxy server, which accepts connections and enforces their deadlines.
-- `speedups`: loads the C extension for head scanning and HPACK.
 """

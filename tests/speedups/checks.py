@@ -1,5 +1,7 @@
 """Comparisons of the C extension with the Python code. The extension must be importable."""
 
+import os
+import socket
 import sys
 import tracemalloc
 from collections import Counter
@@ -14,6 +16,7 @@ from hpack import HPACKError
 
 from loadbalancer.config.settings import Settings
 from loadbalancer.errors import LoadBalancerError
+from loadbalancer.net.speedups import IGNORE, KEEP_IF_SIGNIFICANT, KEEP_LINE, SPEEDUPS
 from loadbalancer.proxy.http2.header_fields import ResponseHeadEncoder
 from loadbalancer.proxy.http2.hpack import STATIC_TABLE, HeaderListTooLargeError, HpackDecoder
 from loadbalancer.proxy.http2.request_decoder import SIMPLE_PATH
@@ -29,7 +32,6 @@ from loadbalancer.proxy.message.response import (
     scan_response_head,
 )
 from loadbalancer.proxy.message.trusted_proxies import CANONICAL_TABLE, TrustedProxies
-from loadbalancer.proxy.speedups import IGNORE, KEEP_IF_SIGNIFICANT, KEEP_LINE, SPEEDUPS
 from tests.speedups.seeds import BLOCK_SEPARATOR
 
 assert SPEEDUPS is not None, "the C extension is not loaded"
@@ -163,12 +165,55 @@ def check_lookup_arguments() -> None:
                 raise AssertionError(f"{function.__name__} accepted {arguments}")
 
 
+def exchange(read: Any, write: Any, data: bytes) -> list[object]:
+    """Pass data through a socket that is open, then full, and then closed. Return all results and errors."""
+    results: list[object] = []
+
+    def call(function: Any, *arguments: object) -> None:
+        try:
+            results.append(function(*arguments))
+        except OSError as error:
+            results.append((type(error), error.errno))
+
+    sender, receiver = socket.socketpair()
+    with sender, receiver:
+        sender.setblocking(False)
+        receiver.setblocking(False)
+        sender.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
+        mutable = bytearray(data)
+        for part in (data, memoryview(data)[1:], bytes(20_000), mutable):
+            call(write, sender.fileno(), part)
+        mutable.append(0)  # This fails if the write has not released the buffer.
+        for size in (1, len(data) + 1, 300_000, 1):
+            call(read, receiver.fileno(), size)
+        sender.close()
+        call(read, receiver.fileno(), 1)
+        call(write, receiver.fileno(), b"late")
+    return results
+
+
+def check_socket_arguments() -> None:
+    """Check that arguments of a wrong type or size are rejected, and that nothing is sent."""
+    sender, receiver = socket.socketpair()
+    with sender, receiver:
+        fd = sender.fileno()
+        strided = memoryview(b"abcd")[::2]
+        wrong_arguments = [(), (fd,), (fd, 1, 1), (fd, "a"), (fd, -1), (fd, strided), (-1, 1), (2**40, b"a")]
+        for function, arguments in product((SPEEDUPS.read_socket, SPEEDUPS.write_socket), wrong_arguments):
+            with suppress(TypeError, ValueError, OverflowError, BufferError):
+                function(*arguments)
+                raise AssertionError(f"{function.__name__} accepted {arguments}")
+        sender.close()
+        assert receiver.recv(1) == b""
+
+
 def check(data: bytes) -> None:
     """Give the data to every function of the extension, and compare the results with those of Python."""
     check_request(data)
     check_response(data)
     check_header_blocks(data)
     check_header_lookup(data)
+    assert exchange(SPEEDUPS.read_socket, SPEEDUPS.write_socket, data) == exchange(os.read, os.write, data)
     assert SPEEDUPS.encode_response_head(data) == ResponseHeadEncoder().encode_lines(data), data
     assert SPEEDUPS.is_simple_path(data) == bool(SIMPLE_PATH.fullmatch(data)), data
 
@@ -212,6 +257,7 @@ def check_leaks(inputs: list[bytes]) -> None:
             SPEEDUPS.get_header_values(data, b"host")
             SPEEDUPS.select_lines(data, LOOKUP_NAMES, CANONICAL_TABLE)
             SPEEDUPS.remove_lines(data, LOOKUP_NAMES, CANONICAL_TABLE)
+            exchange(SPEEDUPS.read_socket, SPEEDUPS.write_socket, data)
             decoder = SPEEDUPS.HpackDecoder(400)
             for block in data.split(BLOCK_SEPARATOR):
                 decode_block(decoder, block)

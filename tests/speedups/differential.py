@@ -17,8 +17,8 @@ from random import Random
 from tests.speedups import seeds
 
 ROOT = Path(__file__).parents[2]
-SOURCE = ROOT / "loadbalancer/proxy/_speedups.c"
-MODULE_NAME = "loadbalancer.proxy._speedups"
+SOURCE = ROOT / "loadbalancer/net/_speedups.c"
+MODULE_NAME = "loadbalancer.net._speedups"
 SANITIZER_FLAGS = [
     *("-g", "-O1", "-Wall", "-Werror", "-fsanitize=address,undefined", "-fno-sanitize-recover=all"),
     *("-isystem", sysconfig.get_path("include")),
@@ -52,6 +52,7 @@ def main(extension: str, rounds: int) -> None:
         checks.check(data)
     checks.check_callbacks()
     checks.check_lookup_arguments()
+    checks.check_socket_arguments()
     checks.check_leaks([seeds.mutate(rng, data) for data in seeds.make_valid_inputs(rng, 600)])
     print(json.dumps(checks.outcomes))
 

@@ -1,6 +1,7 @@
 /* The libFuzzer target. It embeds Python, links the extension in, and passes each input to `checks.check`. */
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
+#include <signal.h>
 #include <stdint.h>
 
 PyMODINIT_FUNC PyInit__speedups(void);
@@ -17,7 +18,8 @@ static PyObject *require(PyObject *result) {
 
 int LLVMFuzzerInitialize(int *argc, char ***argv) {
     Py_InitializeEx(0);
-    PyDict_SetItemString(PyImport_GetModuleDict(), "loadbalancer.proxy._speedups", require(PyInit__speedups()));
+    signal(SIGPIPE, SIG_IGN); /* The checks write to a closed socket. */
+    PyDict_SetItemString(PyImport_GetModuleDict(), "loadbalancer.net._speedups", require(PyInit__speedups()));
     checks = require(PyImport_ImportModule("tests.speedups.checks"));
     return 0;
 }

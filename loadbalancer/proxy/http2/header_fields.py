@@ -11,6 +11,7 @@ from typing import Final
 
 from hpack import HPACKError
 
+from loadbalancer.net.speedups import SPEEDUPS
 from loadbalancer.proxy.http2.frames import Http2ConnectionError, Http2ErrorCode
 from loadbalancer.proxy.http2.hpack import (
     FIELD_OVERHEAD_BYTES,
@@ -20,7 +21,6 @@ from loadbalancer.proxy.http2.hpack import (
 )
 from loadbalancer.proxy.message.header_forwarding import HOP_BY_HOP, is_allowed_trailer
 from loadbalancer.proxy.message.raw_head import Header
-from loadbalancer.proxy.speedups import SPEEDUPS
 
 FIELD_NAME: Final = re.compile(rb"[!#$%&'*+.^_`|~0-9a-z-]+")
 """A valid field name, which is a lowercase token (RFC 9113, section 8.2.1)."""

@@ -2,7 +2,7 @@
 
 It is several times faster than the hpack library, against which it is tested. It is optimized for the common
 case of a repeated field, which is encoded as a one-byte index. The compiled build uses a translation to C
-(see `proxy.speedups`).
+(see `net.speedups`).
 """
 
 from typing import Final
@@ -11,9 +11,9 @@ from hpack import HPACKError
 from hpack.huffman_constants import REQUEST_CODES_LENGTH
 from hpack.table import HeaderTable
 
+from loadbalancer.net.speedups import SPEEDUPS
 from loadbalancer.proxy.http2.huffman import decode_string
 from loadbalancer.proxy.message.raw_head import Header
-from loadbalancer.proxy.speedups import SPEEDUPS
 
 FIELD_OVERHEAD_BYTES: Final = 32
 """Bytes that HPACK adds to the lengths of a field's name and value when it calculates the field's size (RFC

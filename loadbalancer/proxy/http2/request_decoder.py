@@ -14,6 +14,7 @@ import httptools
 
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError, HeadTooLargeError, UnsupportedFeatureError
+from loadbalancer.net.speedups import SPEEDUPS
 from loadbalancer.proxy.http2.header_fields import (
     CONNECTION_SPECIFIC_FIELDS,
     CONTENT_LENGTH_VALUE,
@@ -34,7 +35,6 @@ from loadbalancer.proxy.message.request import (
     RequestReader,
     is_significant_line,
 )
-from loadbalancer.proxy.speedups import SPEEDUPS
 
 _match_path: Final = re.compile(rb"/[\x21-\x7e]*").fullmatch
 SIMPLE_PATH: Final = re.compile(rb"/[\x21\x22\x24-\x7e]*+")

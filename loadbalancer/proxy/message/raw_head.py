@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable
 from functools import lru_cache
 from typing import Any, Final
 
-from loadbalancer.proxy.speedups import SPEEDUPS
+from loadbalancer.net.speedups import SPEEDUPS
 
 Header = tuple[bytes, bytes]
 

@@ -7,7 +7,7 @@ whitespace before the colon, and control characters.
 A single regex then extracts the significant headers, which are the few that a proxy acts on. They are the
 same for most requests, so `RequestReader` caches the parsed result (`RequestInfo`) across connections.
 
-In the compiled build, a scanner in C takes the place of both for plainly valid heads (see `proxy.speedups`).
+In the compiled build, a scanner in C takes the place of both for plainly valid heads (see `net.speedups`).
 """
 
 import re
@@ -25,6 +25,14 @@ from loadbalancer.errors import (
     UnsupportedFeatureError,
 )
 from loadbalancer.local_response import LocalResponse
+from loadbalancer.net.speedups import (
+    IGNORE,
+    KEEP_IF_SIGNIFICANT,
+    KEEP_LINE,
+    KEEP_NAME,
+    SPEEDUPS,
+    ScannedRequest,
+)
 from loadbalancer.proxy.message.connection_auth import CONNECTION_AUTH_PATTERN, CREDENTIAL_HEADERS
 from loadbalancer.proxy.message.header_forwarding import (
     ID_HEADERS,
@@ -52,14 +60,6 @@ from loadbalancer.proxy.message.raw_head import (
 from loadbalancer.proxy.message.request_body import RequestBody
 from loadbalancer.proxy.message.request_ids import RequestIdGenerator, get_outgoing_traceparent
 from loadbalancer.proxy.message.trusted_proxies import ClientIdentity, is_forwarding_header
-from loadbalancer.proxy.speedups import (
-    IGNORE,
-    KEEP_IF_SIGNIFICANT,
-    KEEP_LINE,
-    KEEP_NAME,
-    SPEEDUPS,
-    ScannedRequest,
-)
 
 ABSOLUTE_FORM: Final = re.compile(rb"https?://([^/?#]+)([/?].*)?", re.IGNORECASE | re.DOTALL)
 """An absolute-form target (RFC 9112, section 3.2.2). It captures the authority, and the path with query."""
@@ -357,7 +357,7 @@ class RequestReader:
         has the same values, the parsed result is reused.
         """
         self._summary: bytes | None = None
-        """Takes the place of `_fast_path_key` in the compiled build (see `proxy.speedups`)."""
+        """Takes the place of `_fast_path_key` in the compiled build (see `net.speedups`)."""
         self._fast_path_info: RequestInfo
         self._parser: Any = _PARSER(None) if _scan_request is None else None
         """Reusable llhttp parser that has seen only complete requests. Creating one costs as much as parsing

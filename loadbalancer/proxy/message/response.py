@@ -2,7 +2,7 @@
 
 llhttp validates the bytes. One regex then extracts the few headers that the proxy inspects, which the code
 calls "significant", and the parsed result (`ResponseInfo`) is cached. In the compiled build, a scanner in C
-takes the place of both for plainly valid heads (see `proxy.speedups`).
+takes the place of both for plainly valid heads (see `net.speedups`).
 
 If a response has both chunked encoding and Content-Length, chunked encoding wins and the length is dropped
 (RFC 9112, section 6.3). Any other framing ambiguity is an error, so no ambiguous response reaches a client.
@@ -18,6 +18,7 @@ import httptools
 
 from loadbalancer.errors import UpstreamError
 from loadbalancer.local_response import LocalResponse, encode_response_headers
+from loadbalancer.net.speedups import IGNORE, KEEP_LINE, KEEP_NAME, SPEEDUPS, ScannedResponse
 from loadbalancer.proxy.message.connection_auth import CHALLENGE_HEADERS, CONNECTION_AUTH_PATTERN
 from loadbalancer.proxy.message.header_forwarding import BODILESS_STATUSES, HOP_BY_HOP, get_connection_headers
 from loadbalancer.proxy.message.raw_head import (
@@ -33,7 +34,6 @@ from loadbalancer.proxy.message.raw_head import (
     remove_lines,
     split_tokens,
 )
-from loadbalancer.proxy.speedups import IGNORE, KEEP_LINE, KEEP_NAME, SPEEDUPS, ScannedResponse
 from loadbalancer.util.clock_and_random import wall_time
 
 REASON_PHRASES: Final = {status.value: status.phrase.encode() for status in HTTPStatus}
@@ -323,7 +323,7 @@ class ResponseFastPath:
         self._cache_key: object = None
         """The status line and the values of the inspected headers in the previous response."""
         self._summary = b""
-        """Takes the place of `_cache_key` in the compiled build (see `proxy.speedups`)."""
+        """Takes the place of `_cache_key` in the compiled build (see `net.speedups`)."""
         self.info: ResponseInfo
         """The parsed status line and headers of the previous response. They are reused while `_cache_key`
         stays the same.

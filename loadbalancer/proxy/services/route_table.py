@@ -19,6 +19,7 @@ from loadbalancer.config.settings import Settings
 from loadbalancer.errors import LoadBalancerError, NoReplicaError
 from loadbalancer.local_response import LocalResponse, response_for_error
 from loadbalancer.net.hostnames import parse_host_header
+from loadbalancer.net.speedups import SPEEDUPS
 from loadbalancer.proxy.dispatch.dispatcher import Dispatcher
 from loadbalancer.proxy.dispatch.retry_state import RetryState
 from loadbalancer.proxy.dispatch.sticky import StickyHeader
@@ -42,7 +43,6 @@ from loadbalancer.proxy.message.request import ProxyRequest
 from loadbalancer.proxy.message.strip_prefix import StripPrefix
 from loadbalancer.proxy.middleware.chain import MiddlewareChain, build_middleware_chain
 from loadbalancer.proxy.services.accounting import RequestAccounting
-from loadbalancer.proxy.speedups import SPEEDUPS
 from loadbalancer.proxy.static.site_loader import SiteLoader
 from loadbalancer.routing.keys import KeyFinder, KeyRule, key_finder
 

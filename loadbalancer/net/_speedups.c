@@ -1,17 +1,18 @@
-/* Faster versions of the loops over bytes that every request runs: head scanning, header lookup and HPACK.
+/* Faster versions of what every request runs: head scanning, header lookup, HPACK, and socket reads and writes.
  *
  * The Python code is the specification and the fallback; `speedups.py` names the counterpart of each function.
  * This file holds no proxy rules. The scanner returns None for any head that is not plainly valid, and llhttp
  * then decides.
  *
- * Input is always an immutable bytes object. A pair such as (at, end) is a half-open range within it, with
- * at <= end, and every read is preceded by a comparison with `end`.
+ * Parsed input is always an immutable bytes object. A pair such as (at, end) is a half-open range within it,
+ * with at <= end, and every read is preceded by a comparison with `end`.
  */
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
 #include <stdbool.h>
 #include <stdint.h>
 #include <string.h>
+#include <sys/socket.h>
 
 typedef unsigned char byte;
 
@@ -639,6 +640,34 @@ static PyObject *encode_response_head(PyObject *module, PyObject *head) {
     return _PyBytes_Resize(&block, out - BEGIN(block)) ? NULL : block;
 }
 
+/* -- Sockets --------------------------------------------------------------------------------------------- */
+
+/* These calls never wait, so they keep the GIL, and a signal cannot interrupt them. Releasing the GIL and
+ * allocating a result of the maximum size would add about a third to the cost of each call. */
+
+static char read_buffer[256 * 1024]; /* The GIL protects it. */
+
+static PyObject *read_socket(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    if (count != 2) return PyErr_Format(PyExc_TypeError, "expected a file descriptor and a size");
+    int fd = PyObject_AsFileDescriptor(args[0]);
+    if (fd < 0) return NULL;
+    size_t max_size = PyLong_AsSize_t(args[1]);
+    if (max_size == (size_t)-1 && PyErr_Occurred()) return NULL;
+    ssize_t size = recv(fd, read_buffer, Py_MIN(max_size, sizeof(read_buffer)), MSG_DONTWAIT);
+    return size < 0 ? PyErr_SetFromErrno(PyExc_OSError) : PyBytes_FromStringAndSize(read_buffer, size);
+}
+
+static PyObject *write_socket(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    if (count != 2) return PyErr_Format(PyExc_TypeError, "expected a file descriptor and data");
+    int fd = PyObject_AsFileDescriptor(args[0]);
+    Py_buffer data;
+    if (fd < 0 || PyObject_GetBuffer(args[1], &data, PyBUF_SIMPLE)) return NULL;
+    ssize_t size = send(fd, data.buf, data.len, MSG_DONTWAIT);
+    PyObject *result = size < 0 ? PyErr_SetFromErrno(PyExc_OSError) : PyLong_FromSsize_t(size);
+    PyBuffer_Release(&data);
+    return result;
+}
+
 static PyModuleDef module_definition = {
     PyModuleDef_HEAD_INIT, .m_name = "_speedups", .m_size = -1,
     .m_methods = (PyMethodDef[]){
@@ -647,6 +676,8 @@ static PyModuleDef module_definition = {
         {"get_header_values", (PyCFunction)get_header_values, METH_FASTCALL},
         {"select_lines", (PyCFunction)select_lines, METH_FASTCALL},
         {"remove_lines", (PyCFunction)remove_lines, METH_FASTCALL},
+        {"read_socket", (PyCFunction)read_socket, METH_FASTCALL},
+        {"write_socket", (PyCFunction)write_socket, METH_FASTCALL},
         {"encode_response_head", encode_response_head, METH_O}, {NULL}},
 };
 
