@@ -239,8 +239,11 @@ def main() -> int:
         nonlocal lost
         if outcomes:
             rows.append(format_row(name, outcomes, commit))
-            lost += sum(outcome.failed.total() for outcome in chain.from_iterable(outcomes.values()))
             print(rows[-1], flush=True)
+        for outcome in chain.from_iterable(outcomes.values()):
+            if failed := +outcome.failed:
+                print(f"A run of {name!r} failed: {dict(failed)}", file=sys.stderr)
+                lost += failed.total()
 
     with build_replica_image() if "docker" in backends else contextlib.nullcontext("") as image:
         repeat = partial(repeat_fault, backends=backends, count=options.repeat, image=image)

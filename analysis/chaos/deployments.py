@@ -207,7 +207,8 @@ async def list_containers(fleet: str) -> ContainerNames:
         stdout=asyncio.subprocess.PIPE,
     )
     lines = (await process.communicate())[0].decode().split("\n")
-    pairs = [line.split() for line in lines if line]
+    # A name starts with the fleet if a container of another fleet has the plain name.
+    pairs = [line.removeprefix(f"{fleet}-").split() for line in lines if line]
     return ContainerNames(
         sorted(name for name, state in pairs if state == "running"),
         sorted(name for name, state in pairs if state != "running"),
@@ -248,7 +249,7 @@ async def count_leftovers(system: ChaosSystem) -> Counter[str]:
         {
             "extra version": len(versions) - 1,
             "replica missing": missing,
-            "orphan": len(set(names.running + names.others) - set(expected.running)),
+            "orphan": (Counter(names.running + names.others) - Counter(expected.running)).total(),
             "name missing": len(set(expected.running) - set(names.running)),
         }
     )

@@ -6,6 +6,11 @@ from analysis.chaos.faults import ChaosSystem, Fault, FaultResult, count_failure
 from loadbalancer.log_codes import LogCode
 
 
+async def find_container(system: ChaosSystem, hostname: str) -> str:
+    """Return the ID of a replica's container. The container named `hostname` may belong to another fleet."""
+    return str((await system.state())[hostname]["id"])
+
+
 def make_docker_command_fault(*command: str) -> Fault:
     """Return a fault that runs a `docker` command on `Server-2` and expects the replica to be replaced.
 
@@ -16,7 +21,8 @@ def make_docker_command_fault(*command: str) -> Fault:
         async with system.make_load() as load:
             await run_steady_load()
             mark, started_at = system.lb.mark(), time.time()
-            await docker(*(argument.format(fleet=system.fleet) for argument in command), "Server-2")
+            arguments = [argument.format(fleet=system.fleet) for argument in command]
+            await docker(*arguments, await find_container(system, "Server-2"))
             up = await system.wait_for(LogCode.REPLICA_UP, mark, replica="Server-2")
             await run_steady_load()
         return FaultResult(load.count_outcomes(), count_failures(load.count_outcomes()), up - started_at)
@@ -30,9 +36,10 @@ async def pause_replica(system: ChaosSystem) -> FaultResult:
         await run_steady_load()
         before = (await system.state())["Server-3"]["id"]
         mark = system.lb.mark()
-        await docker("pause", "Server-3")
+        container = await find_container(system, "Server-3")
+        await docker("pause", container)
         await system.wait_for(LogCode.REPLICA_LOAD_CHANGED, mark, replica="Server-3")
-        await docker("unpause", "Server-3")
+        await docker("unpause", container)
         await system.wait_for(LogCode.REPLICA_LOAD_CHANGED, mark, 2, replica="Server-3")
         await run_steady_load()
         assert (await system.state())["Server-3"]["id"] == before, (
@@ -48,7 +55,7 @@ async def kill_with_silent_events(system: ChaosSystem) -> FaultResult:
         await run_steady_load()
         mark, started_at = system.lb.mark(), time.time()
         system.engine.silent = True
-        await docker("kill", "Server-1")
+        await docker("kill", await find_container(system, "Server-1"))
         up = await system.wait_for(LogCode.REPLICA_UP, mark, replica="Server-1")
         system.engine.silent = False
         await run_steady_load()

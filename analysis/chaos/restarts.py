@@ -69,8 +69,6 @@ def _list_ids(lb: LoadBalancer) -> dict[str, str]:
 def _summarize(load: StrictLoad, checks: dict[str, bool]) -> FaultResult:
     """Return the result of a fault, in which each failed check counts as a failure."""
     failed = count_failures(load.outcomes) + Counter(name for name, passed in checks.items() if not passed)
-    if failed:
-        print(f"failed: {dict(failed)}", file=sys.stderr)
     return FaultResult(load.outcomes, failed, load.longest_seconds)
 
 
@@ -212,8 +210,6 @@ async def kill_repeatedly(system: ChaosSystem) -> FaultResult:
         lb.kill()
         lb.add_options("--on-exit", "remove")
         await asyncio.to_thread(lb.start)
-    if +failed:
-        print(f"failed: {dict(failed)}", file=sys.stderr)
     return FaultResult(Counter(), +failed)
 
 
