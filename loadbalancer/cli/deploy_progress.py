@@ -230,7 +230,7 @@ def describe_unversioned_keys(keys: Sequence[str]) -> str:
     kept = f", so these stay active: {', '.join(keys)}" if keys else ""
     return (
         f"a rollback restores only the keys of a version{kept}; to undo any other change, such as a worker "
-        "count or a removed password, edit the configuration and run `up` or `apply`"
+        "count, edit the configuration and run `up` or `apply`"
     )
 
 
