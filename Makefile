@@ -83,7 +83,7 @@ fuzz-changes: $(VENV)/.installed-dev ## compare configuration changes with their
 fuzz-speedups: $(VENV)/.installed-dev ## fuzz the C extension for 30 minutes (needs clang; for one minute: ARGS=-max_total_time=60)
 	$(BIN)/python -m tests.speedups.fuzz -max_total_time=1800 $(ARGS)
 
-chaos: $(VENV)/.installed-dev ## inject each fault five times under load, and count the requests that fail (about 20 minutes)
+chaos: $(VENV)/.installed-dev ## inject each fault five times under load, and count the requests that fail (about 35 minutes)
 	$(BIN)/python -m analysis.chaos $(ARGS)
 
 soak: $(VENV)/.installed-dev ## run ten minutes of full load, and check memory and open files (needs wrk)
