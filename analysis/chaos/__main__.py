@@ -156,10 +156,10 @@ generates this page. `--only` replaces some of its rows, and `--repeat` sets the
 
 The tests ran on {cores} cores ({system}, Python {python}) with three replicas, the default options, and {rate:g} idempotent requests per
 second in an open loop. Each run has its own load balancer. By default, three faults run at the same time, so the recovery times are those of
-a shared machine. `--parallel 1` runs them one at a time.
+a busy machine. On an idle one, a container starts several times faster. `--parallel 1` runs one fault at a time.
 
 - *Runs* is the number of runs that a row sums, over both backends. *Commit* is the commit at which the row was recorded.
-- *Failed* counts the requests that the load balancer should have saved but did not.
+- *Failed* counts the unsuccessful requests that the load balancer should have served, for example by retrying them.
 - *Not 200* counts all unsuccessful requests, by status or client error. It includes unavoidable failures: no load balancer was running, or
   no replica was available for longer than `--queue-timeout`.
 - *Recovery* is the median (and maximum) time until all replicas are back in rotation. It is measured from the fault. If the Docker
