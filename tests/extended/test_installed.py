@@ -88,7 +88,7 @@ def test_build_hook_imports_on_python_3_10() -> None:
 
 def build_small_project(folder: Path, compiler: Path, choice: str) -> subprocess.CompletedProcess[str]:
     """Build a wheel with the real hook, for a project that has one module to compile."""
-    (folder / "loadbalancer/proxy").mkdir(parents=True)
+    (folder / "loadbalancer/net").mkdir(parents=True)
     for name in ("hatch_build.py", "loadbalancer/net/_speedups.c"):
         shutil.copy(ROOT / name, folder / name)
     (folder / "loadbalancer/__init__.py").write_text('__version__ = "1.0"\n')

@@ -17,6 +17,7 @@ from loadbalancer.fleet.health.probe import HeartbeatConfig, HeartbeatMiss, Hear
 from loadbalancer.fleet.health.probe_http2 import MultiProtocolProber
 from loadbalancer.fleet.reconcile import external_servers
 from loadbalancer.log_codes import LogCode
+from loadbalancer.net import sockets
 from tests.harness import HEARTBEAT_TIMEOUT, WAIT_TIMEOUT, LoadBalancer, free_port
 
 
@@ -44,7 +45,7 @@ def probe_name(addresses: list[str], protocol: str, failing: set[int]) -> Heartb
     prober = MultiProtocolProber(HeartbeatConfig("/", WAIT_TIMEOUT))
     with (
         mock.patch.object(socket, "socket", Socket),
-        mock.patch.object(socket, "SocketType", Socket),
+        mock.patch.object(sockets, "_SOCKET_TYPE", Socket),
         mock.patch.object(external_servers, "resolve_name", mock.AsyncMock(return_value=addresses)),
     ):
         return asyncio.run(external_servers.probe_addresses(prober, mock.Mock(probe_spec=spec), origin))
