@@ -171,8 +171,8 @@ a busy machine. On an idle one, a container starts several times faster. `--para
 
 - **SIGSTOP:** requests are retried on another replica once missed heartbeats show that theirs is frozen. They get 504 only if
   `--response-timeout` expires first.
-- **A replica that hangs by itself** looks [busy](../guides/troubleshooting.md#busy-or-dead), so the request that it is handling gets 504.
-  *Recovery* ends when its temporary replacement serves.
+- **A replica that hangs by itself** looks [busy](../guides/troubleshooting.md#busy-or-dead) rather than dead. The request that it is
+  handling therefore gets 504 after `--response-timeout`. In this row, *Recovery* ends when a temporary replacement starts serving.
 - **The deployment tests** use four replicas and a 3 s drain timeout. In these rows, *Recovery* is the duration of the deployment. *Failed*
   also counts WebSockets closed early, replicas missing from the rotation, and leftover versions or containers. The responses with status
   500 come from the canary of the faulty version.
