@@ -34,7 +34,6 @@ async def pause_replica(system: ChaosSystem) -> FaultResult:
     """Pause a replica briefly, as `docker commit` does. Expect no failed request and no replacement."""
     async with system.make_load() as load:
         await run_steady_load()
-        before = (await system.state())["Server-3"]["id"]
         mark = system.lb.mark()
         container = await find_container(system, "Server-3")
         await docker("pause", container)
@@ -42,7 +41,7 @@ async def pause_replica(system: ChaosSystem) -> FaultResult:
         await docker("unpause", container)
         await system.wait_for(LogCode.REPLICA_LOAD_CHANGED, mark, 2, replica="Server-3")
         await run_steady_load()
-        assert (await system.state())["Server-3"]["id"] == before, (
+        assert await find_container(system, "Server-3") == container, (
             "a briefly paused replica must not be replaced"
         )
     return FaultResult(load.count_outcomes(), count_failures(load.count_outcomes()))
