@@ -2,7 +2,7 @@
 
 The modules, in reading order:
 
-- `app`: the application factory, error handlers, and `/rep`, `/add` and `/rm`.
+- `app`: the application factory and the error handlers.
 - `idempotency`: deduplicates retried requests by their `Idempotency-Key`.
 - `openapi`: generates `/lb/openapi.json`.
 """

@@ -1,7 +1,7 @@
 """The Quart application that serves the admin API: `/rep`, `/add`, `/rm` and `/lb/…`.
 
-A handler parses the request, calls the fleet and returns JSON. Handlers raise errors, and only the functions
-in `add_error_handlers` convert them into responses.
+The handlers are in `routes`. They raise errors, and only the functions in `add_error_handlers` convert these
+into responses.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -11,29 +11,15 @@ from urllib.parse import urlsplit
 
 import structlog
 from quart import Quart, Response, request
-from quart_schema import (
-    Info,
-    QuartSchema,
-    document_querystring,
-    document_request,
-    document_response,
-    hide,
-)
+from quart_schema import Info, QuartSchema, hide
 from quart_schema.openapi import HttpSecurityScheme
 from werkzeug.exceptions import HTTPException, MethodNotAllowed
 from werkzeug.routing import RequestRedirect
 
 from loadbalancer import __version__
 from loadbalancer.admin.auth.token_auth import AdminAuth, add_auth
-from loadbalancer.admin.common.add_remove_requests import AddRemoveReplicasRequest, parse_membership_request
 from loadbalancer.admin.common.body_limits import get_body_limit
-from loadbalancer.admin.common.response_schemas import (
-    FailureResponse,
-    FleetStateResponse,
-    MembersResponse,
-    ScalingResponse,
-)
-from loadbalancer.admin.common.responses import success_response, to_quart_response
+from loadbalancer.admin.common.responses import to_quart_response
 from loadbalancer.admin.common.service_context import (
     NO_SERVICE_MESSAGE,
     ManagedService,
@@ -54,6 +40,7 @@ from loadbalancer.admin.routes.logs import add_log_routes
 from loadbalancer.admin.routes.pause import add_pause_routes
 from loadbalancer.admin.routes.processes import add_process_routes
 from loadbalancer.admin.routes.projects import ProjectCommands, add_project_routes
+from loadbalancer.admin.routes.replicas import add_replica_routes
 from loadbalancer.admin.routes.ring import add_ring_routes
 from loadbalancer.admin.routes.services import (
     SERVICE_PATH_PREFIX,
@@ -74,9 +61,6 @@ from loadbalancer.telemetry.counters import UnmatchedRequest
 from loadbalancer.telemetry.metrics import METRICS_CONTENT_TYPE, MetricFamilies, render_metrics
 from loadbalancer.tls.manager import CertificateManager
 from loadbalancer.util.tasks import collect_gradually
-
-TOO_MANY_TO_ADD_MESSAGE = "Length of hostname list is more than newly added instances"
-TOO_MANY_TO_REMOVE_MESSAGE = "Length of hostname list is more than removable instances"
 
 log = structlog.get_logger(__name__)
 
@@ -156,7 +140,7 @@ def create_admin_app(context: AdminContext, role: str = "", *, needs_token: bool
     )
     add_status_route(app, lambda: _collect_status_inputs(context))
     add_metrics_route(app, context.collect_metrics)
-    _add_fleet_routes(app)
+    add_replica_routes(app)
     add_deployment_routes(app)
     add_job_routes(app, lambda: context.auth.identify_sender().client)
     add_upload_routes(app)
@@ -174,9 +158,6 @@ def create_admin_app(context: AdminContext, role: str = "", *, needs_token: bool
         add_project_routes(app, context.projects)
     add_certificate_routes(app, context.certificates)
     add_dashboard_routes(app)
-    _add_alias_routes(app)
-    _add_dashboard_action_routes(app)
-    _add_state_routes(app)
     return app
 
 
@@ -275,97 +256,6 @@ def _relative_location(url: str) -> str:
     )
 
 
-def _add_fleet_routes(app: Quart) -> None:
-    @app.get("/rep")
-    @document_response(MembersResponse)
-    async def rep() -> Response:
-        """List the replicas."""
-        return _build_members_response(await current_service().fleet.members())
-
-    @app.route("/add", methods=["POST", "GET"])
-    @document_request(AddRemoveReplicasRequest)
-    @document_querystring(AddRemoveReplicasRequest)
-    @document_response(MembersResponse)
-    @document_response(FailureResponse, 400)
-    @document_response(FailureResponse, 403)
-    @document_response(FailureResponse, 500)
-    async def add() -> Response:
-        """Add replicas. Responds once they are in rotation."""
-        return await _add_replicas()
-
-    @app.route("/rm", methods=["DELETE", "GET"])
-    @document_request(AddRemoveReplicasRequest)
-    @document_querystring(AddRemoveReplicasRequest)
-    @document_response(MembersResponse)
-    @document_response(FailureResponse, 400)
-    @document_response(FailureResponse, 403)
-    @document_response(FailureResponse, 500)
-    async def rm() -> Response:
-        """Remove replicas. Responds once they have drained and stopped."""
-        return await _remove_replicas()
-
-
-def _add_alias_routes(app: Quart) -> None:
-    """Register `/lb/rep`, `/lb/add` and `/lb/rm` as aliases of `/rep`, `/add` and `/rm`.
-
-    The aliases remain available when `--admin-paths` makes the load balancer forward the short paths to the
-    replicas.
-    """
-
-    @app.get("/lb/rep")
-    @hide
-    async def lb_rep() -> Response:
-        return _build_members_response(await current_service().fleet.members())
-
-    @app.route("/lb/add", methods=["POST", "GET"])
-    @hide
-    async def lb_add() -> Response:
-        return await _add_replicas()
-
-    @app.route("/lb/rm", methods=["DELETE", "GET"])
-    @hide
-    async def lb_rm() -> Response:
-        return await _remove_replicas()
-
-
-def _add_dashboard_action_routes(app: Quart) -> None:
-    """Register the routes with which the dashboard adds, removes and restarts replicas.
-
-    They are under `/lb/`, because the browser sends the session cookie only to that prefix.
-    """
-
-    @app.post("/lb/replicas")
-    @document_request(AddRemoveReplicasRequest)
-    @document_response(MembersResponse)
-    @document_response(FailureResponse, 400)
-    @document_response(FailureResponse, 403)
-    @document_response(FailureResponse, 500)
-    async def add_replicas() -> Response:
-        """Add replicas. Equivalent to `/add`."""
-        return await _add_replicas()
-
-    @app.delete("/lb/replicas")
-    @document_request(AddRemoveReplicasRequest)
-    @document_response(MembersResponse)
-    @document_response(FailureResponse, 400)
-    @document_response(FailureResponse, 403)
-    @document_response(FailureResponse, 500)
-    async def remove_replicas() -> Response:
-        """Remove replicas. Equivalent to `/rm`."""
-        return await _remove_replicas()
-
-    @app.post("/lb/replicas/<hostname>/restart")
-    @document_response(MembersResponse)
-    @document_response(FailureResponse, 400)
-    @document_response(FailureResponse, 403)
-    @document_response(FailureResponse, 409)
-    @document_response(FailureResponse, 500)
-    async def restart(hostname: str) -> Response:
-        """Replace a replica with a new one of the same version. Responds once that is in rotation."""
-        await current_service().fleet.restart(hostname)
-        return _build_members_response(await current_service().fleet.members())
-
-
 def _collect_readiness(context: AdminContext) -> list[Readiness]:
     """Return the readiness of the service that the request names, or of all services if it names none."""
     if (current := find_current_service()) is None:
@@ -409,38 +299,3 @@ def add_metrics_route(app: Quart, collect: Callable[[], MetricFamilies]) -> None
         """Return the metrics in the Prometheus text format."""
         text = b"".join(await collect_gradually(render_metrics(collect())))
         return Response(text, content_type=METRICS_CONTENT_TYPE)
-
-
-def _add_state_routes(app: Quart) -> None:
-    @app.get("/lb/replicas")
-    @document_response(FleetStateResponse)
-    async def replicas() -> Response:
-        """Get the state of every replica."""
-        return success_response(await current_service().fleet.describe())
-
-    @app.get("/lb/scaling")
-    @document_response(ScalingResponse)
-    async def scaling() -> Response:
-        """Get the load, the replica count that it requires, and the reason for the last scaling action."""
-        return success_response(current_service().fleet.autoscaler.describe())
-
-
-async def _read_membership_request(too_many_names: str) -> AddRemoveReplicasRequest:
-    body: bytes = await request.body
-    return parse_membership_request(
-        body, request.query_string.decode("latin-1"), too_many_names=too_many_names
-    )
-
-
-async def _add_replicas() -> Response:
-    change = await _read_membership_request(TOO_MANY_TO_ADD_MESSAGE)
-    return _build_members_response(await current_service().fleet.add(change.n, change.hostnames))
-
-
-async def _remove_replicas() -> Response:
-    change = await _read_membership_request(TOO_MANY_TO_REMOVE_MESSAGE)
-    return _build_members_response(await current_service().fleet.remove(change.n, change.hostnames))
-
-
-def _build_members_response(hostnames: list[str]) -> Response:
-    return success_response({"N": len(hostnames), "replicas": hostnames})

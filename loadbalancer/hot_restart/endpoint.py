@@ -10,8 +10,9 @@ from quart import Quart, Response, request
 
 from loadbalancer.admin.app import add_error_handlers
 from loadbalancer.admin.auth.token_auth import AdminAuth, add_auth
-from loadbalancer.admin.common.add_remove_requests import parse_json_object, validate_fields
+from loadbalancer.admin.common.json_parsing import parse_json_object
 from loadbalancer.admin.common.responses import success_response
+from loadbalancer.admin.common.validation import validate_fields
 from loadbalancer.hot_restart.restarter import DEFAULT_WAIT_SECONDS, HotRestarter
 
 HOT_RESTART_PATH = "/lb/hot-restart"

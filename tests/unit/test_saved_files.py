@@ -10,7 +10,7 @@ import trustme
 from cryptography.hazmat.primitives import serialization
 from structlog.testing import capture_logs
 
-from loadbalancer.admin.common.add_remove_requests import parse_json_object
+from loadbalancer.admin.common.json_parsing import parse_json_object
 from loadbalancer.cli import upload
 from loadbalancer.errors import BadRequestError
 from loadbalancer.local_response import LocalResponse

@@ -21,7 +21,6 @@ from quart_schema import document_request, document_response
 from loadbalancer.admin.auth.csrf import is_mutating, reject_cross_site, require_same_origin
 from loadbalancer.admin.auth.exposure_warning import STRONG_TOKEN_LENGTH
 from loadbalancer.admin.auth.sessions import SESSION_COOKIE, SESSION_TTL_SECONDS, LoginThrottle, SessionStore
-from loadbalancer.admin.common.add_remove_requests import parse_json_object
 from loadbalancer.admin.common.body_limits import (
     MAX_BODY_BYTES,
     RUN_PREFIX,
@@ -29,6 +28,7 @@ from loadbalancer.admin.common.body_limits import (
     SizeLimitedRequest,
     get_body_limit,
 )
+from loadbalancer.admin.common.json_parsing import parse_json_object
 from loadbalancer.admin.common.response_schemas import FailureResponse, MessageResponse, SessionResponse
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.config.settings import get_state_folder

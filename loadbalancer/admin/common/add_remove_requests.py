@@ -4,20 +4,18 @@ The model defines all constraints. `parse_membership_request` reads a JSON body 
 converts the first validation error into a message that names the offending value.
 """
 
-import json
 import re
 from collections.abc import Mapping
-from typing import Annotated, Any, Self, TypeVar
+from typing import Annotated, Any, Self
 from urllib.parse import parse_qsl
 
 from pydantic import AliasChoices, BaseModel, ConfigDict, Field, ValidationError, model_validator
-from pydantic_core import ErrorDetails, PydanticCustomError
+from pydantic_core import PydanticCustomError
 
-from loadbalancer.config.text_file import describe_lookalike
+from loadbalancer.admin.common.json_parsing import parse_json_object, reject_duplicate_keys
+from loadbalancer.admin.common.validation import allow_null, code_for, format_validation_error, select_error
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
-
-ModelT = TypeVar("ModelT", bound=BaseModel)
 
 _LABEL = r"[A-Za-z0-9](?:[A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?"
 
@@ -25,18 +23,6 @@ HOSTNAME_PATTERN = rf"^{_LABEL}(?:\.{_LABEL})*$"
 """Matches a valid hostname (RFC 1123, section 2.1). As in Docker, a label may also contain underscores."""
 
 Hostname = Annotated[str, Field(max_length=253, pattern=HOSTNAME_PATTERN)]
-
-
-def allow_null(schema: dict[str, Any]) -> None:
-    """Modify a model's JSON schema so that each optional field also accepts null.
-
-    Null selects the field's default, because `parse_membership_request` and `parse_deploy_request` drop null
-    fields before validation.
-    """
-    for name, field in schema["properties"].items():
-        if name not in schema.get("required", ()):
-            metadata = {key: field.pop(key) for key in ("default", "description", "title") if key in field}
-            schema["properties"][name] = {"anyOf": [field, {"type": "null"}], **metadata}
 
 
 class AddRemoveReplicasRequest(BaseModel):
@@ -118,7 +104,7 @@ def parse_membership_request(body: bytes, query: str, *, too_many_names: str) ->
         )
     except ValidationError as error:
         message = format_validation_error(error.errors(), _ERROR_MESSAGES)
-        first_error = _first_error(error.errors())
+        first_error = select_error(error.errors())
         if first_error["type"] == "string_pattern_mismatch":
             message += f": {_explain_invalid_hostname(first_error['input'])}"
         raise BadRequestError(message, code=code_for(error.errors())) from None
@@ -142,59 +128,6 @@ def _explain_invalid_hostname(hostname: str) -> str:
     return "it has more than 63 characters in a row without a dot"
 
 
-def validate_fields(model: type[ModelT], fields: Mapping[str, Any]) -> ModelT:
-    """Build `model` from a request's fields, or raise a `BadRequestError` that names the invalid field."""
-    try:
-        return model.model_validate(fields)
-    except ValidationError as error:
-        detail = error.errors()[0]
-        raise BadRequestError(
-            f"{'.'.join(map(str, detail['loc']))}: {detail['msg']}", code=ErrorCode.INVALID_PARAMETER
-        ) from None
-
-
-def parse_json_object(body: bytes, *, example: str) -> Mapping[str, Any]:
-    """Parse a JSON object, rejecting duplicate keys.
-
-    Args:
-        body: The request body.
-        example: A valid object to show in the error message.
-
-    Raises:
-        BadRequestError: The body is not a JSON object, or has a duplicate key.
-    """
-    try:
-        fields = json.loads(body, object_pairs_hook=_reject_duplicate_keys)
-    except (ValueError, RecursionError) as error:
-        raise BadRequestError(
-            f"the body is not JSON: {_describe_json_error(error)}", code=ErrorCode.INVALID_JSON
-        ) from None
-    if not isinstance(fields, dict):
-        raise BadRequestError(
-            f"the body must be a JSON object such as {example}", code=ErrorCode.INVALID_BODY
-        )
-    return fields
-
-
-def _describe_json_error(error: ValueError | RecursionError) -> str:
-    """Describe the cause and position of a JSON error without quoting the body, which may hold secrets."""
-    if isinstance(error, json.JSONDecodeError):
-        hint = describe_lookalike(error.doc, error.pos)
-        return hint or f"{error.msg.removesuffix(' at')} at line {error.lineno}, column {error.colno}"
-    if isinstance(error, UnicodeDecodeError):
-        return f"byte {error.start + 1} is not valid {error.encoding.upper()}"
-    return "it is nested too deeply" if isinstance(error, RecursionError) else "a number has too many digits"
-
-
-def _reject_duplicate_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    fields: dict[str, Any] = {}
-    for name, value in pairs:
-        if name in fields:
-            raise BadRequestError(f"'{name}' is given twice", code=ErrorCode.DUPLICATE_PARAMETER)
-        fields[name] = value
-    return fields
-
-
 def _parse_query_fields(query: str) -> Mapping[str, Any]:
     if not query:
         return {}
@@ -204,7 +137,7 @@ def _parse_query_fields(query: str) -> Mapping[str, Any]:
         raise BadRequestError(
             f"the query '{query}' is not of the form n=2&hostnames=a,b", code=ErrorCode.INVALID_QUERY
         ) from None
-    fields = _reject_duplicate_keys(pairs)
+    fields = reject_duplicate_keys(pairs)
     for name in ("n", "N"):
         # Python refuses to convert thousands of digits. Such a value stays a string, which the model rejects.
         if re.fullmatch(r"-?[0-9]{1,18}", fields.get(name, "")):
@@ -213,52 +146,3 @@ def _parse_query_fields(query: str) -> Mapping[str, Any]:
         if name in fields:
             fields[name] = fields[name].split(",") if fields[name] else []
     return fields
-
-
-_CODES = {
-    "extra_forbidden": ErrorCode.UNKNOWN_OPTION,
-    "missing": ErrorCode.MISSING_PARAMETER,
-    "env_empty_name": ErrorCode.EMPTY_VARIABLE_NAME,
-    "env_name": ErrorCode.INVALID_VARIABLE_NAME,
-    "env_ours": ErrorCode.RESERVED_VARIABLE,
-    "env_value": ErrorCode.INVALID_VARIABLE_VALUE,
-}
-"""Maps pydantic error types to the API's error codes. Types without a specific code are not listed."""
-
-
-def code_for(errors: list[ErrorDetails]) -> ErrorCode:
-    """Return the API error code for the same validation error that `format_validation_error` picks from
-    `errors`.
-    """
-    error = _first_error(errors)
-    is_malformed = error["type"] in ("string_pattern_mismatch", "string_too_long", "string_unicode")
-    if is_malformed and error["loc"][:1] in (("hostnames",), ("replicas",), ("hostname",)):
-        return ErrorCode.INVALID_HOSTNAME
-    return _CODES.get(error["type"], ErrorCode.INVALID_PARAMETER)
-
-
-def _first_error(errors: list[ErrorDetails]) -> ErrorDetails:
-    return next((error for error in errors if error["type"] == "extra_forbidden"), errors[0])
-
-
-def format_validation_error(errors: list[ErrorDetails], templates: Mapping[str, str]) -> str:
-    """Return a message for the first of pydantic's validation errors.
-
-    An error about an unknown field takes precedence, because a misspelled field name may have caused the
-    other errors.
-
-    Args:
-        errors: The errors that pydantic reported.
-        templates: Message templates by error type, with `{field}` and `{value}` placeholders.
-    """
-    error = _first_error(errors)
-    template = templates.get(error["type"])
-    if template is None:
-        return error["msg"]
-    return template.format(field=error["loc"][0] if error["loc"] else "", value=_format_value(error["input"]))
-
-
-def _format_value(value: Any) -> str:
-    """Format a value as JSON, truncated to 80 characters."""
-    text = json.dumps(value, ensure_ascii=False)
-    return text if len(text) <= 80 else f"{text[:77]}…"

@@ -8,7 +8,7 @@ from pydantic import BaseModel, BeforeValidator, ValidationError
 from pydantic_core import PydanticCustomError
 from quart import request
 
-from loadbalancer.admin.common.add_remove_requests import code_for, format_validation_error
+from loadbalancer.admin.common.validation import code_for, format_validation_error
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
 

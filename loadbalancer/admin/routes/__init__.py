@@ -2,6 +2,7 @@
 
 The modules, in reading order:
 
+- `replicas`: `/rep`, `/add`, `/rm`, `/lb/replicas` and `/lb/scaling`.
 - `services`: `/lb/services` and the per-service paths under it.
 - `apply`: `PUT /lb/services`, which applies a configuration file.
 - `deployments`: `/lb/deploy` and `/lb/versions`.

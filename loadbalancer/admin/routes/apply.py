@@ -8,7 +8,7 @@ from pydantic import BaseModel, ConfigDict, Field
 from quart import Quart, Response, request
 from quart_schema import document_querystring, document_response
 
-from loadbalancer.admin.common.add_remove_requests import parse_json_object
+from loadbalancer.admin.common.json_parsing import parse_json_object
 from loadbalancer.admin.common.query_parsing import QueryInt, parse_query
 from loadbalancer.admin.common.response_schemas import ApplyResponse, FailureResponse, MessageResponse
 from loadbalancer.admin.common.responses import success_response

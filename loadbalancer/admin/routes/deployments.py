@@ -11,16 +11,12 @@ from pydantic_core import PydanticCustomError
 from quart import Quart, Response, request
 from quart_schema import document_querystring, document_request, document_response
 
-from loadbalancer.admin.common.add_remove_requests import (
-    allow_null,
-    code_for,
-    format_validation_error,
-    parse_json_object,
-)
+from loadbalancer.admin.common.json_parsing import parse_json_object
 from loadbalancer.admin.common.query_parsing import QueryInt, parse_query
 from loadbalancer.admin.common.response_schemas import DeploymentResponse, FailureResponse, VersionsResponse
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.service_context import current_service
+from loadbalancer.admin.common.validation import allow_null, code_for, format_validation_error
 from loadbalancer.admin.idempotency import KEY_HEADER, fingerprint_request
 from loadbalancer.artifacts.uploads import Digest
 from loadbalancer.config.command_line import describe_shell_operator, find_shell_operator

@@ -18,12 +18,13 @@ from pydantic import BaseModel, BeforeValidator, ConfigDict, Field
 from quart import Quart, Response, request
 from quart_schema import document_querystring, document_request, document_response, hide
 
-from loadbalancer.admin.common.add_remove_requests import parse_json_object, validate_fields
+from loadbalancer.admin.common.json_parsing import parse_json_object
 from loadbalancer.admin.common.query_parsing import QueryInt, parse_query
 from loadbalancer.admin.common.response_schemas import FailureResponse
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.run_session import RunSession
 from loadbalancer.admin.common.service_context import current_service
+from loadbalancer.admin.common.validation import validate_fields
 from loadbalancer.admin.routes.deployments import parse_env
 from loadbalancer.config.validators import is_valid_text
 from loadbalancer.error_codes import ErrorCode

@@ -4,10 +4,11 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 from quart import Quart, Response, request
 from quart_schema import document_request, document_response
 
-from loadbalancer.admin.common.add_remove_requests import code_for, format_validation_error, parse_json_object
+from loadbalancer.admin.common.json_parsing import parse_json_object
 from loadbalancer.admin.common.response_schemas import FailureResponse, MessageResponse
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.service_context import current_service
+from loadbalancer.admin.common.validation import code_for, format_validation_error
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
 

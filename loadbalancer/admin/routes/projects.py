@@ -8,11 +8,12 @@ from pydantic import BaseModel, ConfigDict, Field
 from quart import Quart, Response, request
 from quart_schema import document_querystring, document_request, document_response
 
-from loadbalancer.admin.common.add_remove_requests import parse_json_object, validate_fields
+from loadbalancer.admin.common.json_parsing import parse_json_object
 from loadbalancer.admin.common.query_parsing import parse_query
 from loadbalancer.admin.common.response_schemas import ApplyResponse, FailureResponse
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.service_context import current_service
+from loadbalancer.admin.common.validation import validate_fields
 from loadbalancer.admin.routes.apply import ApplyResult
 from loadbalancer.config.loader.project_tables import ProjectRequest
 from loadbalancer.error_codes import ErrorCode

@@ -10,10 +10,11 @@ from pydantic import Field
 from quart import Quart, Response, request
 from quart_schema import document_querystring, document_request, document_response
 
-from loadbalancer.admin.common.add_remove_requests import parse_json_object, validate_fields
+from loadbalancer.admin.common.json_parsing import parse_json_object
 from loadbalancer.admin.common.response_schemas import FailureResponse
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.service_context import current_service
+from loadbalancer.admin.common.validation import validate_fields
 from loadbalancer.artifacts.disk import run_disk_io
 from loadbalancer.artifacts.folder_manager import FolderUpload, FolderUploadResult
 from loadbalancer.artifacts.image import ImageUpload, ImageUploadResult
