@@ -86,7 +86,7 @@ from loadbalancer.util.shutdown import ShutdownController
 from loadbalancer.util.tasks import SupervisedTask
 from loadbalancer.util.time_slicing import enable_time_slicing
 
-log = structlog.get_logger("loadbalancer")
+log = structlog.get_logger(__name__)
 
 
 URL_FILE_VARIABLE = "LOADBALANCER_URL_FILE"
@@ -194,10 +194,10 @@ async def _run(
     async with AsyncExitStack() as stack:
         # In a hot restart, an unattended socket would take datagrams from the old process, so it opens last.
         udp = None if is_hot_restart else stack.enter_context(_open_udp_port(settings, port))
-        node = BalancerProcessContext(configuration, settings, registry, shutdown, rng)
-        await node.open()
-        stack.push_async_callback(node.close)
-        certificates = node.certificates = await stack.enter_async_context(
+        context = BalancerProcessContext(configuration, settings, registry, shutdown, rng)
+        await context.open()
+        stack.push_async_callback(context.close)
+        certificates = context.certificates = await stack.enter_async_context(
             open_certificate_manager(settings, lambda: registry.hosts)
         )
         registry.metrics.registry.register(certificates)
@@ -216,7 +216,7 @@ async def _run(
         # Even if only proxy processes write, this handle would pin the rotated file.
         if recorder is not None:
             stack.enter_context(shutdown.on_reopen.subscribe(recorder.reopen))
-        lifecycle = ProcessLifecycle(node, sockets, partial(_open_session, node))
+        lifecycle = ProcessLifecycle(context, sockets, partial(_open_session, context))
         stack.push_async_callback(lifecycle.close)
         stack.enter_context(shutdown.on_replaced.subscribe(lambda: role.hand_over(lifecycle.relay)))
         with _queue_connections(port):
@@ -231,7 +231,7 @@ async def _run(
             role.is_current = not shutdown.is_replaced
 
         frontend = Frontend(
-            node.settings,
+            context.settings,
             registry,
             recorder,
             lifecycle.admin,
@@ -396,7 +396,7 @@ def _fail(reason: str) -> int:
 
 @asynccontextmanager
 async def _open_session(
-    node: BalancerProcessContext, released: Released, predecessor_demand: _GetDemand
+    context: BalancerProcessContext, released: Released, predecessor_demand: _GetDemand
 ) -> AsyncIterator[ControlSession]:
     """Start the control plane or the standby. On exit, close it, and stop the replicas unless they are kept.
 
@@ -404,18 +404,18 @@ async def _open_session(
         released: What the previous control plane of a hot restart has left behind.
         predecessor_demand: Returns the load that the previous process still sends to a service.
     """
-    settings = node.configuration.settings
+    settings = context.configuration.settings
     run = _run_with_failover if settings.effective_backend() in _SHARED_BACKENDS else _run_standalone
     # The cache is locked, and the next process of a hot restart needs it.
     with closing(StaticCache(get_state_folder() / "static" / f"{settings.fleet}-{settings.port}")) as cache:
-        node.static_cache = cache
-        async with run(node, released, predecessor_demand) as session:
+        context.static_cache = cache
+        async with run(context, released, predecessor_demand) as session:
             yield session
 
 
 @asynccontextmanager
 async def _run_standalone(
-    node: BalancerProcessContext, released: Released, predecessor_demand: _GetDemand
+    context: BalancerProcessContext, released: Released, predecessor_demand: _GetDemand
 ) -> AsyncIterator[ControlSession]:
     """Run the control plane of the process backend.
 
@@ -425,15 +425,15 @@ async def _run_standalone(
     inherited = strip_option_variables(os.environ)
 
     def on_start_failure(reason: str) -> None:
-        if len(node.registry.services) == 1:
-            node.shutdown.fail(reason)
+        if len(context.registry.services) == 1:
+            context.shutdown.fail(reason)
         else:
             log.error("service failed to start", code=LogCode.SERVICE_START_FAILED, reason=reason)
 
     def make_backend(service: ServiceSettings) -> Backend:
         settings = service.settings
         return ProcessBackend(
-            host,
+            supervisor,
             settings.fleet,
             inherited,
             shut_down=on_start_failure,
@@ -441,19 +441,21 @@ async def _run_standalone(
         )
 
     async def update_keep_time() -> None:
-        await host.keep_for(_get_keep_seconds(node))
+        await supervisor.keep_for(_get_keep_seconds(context))
 
     async def begin_shutdown() -> None:
         control_plane.prepare_stop()
         await control_plane.stop_background()
 
-    own, file = node.settings, node.configuration.file
+    own, file = context.settings, context.configuration.file
     with claim_state(
         get_state_folder(), own.fleet, own.host, own.port, file, released.state_slot
     ) as location:
-        host = ProcessSupervisor(node.rng, location.get_shim_address(own.fleet), _get_keep_seconds(node))
-        await host.open()
-        control_plane = ControlPlane(node, make_backend, standby_demand=predecessor_demand)
+        supervisor = ProcessSupervisor(
+            context.rng, location.get_shim_address(own.fleet), _get_keep_seconds(context)
+        )
+        await supervisor.open()
+        control_plane = ControlPlane(context, make_backend, standby_demand=predecessor_demand)
         try:
             await control_plane.start(released.serving)
             await update_keep_time()
@@ -465,41 +467,41 @@ async def _run_standalone(
             try:
                 await control_plane.close()
             finally:
-                await host.close()
+                await supervisor.close()
 
 
-def _get_keep_seconds(node: BalancerProcessContext) -> float:
+def _get_keep_seconds(context: BalancerProcessContext) -> float:
     """Return for how long replica processes must outlive the control plane."""
-    if node.settings.on_exit == "keep":
+    if context.settings.on_exit == "keep":
         return math.inf
-    return MAX_HANDOVER_SECONDS if node.is_handing_over else 0.0
+    return MAX_HANDOVER_SECONDS if context.is_handing_over else 0.0
 
 
 @asynccontextmanager
 async def _run_with_failover(
-    node: BalancerProcessContext, released: Released, predecessor_demand: _GetDemand
+    context: BalancerProcessContext, released: Released, predecessor_demand: _GetDemand
 ) -> AsyncIterator[ControlSession]:
     """Join the fleet's leader election, and run as the leader or as a standby."""
-    registry, settings = node.registry, node.settings
+    registry, settings = context.registry, context.settings
     in_container = os.environ.get(IN_IMAGE_VARIABLE) == "1"
     is_swarm = settings.effective_backend() == "swarm"
     if in_container and not is_swarm:
         fleet = await resolve_fleet_name(settings.fleet)
-        settings = node.settings = settings.model_copy(update={"fleet": fleet})
+        settings = context.settings = settings.model_copy(update={"fleet": fleet})
         registry.set_services(
             [registered.service.with_global_settings(settings) for registered in registry.services.values()]
         )
     with listen_for_peers(in_container=in_container) as listener:
         port, key = listener.getsockname()[1], new_token()
         open_lock = open_config_lock if is_swarm else open_volume_lock
-        renewer = node.certificates.renewer
+        renewer = context.certificates.renewer
         encryption_key = new_token() if renewer is not None else ""
         leader_lock, identity = await open_lock(
             settings.fleet, in_container=in_container, port=port, key=key, encryption_key=encryption_key
         )
         election = LeaderElection(identity)
         leader_client = LeaderClient(
-            registry, election, lambda: node.settings, lambda: node.config_json, node.static_cache
+            registry, election, lambda: context.settings, lambda: context.config_json, context.static_cache
         )
         proxies = TrustedProxies(settings.trusted_proxies)
         local_admin = create_local_admin(
@@ -520,15 +522,17 @@ async def _run_with_failover(
 
         def new_term(fence: Fence) -> ControlPlane:
             nonlocal control_plane
-            control_plane = _create_control_plane(node, fence, get_demand, peers, in_container=in_container)
+            control_plane = _create_control_plane(
+                context, fence, get_demand, peers, in_container=in_container
+            )
             return control_plane
 
         def is_gone(holder: LockHolder) -> bool:
             # In a container, the other process of a hot restart has had the same identity.
-            return node.is_handing_over and (holder.kind, holder.who) == (identity.kind, identity.who)
+            return context.is_handing_over and (holder.kind, holder.who) == (identity.kind, identity.who)
 
         def offer_config(config_json: str) -> None:
-            node.on_reload.notify(LoadedConfig.model_validate_json(config_json))
+            context.on_reload.notify(LoadedConfig.model_validate_json(config_json))
 
         failover = FailoverManager(
             settings.fleet, leader_lock, election, new_term, leader_client, registry, local_admin
@@ -547,13 +551,13 @@ async def _run_with_failover(
         engine_offer = SupervisedTask(partial(offer_engine_to_leaders, failover), "engine offer")
         if is_swarm:
             engine_offer.start()
-        server = create_internal_server(settings, tunnel_server, listener, closed.wait, "server for standbys")
+        server = create_internal_server(settings, tunnel_server, listener, closed.wait, "peer server")
         server.start()
         try:
             # A standby may have taken over during a hot restart.
-            allow_standby = settings.standby or node.is_handing_over
+            allow_standby = settings.standby or context.is_handing_over
             await failover.open(allow_standby=allow_standby, serving=released.serving, is_gone=is_gone)
-            node.has_started = True
+            context.has_started = True
             if sharing is not None:
                 await sharing.wait_until_ready()
             yield ControlSession(
@@ -574,7 +578,7 @@ async def _run_with_failover(
 
 
 def _create_control_plane(
-    node: BalancerProcessContext,
+    context: BalancerProcessContext,
     fence: Fence,
     standby_demand: Callable[[str], RequestDemand],
     peers: PeerEngines,
@@ -585,7 +589,7 @@ def _create_control_plane(
     leader.
 
     Args:
-        node: The process-wide state, which is kept when leadership changes.
+        context: The process-wide state, which is kept when leadership changes.
         fence: Called before each change to the replicas, to verify that this load balancer is still the
             leader.
         standby_demand: Returns the load that standbys send to a service, for autoscaling.
@@ -614,7 +618,7 @@ def _create_control_plane(
             service=name,
             in_container=in_container,
             fence=fence,
-            shut_down=node.shutdown.fail,
+            shut_down=context.shutdown.fail,
         )
 
-    return ControlPlane(node, make_backend, ElectionRole.ACTIVE.value, standby_demand=standby_demand)
+    return ControlPlane(context, make_backend, ElectionRole.ACTIVE.value, standby_demand=standby_demand)

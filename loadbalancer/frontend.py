@@ -40,7 +40,7 @@ from loadbalancer.workers.supervisor import WorkerSupervisor, supervise_workers
 FORCE_CLOSE_SECONDS = 1.0
 """How long connections to the admin application may take to close after the drain timeout has expired."""
 
-log = structlog.get_logger("loadbalancer")
+log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True)
@@ -155,7 +155,8 @@ class Frontend:
             if self.recorder is not None:
                 stack.enter_context(shutdown.on_reopen.subscribe(supervisor.reopen))
             announcing = SupervisedTask(
-                lambda: _announce_ready(supervisor, port_lock, self.settings.workers), "announcement"
+                lambda: _announce_ready(supervisor, port_lock, self.settings.workers),
+                "readiness notification",
             )
             announcing.start()
             try:

@@ -74,12 +74,12 @@ class SimulatedBackend(Backend):
         await self._call()
         containers = sorted(
             self.engine.containers.values(),
-            key=lambda container: rank_container(container.name, container.spec.hostname, ""),
+            key=lambda container: rank_container(container.name, container.identity.hostname, ""),
         )
         instances = []
         for container in containers:
-            instance = Instance(container.spec, container.version)
-            instance.set_has_hostname(container.name == container.spec.hostname)
+            instance = Instance(container.identity, container.version)
+            instance.set_has_hostname(container.name == container.identity.hostname)
             self._watch(instance, container)
             if not container.running:
                 self._forget(instance, "exited while no load balancer was running")
@@ -94,18 +94,18 @@ class SimulatedBackend(Backend):
     async def start(self, instance: Instance) -> None:
         """Create and start a container. A failed or cancelled start leaves nothing behind."""
         await self._call()
-        spec = instance.spec
+        identity = instance.identity
         await asyncio.sleep(self.start_time + self.engine.random_delay(self.start_time))
         self._require_engine()
-        if reason := self.engine.refuse(spec):
+        if reason := self.engine.refuse(identity):
             raise BackendError(reason)
-        taken = self.engine.find_by_name(spec.hostname) is not None
-        name = f"{spec.hostname}{NEXT_MARKER}{self.engine.serial}" if taken else spec.hostname
-        container = self.engine.create(name, spec, instance.version)
+        taken = self.engine.find_by_name(identity.hostname) is not None
+        name = f"{identity.hostname}{NEXT_MARKER}{self.engine.serial}" if taken else identity.hostname
+        container = self.engine.create(name, identity, instance.version)
         self._watch(instance, container)
-        if spec.is_job:
+        if identity.is_job:
             self.engine.terminate(container, describe_exit(0))
-        elif self.engine.dies_at_once(spec):
+        elif self.engine.dies_at_once(identity):
             self.engine.terminate(container, describe_exit(1))
 
     async def assign_hostname(self, instance: Instance) -> None:
@@ -114,7 +114,7 @@ class SimulatedBackend(Backend):
         If another container has that name, the other container is renamed first.
         """
         await self._call()
-        hostname = instance.spec.hostname
+        hostname = instance.identity.hostname
         holder = self.engine.find_by_name(hostname)
         if holder is not None and holder.id != instance.id:
             holder.name = f"{hostname}{FORMER_MARKER}{holder.id}"

@@ -50,7 +50,7 @@ class SimulatedContainer:
 
     id: str
     name: str
-    spec: ReplicaIdentity
+    identity: ReplicaIdentity
     version: ServiceVersion
     port: int
     running: bool = True
@@ -92,28 +92,28 @@ class SimulatedEngine:
         """The numbers of the service versions whose containers respond to requests with 500."""
         self.never_ready: Callable[[SimulatedContainer], bool] = lambda container: False
         """Returns whether a container fails all heartbeats."""
-        self.refuse: Callable[[ReplicaIdentity], str | None] = lambda spec: None
+        self.refuse: Callable[[ReplicaIdentity], str | None] = lambda identity: None
         """Returns the error message with which a container start fails, or None to let the start succeed."""
-        self.dies_at_once: Callable[[ReplicaIdentity], bool] = lambda spec: False
+        self.dies_at_once: Callable[[ReplicaIdentity], bool] = lambda identity: False
         """Returns whether a container exits right after it starts."""
         self._created = 0
         self._unreported: list[SimulatedContainer] = []
 
     def start_normally(self) -> None:
         """Clear the faults that make containers fail to start or exit right after starting."""
-        self.refuse = lambda spec: None
-        self.dies_at_once = lambda spec: False
+        self.refuse = lambda identity: None
+        self.dies_at_once = lambda identity: False
 
     @property
     def serial(self) -> int:
         """The number of containers created so far."""
         return self._created
 
-    def create(self, name: str, spec: ReplicaIdentity, version: ServiceVersion) -> SimulatedContainer:
+    def create(self, name: str, identity: ReplicaIdentity, version: ServiceVersion) -> SimulatedContainer:
         """Create a running container."""
         self._created += 1
         port = lowest_free_number({other.port for other in self.running.values()})
-        container = SimulatedContainer(f"{spec.hostname}#{self._created}", name, spec, version, port)
+        container = SimulatedContainer(f"{identity.hostname}#{self._created}", name, identity, version, port)
         self.containers[container.id] = container
         return container
 
@@ -208,7 +208,7 @@ class SimulatedEngine:
                 if not broken.done():
                     raise UpstreamTimeoutError("the replica timed out")
             if broken.done():
-                raise UpstreamClosedError(f"{container.spec.hostname} closed the connection")
+                raise UpstreamClosedError(f"{container.identity.hostname} closed the connection")
             return 500 if container.version.number in self.failing else 200
         finally:
             del container.in_flight[request.id]

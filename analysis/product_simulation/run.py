@@ -383,11 +383,11 @@ class ProductWorld:
         self._schedule_recovery(seconds, self._engine.reconnect)
 
     async def _do_starts_fail(self, seconds: float) -> None:
-        self._engine.refuse = lambda spec: "no memory left"
+        self._engine.refuse = lambda identity: "no memory left"
         self._schedule_recovery(seconds, self._engine.start_normally)
 
     async def _do_dies_at_once(self, seconds: float) -> None:
-        self._engine.dies_at_once = lambda spec: True
+        self._engine.dies_at_once = lambda identity: True
         self._schedule_recovery(seconds, self._engine.start_normally)
 
     async def _do_lose_record(self) -> None:

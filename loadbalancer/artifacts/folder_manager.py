@@ -38,7 +38,7 @@ MAX_PENDING_FOLDERS = 10
 may be waiting to use them.
 """
 
-log = structlog.get_logger("loadbalancer.fleet")
+log = structlog.get_logger(__name__)
 
 
 class FolderUpload(BaseModel):

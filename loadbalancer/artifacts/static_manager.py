@@ -52,7 +52,7 @@ CopyFromImage = Callable[[StaticVersion, str, IO[bytes]], Awaitable[str | None]]
 INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 1.0, 300.0
 """The limits of the delay between attempts to copy the files of a version."""
 
-log = structlog.get_logger("loadbalancer.static")
+log = structlog.get_logger(__name__)
 
 
 class StaticCache:

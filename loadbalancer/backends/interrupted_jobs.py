@@ -4,7 +4,7 @@ import structlog
 
 from loadbalancer.log_codes import LogCode
 
-log = structlog.get_logger("loadbalancer.fleet")
+log = structlog.get_logger(__name__)
 
 
 def log_interrupted_job(hostname: str) -> None:

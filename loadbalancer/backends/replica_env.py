@@ -16,7 +16,7 @@ _VARIABLE_REFERENCE = re.compile(
 
 
 def build_replica_env(
-    spec: ReplicaIdentity, version: ServiceVersion, port: int, token: FleetToken | None
+    identity: ReplicaIdentity, version: ServiceVersion, port: int, token: FleetToken | None
 ) -> dict[str, str]:
     """Return the environment variables that the load balancer sets for a replica.
 
@@ -26,12 +26,12 @@ def build_replica_env(
     """
     replica_env = {
         "PORT": str(port),
-        "HOSTNAME": spec.hostname,
-        "SERVER_ID": spec.hostname,
-        "SERVER_NUMBER": str(spec.number),
+        "HOSTNAME": identity.hostname,
+        "SERVER_ID": identity.hostname,
+        "SERVER_NUMBER": str(identity.number),
         "SERVER_VERSION": str(version.number),
     }
-    if spec.is_worker:
+    if identity.is_worker:
         del replica_env["PORT"]
     return replica_env if token is None else {**replica_env, TOKEN_ENV_VAR: token.value}
 

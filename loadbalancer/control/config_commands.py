@@ -46,7 +46,7 @@ REPLACED_MESSAGE = (
     "deployed first, `loadbalancer versions` lists its version"
 )
 
-log = structlog.get_logger("loadbalancer")
+log = structlog.get_logger(__name__)
 
 
 class ConfigCommands:
@@ -56,8 +56,8 @@ class ConfigCommands:
         backend: Tells for which platform images must be built.
     """
 
-    def __init__(self, node: BalancerProcessContext, manager: ServiceManager, backend: Backend) -> None:
-        self._node = node
+    def __init__(self, context: BalancerProcessContext, manager: ServiceManager, backend: Backend) -> None:
+        self._context = context
         self._manager = manager
         self._backend = backend
         self.lock = asyncio.Lock()
@@ -75,10 +75,10 @@ class ConfigCommands:
         Raises:
             LoadBalancerError: The configuration is invalid, or conflicts with a project. Nothing was changed.
         """
-        node = self._node
+        context = self._context
         force = query.force
         async with self.lock:
-            configuration = await reload_configuration(node.configuration, table)
+            configuration = await reload_configuration(context.configuration, table)
             configuration.reject_warnings()
             loaded = await to_loaded_config(configuration)
             if not loaded.services and any(not entry.project for entry in self._desired.wanted):
@@ -97,7 +97,7 @@ class ConfigCommands:
             }
             forced = {name: fleets[name].list_drifted_options(specs[name]) for name in fleets if force}
             changes = self.describe_changes(wanted, forced, "", index_by_name(loaded.services))
-            restart_options = list_restart_options(node.configuration.settings, configuration.settings)
+            restart_options = list_restart_options(context.configuration.settings, configuration.settings)
             unusable = manual_certificates.find_certificate_errors(configuration.settings)
             result = ApplyResult(changes, restart_options, unusable, drift=drift)
             if query.check:
@@ -126,7 +126,7 @@ class ConfigCommands:
             LoadBalancerError: A table is invalid, or conflicts with another service. Nothing was changed.
         """
         async with self.lock:
-            loaded = await run_in_steps(load_project(request, self._node.settings))
+            loaded = await run_in_steps(load_project(request, self._context.settings))
             services = [self._reuse_code(service) for service in loaded.services]
             entries = [
                 ServiceEntry.from_service(service).model_copy(
@@ -227,7 +227,7 @@ class ConfigCommands:
         self, services: Sequence[ServiceEntry], project: str, *, force: bool = False
     ) -> bool:
         """Wait as `ServiceManager.wait_until_applied` does. Return False if a shutdown has ended the wait."""
-        shutdown = self._node.shutdown
+        shutdown = self._context.shutdown
         await shutdown.run_with_grace(self._manager.wait_until_applied(services, project, force=force), 0)
         if shutdown.requested.is_set():
             log_config_failure(SHUTDOWN_MESSAGE, ConfigFailureCause.SHUTDOWN)
@@ -302,8 +302,8 @@ class ConfigCommands:
         return f"{key} of the service {service.name}: '{path}' would be {os.path.abspath(path)} on the server"
 
     async def _is_config_file(self, loaded: LoadedConfig) -> bool:
-        node = self._node
-        configuration = await node.read_config_file() if node.configuration.file else None
+        context = self._context
+        configuration = await context.read_config_file() if context.configuration.file else None
         return (
             configuration is not None and (await to_loaded_config(configuration)).services == loaded.services
         )
@@ -312,7 +312,7 @@ class ConfigCommands:
         """Check the references between services, which may have different owners."""
         services = []
         for entry in wanted:
-            services.append(entry.build_service(self._node.settings))
+            services.append(entry.build_service(self._context.settings))
             await yield_if_needed()
         check_services(services)
 

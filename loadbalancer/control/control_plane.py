@@ -45,7 +45,7 @@ from loadbalancer.tls.status import CertificateState
 from loadbalancer.util.clock_and_random import new_token, wall_time
 from loadbalancer.util.tasks import BackgroundTasks, get_task_result, run_supervised
 
-log = structlog.get_logger("loadbalancer")
+log = structlog.get_logger(__name__)
 
 T = TypeVar("T")
 
@@ -63,7 +63,7 @@ class ControlPlane:
     Call `close` after `start`, even if `start` failed.
 
     Args:
-        node: The process-wide state, which outlives the leadership term.
+        context: The process-wide state, which outlives the leadership term.
         make_backend: Creates the backend that runs a service's replicas.
         standby_demand: Returns the counts of the requests that standbys send to the named service.
         role: The role that `/lb/health` reports, or "" if there is no leader election.
@@ -71,14 +71,14 @@ class ControlPlane:
 
     def __init__(
         self,
-        node: BalancerProcessContext,
+        context: BalancerProcessContext,
         make_backend: Callable[[ServiceSettings], Backend],
         role: str = "",
         *,
         standby_demand: Callable[[str], RequestDemand],
     ) -> None:
-        settings, registry = node.settings, node.registry
-        self._node = node
+        settings, registry = context.settings, context.registry
+        self._context = context
         self._make_backend = make_backend
         self._standby_demand = standby_demand
         self._stack, self._reload_subscription = AsyncExitStack(), ExitStack()
@@ -89,29 +89,29 @@ class ControlPlane:
         self._state_backend = make_backend(
             ServiceSettings(STATE_SERVICE_NAME, settings).with_global_settings(settings)
         )
-        self._manager = ServiceManager(node, self._state_backend, self._create_controller)
-        self._config = ConfigCommands(node, self._manager, self._state_backend)
+        self._manager = ServiceManager(context, self._state_backend, self._create_controller)
+        self._config = ConfigCommands(context, self._manager, self._state_backend)
         identify = TrustedProxies(settings.trusted_proxies).identify_for_admin
         auth = AdminAuth(settings.admin_token, identify)
-        context = AdminContext(
+        admin_context = AdminContext(
             auth,
             self._manager.controllers,
             lambda table, query: self._run_to_completion(self._config.apply(table, query)),
             lambda name: self._run_to_completion(self._manager.forget(name)),
             registry.collect_metrics,
-            node.certificates,
+            context.certificates,
             unmatched_requests=registry.metrics.counters.unmatched_requests,
             config_errors=lambda: [
-                *filter(None, [node.config_error]),
+                *filter(None, [context.config_error]),
                 *self._config.reload_errors,
                 *self._manager.errors,
             ],
-            warnings=lambda: node.warnings,
+            warnings=lambda: context.warnings,
             retired=lambda: self._desired.retired,
             describe_change=lambda id: self._config.describe_change(current_service().service.name, id),
             projects=self,
         )
-        self._admin = create_admin_app(context, role, needs_token=bool(settings.admin_token))
+        self._admin = create_admin_app(admin_context, role, needs_token=bool(settings.admin_token))
 
     @property
     def _desired(self) -> DesiredServices:
@@ -145,7 +145,7 @@ class ControlPlane:
         one.
         """
         async with self._config.lock:
-            desired, is_local = self._desired, loaded is self._node.loaded_config
+            desired, is_local = self._desired, loaded is self._context.loaded_config
             if loaded and not is_local and loaded.read_at <= desired.given.read_at:
                 return
             merged = await self._merge(desired, loaded)
@@ -189,29 +189,29 @@ class ControlPlane:
         """Start the services from the saved desired state, merged with any configuration changes made since
         that state was saved.
         """
-        node = self._node
-        loaded = node.loaded_config if node.has_started else node.startup_config
-        fresh = node.settings.fresh and not node.has_started
+        context = self._context
+        loaded = context.loaded_config if context.has_started else context.startup_config
+        fresh = context.settings.fresh and not context.has_started
         await self._state_backend.open()
         desired = await self._retire_all() if fresh else await DesiredServices.load(self._state_backend)
-        if desired is None and node.has_started:  # The previous leader ran an earlier release.
-            served = (registered.service for registered in node.registry.services.values())
+        if desired is None and context.has_started:  # The previous leader ran an earlier release.
+            served = (registered.service for registered in context.registry.services.values())
             services = tuple(ServiceEntry.from_service(service) for service in served if service.has_replicas)
             desired = DesiredServices(
                 given=LoadedConfig(services=services), wanted=services, services=services
             )
         if desired is None and loaded is None:
-            raise BackendError(node.config_error, code=ErrorCode.INVALID_OPTION)
-        if desired is None or (loaded and not node.has_started and self._awaits_sample(desired)):
+            raise BackendError(context.config_error, code=ErrorCode.INVALID_OPTION)
+        if desired is None or (loaded and not context.has_started and self._awaits_sample(desired)):
             desired = DesiredServices()
         # A standby's configuration and htpasswd files may predate the last change, and must not revert it.
-        if not node.has_started:
+        if not context.has_started:
             desired = await self._merge(desired, loaded)
-        elif loaded and node.config_json and loaded.read_at > desired.given.read_at:
+        elif loaded and context.config_json and loaded.read_at > desired.given.read_at:
             desired = self._merge_config(desired, loaded)
         own = tuple(entry for entry in desired.wanted if not entry.project)
         # Where projects have replaced the sample service, there is no configuration to differ from.
-        is_configured = loaded is not None and bool(own or node.config_json)
+        is_configured = loaded is not None and bool(own or context.config_json)
         if (
             loaded
             and is_configured
@@ -228,15 +228,15 @@ class ControlPlane:
         for name in desired.retired if fresh else ():  # Last, so that a failed start removes nothing.
             if name in self._desired.retired:
                 await self._manager.forget(name)
-        self._reload_subscription.enter_context(node.on_reload.subscribe(self._start_reload))
-        if node.loaded_config is not loaded:  # A SIGHUP arrived in the meantime.
-            self._start_reload(node.loaded_config)
+        self._reload_subscription.enter_context(context.on_reload.subscribe(self._start_reload))
+        if context.loaded_config is not loaded:  # A SIGHUP arrived in the meantime.
+            self._start_reload(context.loaded_config)
 
     def _awaits_sample(self, desired: DesiredServices) -> bool:
         """Return whether the sample service is configured and nothing is stored, as after a start without the
         sample image. The image may have been built since.
         """
-        default = self._node.configuration.services[0]
+        default = self._context.configuration.services[0]
         is_configured = default.has_replicas and is_sample(default.settings.service_spec())
         return is_configured and not (desired.wanted or desired.services or desired.retired)
 
@@ -286,16 +286,16 @@ class ControlPlane:
         Raises:
             BackendError: No service can start.
         """
-        node = self._node
-        self._stack.enter_context(node.shutdown.on_force.subscribe(self._force_shutdown))
+        context = self._context
+        self._stack.enter_context(context.shutdown.on_force.subscribe(self._force_shutdown))
         if (webhook := self._webhook) is not None:
             await self._stack.enter_async_context(run_supervised(webhook.run, "webhook"))
             self._stack.push_async_callback(webhook.flush, WEBHOOK_FLUSH_SECONDS)
-        self._stack.enter_context(node.certificates.subscribe(self._publish_certificate_event))
+        self._stack.enter_context(context.certificates.subscribe(self._publish_certificate_event))
         await self._stack.enter_async_context(run_supervised(self._sample_traffic, "recorder"))
         self._stack.push_async_callback(self._state_backend.close)
-        await node.shutdown.run_with_grace(
-            self._run_to_completion(self._resume(serving)), node.settings.stop_timeout
+        await context.shutdown.run_with_grace(
+            self._run_to_completion(self._resume(serving)), context.settings.stop_timeout
         )
 
     def prepare_stop(self) -> None:
@@ -307,7 +307,7 @@ class ControlPlane:
 
     async def stop_background(self) -> None:
         """Stop the workers and jobs while the sites still serve, unless they are to be kept."""
-        if not self._node.keeps_replicas:
+        if not self._context.keeps_replicas:
             await self._manager.stop_background()
 
     async def close(self, *, lost_leadership: bool = False) -> None:
@@ -324,19 +324,19 @@ class ControlPlane:
         if lost_leadership:
             self.prepare_stop()
         try:
-            await self._manager.close(keep=self._node.keeps_replicas, lost_leadership=lost_leadership)
+            await self._manager.close(keep=self._context.keeps_replicas, lost_leadership=lost_leadership)
         finally:
             await self._stack.aclose()
 
     async def _sample_traffic(self) -> None:
-        controllers, counters = self._manager.controllers.values(), self._node.registry.metrics.counters
+        controllers, counters = self._manager.controllers.values(), self._context.registry.metrics.counters
         await run_samplers(lambda: [controller.sampler for controller in controllers], counters)
 
     def _create_controller(self, entry: ServiceEntry, startup: StartupContext | None) -> ServiceController:
         controller = ServiceController(
             entry,
             startup,
-            self._node,
+            self._context,
             self._make_backend,
             self._standby_demand,
             lambda: self._manager.list_neighbors(entry.name),
@@ -350,7 +350,7 @@ class ControlPlane:
 
     def _publish_certificate_event(self, certificate: CertificateState) -> None:
         """Publish a certificate event to `/lb/events` and the webhook."""
-        primary = self._node.registry.primary
+        primary = self._context.registry.primary
         if primary and (controller := self._manager.controllers.get(primary.service.name)):
             controller.events.publish({"event": "certificate", **asdict(certificate)})
 

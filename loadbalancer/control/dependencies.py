@@ -68,8 +68,8 @@ def _observe(name: str, controller: ServiceController) -> DependencyState:
         failure = strip_log_tail(str(controller.failure)) if is_waiting else ""
         return DependencyState(name, is_healthy=False, failure=failure)
     members = fleet.replica_set.all_members()
-    healthy_types = {replica.spec.process for replica in members if _is_healthy(replica)}
-    lacking = [replica for replica in members if replica.spec.process not in healthy_types]
+    healthy_types = {replica.identity.process for replica in members if _is_healthy(replica)}
+    lacking = [replica for replica in members if replica.identity.process not in healthy_types]
     failed = [replica for replica in lacking if replica.down_count or replica.serving_instance]
     return DependencyState(
         name,

@@ -6,7 +6,7 @@ import structlog
 
 from loadbalancer.log_codes import LogCode
 
-log = structlog.get_logger("loadbalancer")
+log = structlog.get_logger(__name__)
 
 
 @unique

@@ -28,7 +28,7 @@ from loadbalancer.util.time_slicing import run_in_steps, yield_if_needed
 
 INVALID_CONFIG_HINT = "the last good configuration stays active; fix the file and send SIGHUP"
 
-log = structlog.get_logger("loadbalancer")
+log = structlog.get_logger(__name__)
 
 
 @dataclass

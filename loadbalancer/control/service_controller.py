@@ -69,7 +69,7 @@ class ServiceController:
     Args:
         entry: The service, with the options that were last active.
         startup: None unless the service already existed when this load balancer became the leader.
-        node: The process-wide state, which outlives the leadership term.
+        context: The process-wide state, which outlives the leadership term.
         make_backend: Creates the backend that runs the replicas.
         standby_demand: Returns the counts of the requests that standbys send to the named service.
         cut_over: Makes the routes and access controls of all services follow their present progress.
@@ -79,7 +79,7 @@ class ServiceController:
         self,
         entry: ServiceEntry,
         startup: StartupContext | None,
-        node: BalancerProcessContext,
+        context: BalancerProcessContext,
         make_backend: Callable[[ServiceSettings], Backend],
         standby_demand: Callable[[str], RequestDemand],
         list_neighbors: Callable[[], Mapping[str, ServiceSpec]],
@@ -93,10 +93,10 @@ class ServiceController:
         self.fingerprint = ""
         """The fingerprint of `wanted`, or "" if there is none."""
         self._startup = startup
-        self._node = node
+        self._context = context
         self._cut_over = cut_over
-        service = resolve_service(entry, node.settings)
-        self._registered = node.registry.get_or_create(service)
+        service = resolve_service(entry, context.settings)
+        self._registered = context.registry.get_or_create(service)
         metrics = self._registered.metrics
         self._backend = backend = make_backend(service)
         self.failure: LoadBalancerError | None = None
@@ -123,15 +123,17 @@ class ServiceController:
             self._prober,
             EventRecorder(self.events, metrics),
             replace(
-                build_fleet_options(service.settings, node.rng), controls=entry.access, project=entry.project
+                build_fleet_options(service.settings, context.rng),
+                controls=entry.access,
+                project=entry.project,
             ),
-            rng=node.rng,
+            rng=context.rng,
             demand=lambda: _add_demands(
                 standby_demand(entry.name), RequestDemand(metrics.in_flight, metrics.response_count)
             ),
             name="" if service.name == DEFAULT_SERVICE else service.name,
-            wait_for_pause_ack=node.registry.wait_for_pause_ack,
-            static_cache=node.static_cache,
+            wait_for_pause_ack=context.registry.wait_for_pause_ack,
+            static_cache=context.static_cache,
             list_neighbors=list_neighbors,
             list_dependencies=list_dependencies,
             hold_controls=self._hold_controls,
@@ -277,9 +279,9 @@ class ServiceController:
             being raised, that is still the active entry.
         """
         entry = self.wanted or self.active
-        settings = resolve_service(entry, self._node.settings).settings
+        settings = resolve_service(entry, self._context.settings).settings
         options = replace(
-            build_fleet_options(settings, self._node.rng),
+            build_fleet_options(settings, self._context.rng),
             controls=select_access(entry.options),
             fingerprint=entry.compute_fingerprint(),
             is_leaving=self.wanted is None,
@@ -302,7 +304,7 @@ class ServiceController:
                 return entry
         # A service that waits for its first version keeps the new settings, because `deploy` builds on them.
         if self.has_version or not self.is_open:
-            await self._configure_components(resolve_service(self.active, self._node.settings).settings)
+            await self._configure_components(resolve_service(self.active, self._context.settings).settings)
         return self.active
 
     def record_result(self, error: LoadBalancerError | None, *, should_retry: bool = False) -> None:
@@ -397,7 +399,7 @@ class ServiceController:
             # Starting at the time in ms keeps versions increasing across restarts, because a change takes
             # longer than 1 ms.
             announcer = MemberListAnnouncer(
-                client.send, replica_set.list_peers, int(wall_time() * 1000), self._node.rng
+                client.send, replica_set.list_peers, int(wall_time() * 1000), self._context.rng
             )
             replica_set.on_change.append(announcer.notify_changed)
             announcer.start()

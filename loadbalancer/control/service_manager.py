@@ -45,7 +45,7 @@ STARTUP_WAIT_SECONDS = 3.0
 they may be pulling images or running migrations.
 """
 
-log = structlog.get_logger("loadbalancer")
+log = structlog.get_logger(__name__)
 
 
 class ServiceManager:
@@ -53,18 +53,18 @@ class ServiceManager:
     the desired state.
 
     Args:
-        node: The process-wide state, which outlives the leadership term.
+        context: The process-wide state, which outlives the leadership term.
         backend: Stores the desired state.
         create_controller: Creates the controller of a service.
     """
 
     def __init__(
         self,
-        node: BalancerProcessContext,
+        context: BalancerProcessContext,
         backend: Backend,
         create_controller: Callable[[ServiceEntry, StartupContext | None], ServiceController],
     ) -> None:
-        self._node = node
+        self._context = context
         self._create_controller = create_controller
         self.controllers: dict[str, ServiceController] = {}
         """The controller of each existing service, in the order of the desired state."""
@@ -97,7 +97,7 @@ class ServiceManager:
         The sample service of a new installation keeps its route until the first applied service serves. A
         `deploy` in the meantime is meant for that service, which may be waiting for exactly that.
         """
-        if (primary := self._node.registry.primary) is None:
+        if (primary := self._context.registry.primary) is None:
             return ""
         name = primary.service.name
         if (
@@ -122,7 +122,7 @@ class ServiceManager:
         Raises:
             BackendError: No service can start, or the Docker Engine is unreachable.
         """
-        self._startup, is_stopping = startup, self._node.shutdown.requested.is_set
+        self._startup, is_stopping = startup, self._context.shutdown.requested.is_set
         await self.store.update(lambda _: self._compute_first_cutover(state))
         starting = {name: other for name, other in self.controllers.items() if not other.is_leaving}
         pending = {*await self._start_for_each(starting, self._reconcile_service)}
@@ -233,7 +233,7 @@ class ServiceManager:
         See `Fleet.close` for the arguments.
         """
         await self._loop_task.stop()
-        should_wait = self._node.shutdown.requested.is_set() and not lost_leadership
+        should_wait = self._context.shutdown.requested.is_set() and not lost_leadership
         await (self._tasks.join() if should_wait else self._tasks.cancel())
         await self.store.close(lost_leadership=lost_leadership)
         async with AsyncExitStack() as stack:  # A failure in one group does not keep the next from closing.
@@ -282,8 +282,8 @@ class ServiceManager:
         active routes, and then give the controllers their entries. Because of this order, a service is never
         removed while the proxy still routes to it.
         """
-        state, node = self.store.desired, self._node
-        services = {DEFAULT_SERVICE: ServiceSettings(DEFAULT_SERVICE, node.settings, has_replicas=False)}
+        state, context = self.store.desired, self._context
+        services = {DEFAULT_SERVICE: ServiceSettings(DEFAULT_SERVICE, context.settings, has_replicas=False)}
         created = {}
         for entry in state.services:
             await yield_if_needed()
@@ -292,11 +292,11 @@ class ServiceManager:
             if controller is not None and controller.active == entry:
                 services[entry.name] = controller.service
             else:
-                services[entry.name] = build_active_service(entry, node.settings)
-        published = [registered.service for registered in node.registry.services.values()]
+                services[entry.name] = build_active_service(entry, context.settings)
+        published = [registered.service for registered in context.registry.services.values()]
         # Avoid notifying proxy processes and standbys needlessly.
         if created or [*services.values()] != published:
-            await node.registry.set_services_gradually(services.values())
+            await context.registry.set_services_gradually(services.values())
         controllers, wanted = {**self.controllers, **created}, index_by_name(state.wanted)
         self.controllers.clear()
         for entry in state.services:
@@ -324,9 +324,9 @@ class ServiceManager:
 
     async def _reconcile_service(self, name: str, *, force: bool = False) -> None:
         """Apply a service's desired options, or remove the service if it is marked for removal."""
-        shutdown = self._node.shutdown
+        shutdown = self._context.shutdown
         # A term that starts during shutdown must still adopt the containers in order to stop them.
-        must_adopt = self._startup is not None and self._node.settings.effective_backend() != "process"
+        must_adopt = self._startup is not None and self._context.settings.effective_backend() != "process"
         async with self._locks[name]:
             if (controller := self.controllers.get(name)) is None or (
                 shutdown.requested.is_set() and not must_adopt
@@ -335,7 +335,7 @@ class ServiceManager:
             if not controller.is_leaving:
                 # Cancelling a start may leak resources, so it gets a grace period to finish first.
                 await shutdown.run_with_grace(
-                    self._apply(controller, force), self._node.settings.stop_timeout
+                    self._apply(controller, force), self._context.settings.stop_timeout
                 )
                 if self._startup is None:
                     # The replicas get requests only once the controls that their versions hold are active.

@@ -21,7 +21,7 @@ from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.services.registry import make_snapshot_factory
 from loadbalancer.routing.ring import capacity, preset_of
 
-log = structlog.get_logger("loadbalancer")
+log = structlog.get_logger(__name__)
 
 
 def build_active_service(entry: ServiceEntry, global_settings: GlobalOptions) -> ServiceSettings:

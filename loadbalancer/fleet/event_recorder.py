@@ -68,7 +68,7 @@ class EventRecorder:
     def __init__(self, events: EventStream, metrics: ServiceMetrics) -> None:
         self._events = events
         self._metrics = metrics
-        self._log = structlog.get_logger("loadbalancer.fleet")
+        self._log = structlog.get_logger(__name__)
         self._deferred_calls = DeferredCalls()
         """Spreads logging and publishing over several event loop iterations, because hundreds of replicas can
         change at once and each log line takes 0.1 ms.
@@ -106,7 +106,7 @@ class EventRecorder:
             "reason": reason,
         }
         if replica.is_worker:
-            record["process"] = replica.spec.process
+            record["process"] = replica.identity.process
         self._publish({"event": event, **record})
         if self._is_repetition(event, replica, reason):
             return

@@ -53,7 +53,7 @@ BACKLOG_LINES = 10_000
 STOP_RETRY_SECONDS = 5.0
 """Delay between attempts to remove a job's container while the backend fails."""
 
-log = structlog.get_logger("loadbalancer.fleet")
+log = structlog.get_logger(__name__)
 
 
 class JobKind(StrEnum):
@@ -282,7 +282,7 @@ class JobRunner:
         """Continue a job of the previous load balancer, with what remains of its timeout."""
         label = _JobLabel.model_validate_json(found.instance.job_label)
         request = JobRequest(label.kind, "", label.timeout, label.name)
-        job = Job(found.instance.spec.hostname, request, found.instance, label.started_at)
+        job = Job(found.instance.identity.hostname, request, found.instance, label.started_at)
         if request.kind is JobKind.RUN:
             job.instance.make_output_private()
         job.output.count = found.skipped_lines
@@ -443,7 +443,7 @@ class JobRunner:
         else:
             status, reason = JobStatus.TIMED_OUT, Reason(f"did not finish within {timeout:g} s")
         log_tail = exit_reasons.extract_log_tail(job.output.lines)
-        explained = exit_reasons.append_log_tail(reason, log_tail, instance.spec.command_option)
+        explained = exit_reasons.append_log_tail(reason, log_tail, instance.identity.command_option)
         return JobResult(status, explained, reason.exit_status)
 
     async def _clean_up(self, job: Job, follower: "asyncio.Task[None] | None") -> None:
@@ -484,7 +484,7 @@ async def _copy_output(job: Job, *, follow: bool, is_logged: bool = False) -> No
             lines, known = batch[known:], max(known - len(batch), 0)
             job.output.extend(lines)
             for line in () if is_logged or instance.is_output_logged or instance.is_output_private else lines:
-                log.info("output", code=LogCode.REPLICA_OUTPUT, replica=instance.spec.hostname, line=line)
+                log.info("output", code=LogCode.REPLICA_OUTPUT, replica=instance.identity.hostname, line=line)
     except BackendError as error:
         log.warning(
             "cannot read command output", code=LogCode.PRE_DEPLOY_OUTPUT_UNAVAILABLE, reason=str(error)

@@ -19,7 +19,7 @@ WARN_AFTER_FAILURES = 8
 are normal while a replica starts.
 """
 
-log = structlog.get_logger("loadbalancer.fleet")
+log = structlog.get_logger(__name__)
 
 
 SendPeerList = Callable[[MemberListUpdate], Awaitable[str | None]]
@@ -52,7 +52,7 @@ class MemberListAnnouncer:
         self._changed = asyncio.Event()
         self._slots = asyncio.Semaphore(MAX_CONCURRENT_UPDATES)
         self._update_tasks = BackgroundTasks()
-        self._task = SupervisedTask(self._run, "announcer of members")
+        self._task = SupervisedTask(self._run, "member list announcer")
 
     def start(self) -> None:
         self._task.start()

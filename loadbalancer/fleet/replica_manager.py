@@ -40,7 +40,7 @@ from loadbalancer.util.tasks import BackgroundTasks
 from loadbalancer.util.time_slicing import yield_if_needed
 from loadbalancer.util.waiting import wait_shielded
 
-log = structlog.get_logger("loadbalancer.fleet")
+log = structlog.get_logger(__name__)
 
 
 class ReplicaManager:
@@ -228,10 +228,10 @@ class ReplicaManager:
         async def reserve() -> None:
             async with replica_set.lock.update():
                 replica_set.check_open()
-                for spec in self._assign_numbers(self._choose_hostnames(n, hostnames)):
+                for identity in self._assign_numbers(self._choose_hostnames(n, hostnames)):
                     replica_set.check_open()
                     new_replicas.append(
-                        self._create_replica(spec, self._web_version, MembershipState.JOINING)
+                        self._create_replica(identity, self._web_version, MembershipState.JOINING)
                     )
                     replica_set.add(new_replicas[-1], "starting")
                     await yield_if_needed()
@@ -239,7 +239,7 @@ class ReplicaManager:
         def join(desired: DesiredFleet) -> DesiredFleet:
             replica_set.check_open()
             self._on_manual_resize()
-            return desired.add_members({new.spec: new.target for new in new_replicas})
+            return desired.add_members({new.identity: new.target for new in new_replicas})
 
         try:
             # `/rm` reaches the lock from a task of the store. Without a task here, `/add` would overtake it.
@@ -514,8 +514,10 @@ class ReplicaManager:
             if replica.should_run and absent.pop(replica.hostname, None) is not None:
                 replica_set.admit(replica)
         for member in absent.values():
-            spec = ReplicaIdentity(member.hostname, member.number)
-            self._replica_set.add(self._create_replica(spec, desired.get_version(member.version)), "starting")
+            identity = ReplicaIdentity(member.hostname, member.number)
+            self._replica_set.add(
+                self._create_replica(identity, desired.get_version(member.version)), "starting"
+            )
         if leaving or absent:
             replica_set.publish()
         self._apply_workers(desired)
@@ -524,8 +526,8 @@ class ReplicaManager:
         changes = self._plan_workers(desired)
         for worker in changes.removed:
             self._replica_set.drain(worker)
-        for spec, version in changes.added.items():
-            self._replica_set.add(self._create_replica(spec, version), "starting")
+        for identity, version in changes.added.items():
+            self._replica_set.add(self._create_replica(identity, version), "starting")
         for worker in self._find_stray_workers():
             self._replica_set.set_target(worker, desired.current_version)
 
@@ -547,16 +549,18 @@ class ReplicaManager:
         }
         for identity, version in (members | adoption.collect_workers(desired, found)).items():
             replica = self._create_replica(identity, version)
-            instances = [instance for instance in found if instance.spec.hostname == identity.hostname]
+            instances = [instance for instance in found if instance.identity.hostname == identity.hostname]
             found = [instance for instance in found if instance not in instances]
-            if (survivor := adoption.find_surviving_instance(replica.spec, instances, serving)) is None:
+            if (survivor := adoption.find_surviving_instance(replica.identity, instances, serving)) is None:
                 replica.adopt_exit_reason(instances)
             self._replica_set.add(replica, "adopted" if instances else "starting")
             reconciler.adopt(replica, instances, survivor, serving)
-        for spec in {instance.spec: None for instance in found}:  # These were being removed.
-            replica = self._create_replica(spec, desired.current_version, MembershipState.LEAVING)
+        for identity in {instance.identity: None for instance in found}:  # These were being removed.
+            replica = self._create_replica(identity, desired.current_version, MembershipState.LEAVING)
             self._replica_set.add(replica, "adopted")
-            reconciler.adopt(replica, [instance for instance in found if instance.spec == spec], None, ())
+            reconciler.adopt(
+                replica, [instance for instance in found if instance.identity == identity], None, ()
+            )
 
     def drain_all(self, *, keep: bool) -> None:
         """Drain all replicas at shutdown. With `keep`, the members' instances are left running."""
@@ -581,12 +585,12 @@ class ReplicaManager:
 
     def _create_replica(
         self,
-        spec: ReplicaIdentity,
+        identity: ReplicaIdentity,
         version: ServiceVersion,
         membership: MembershipState = MembershipState.MEMBER,
     ) -> Replica:
         return Replica(
-            spec,
+            identity,
             version,
             RestartBackoff(self._replica_set.options.timing, self._rng),
             membership,

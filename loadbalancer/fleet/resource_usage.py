@@ -67,7 +67,7 @@ class ResourceSampler:
         if self._measurement is not None and not self._measurement.done():
             await asyncio.wait({self._measurement}, timeout=MAX_WAIT_SECONDS)
         return {
-            instance.spec.hostname: self._usage[instance]
+            instance.identity.hostname: self._usage[instance]
             for instance in self._list_instances()
             if instance in self._usage
         }

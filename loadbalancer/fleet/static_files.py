@@ -22,7 +22,7 @@ from loadbalancer.snapshot_publisher import SnapshotPublisher
 MISSING_STATIC_FILES_ERRORS = (ErrorCode.STATIC_DIRECTORY_NOT_FOUND, ErrorCode.STATIC_DIRECTORY_EMPTY)
 """The error codes that mean that a version lacks its static files."""
 
-log = structlog.get_logger("loadbalancer.static")
+log = structlog.get_logger(__name__)
 
 
 def order_versions(desired: DesiredFleet) -> tuple[int, int, list[int]]:

@@ -73,9 +73,9 @@ class ControlSwitch:
     """
 
     def __init__(
-        self, node: BalancerProcessContext, open_session: OpenSession, local_admin: ASGIFramework
+        self, context: BalancerProcessContext, open_session: OpenSession, local_admin: ASGIFramework
     ) -> None:
-        self._node = node
+        self._context = context
         self._open_session = open_session
         self._local_admin = local_admin
         self._stack = AsyncExitStack()
@@ -113,7 +113,7 @@ class ControlSwitch:
 
     async def confirm(self) -> None:
         """End the handover: from now on, only `--on-exit` decides whether the replicas are kept."""
-        self._node.is_handing_over = False
+        self._context.is_handing_over = False
         if self.session is not None and self.session.on_confirm is not None:
             await self.session.on_confirm()
 
@@ -148,7 +148,7 @@ class ControlSwitch:
         self.released = Released(serving=self._list_serving(), state_slot=session.state_slot)
         self.session = None
         self._is_holding = True
-        self._node.is_handing_over = True
+        self._context.is_handing_over = True
         self._freeze_rotations()
         if (control_plane := session.get_control_plane()) is not None:
             control_plane.prepare_stop()
@@ -200,7 +200,7 @@ class ControlSwitch:
         return control_plane.fleets if control_plane else {}
 
     def _list_serving(self) -> list[str]:
-        addresses = self._node.registry.list_upstream_addresses()  # A standby knows no more than these.
+        addresses = self._context.registry.list_upstream_addresses()  # A standby knows no more than these.
         for fleet in self._list_fleets().values():
             instances = (replica.serving_instance for replica in fleet.replica_set.all_replicas)
             addresses.update(instance.address for instance in instances if instance is not None)
@@ -208,7 +208,7 @@ class ControlSwitch:
 
     def _freeze_rotations(self) -> None:
         """Disconnect the proxy from the `Fleet` objects, which empty their rotations as they close."""
-        for registered in self._node.registry.services.values():
+        for registered in self._context.registry.services.values():
             switch = registered.switch
             frozen = SnapshotPublisher(switch.snapshot, partial(bool, switch.expects_upstream))
             frozen.asleep = switch.asleep

@@ -28,21 +28,21 @@ class ProcessLifecycle:
 
     def __init__(
         self,
-        node: BalancerProcessContext,
+        context: BalancerProcessContext,
         sockets: Sequence[socket.socket],
         open_session: Callable[
             [Released, Callable[[str], RequestDemand]], AbstractAsyncContextManager[ControlSession]
         ],
     ) -> None:
-        self._node = node
-        token = node.settings.admin_token
-        identify = TrustedProxies(node.settings.trusted_proxies).identify_for_admin
+        self._context = context
+        token = context.settings.admin_token
+        identify = TrustedProxies(context.settings.trusted_proxies).identify_for_admin
         self._switch = ControlSwitch(
-            node,
+            context,
             lambda released: open_session(released, self._get_predecessor_demand),
-            create_local_admin(node.registry, token, identify, role=""),
+            create_local_admin(context.registry, token, identify, role=""),
         )
-        self._restarter = HotRestarter(node, self._switch, sockets)
+        self._restarter = HotRestarter(context, self._switch, sockets)
         self._predecessor: Predecessor | None = None
         self._stack = AsyncExitStack()
         self.admin = add_hot_restart_endpoint(self._switch, self._restarter, AdminAuth(token, identify))
@@ -60,7 +60,7 @@ class ProcessLifecycle:
         self._stack.push_async_callback(self._restarter.close)
         # This closes first, because its leases would keep the replicas from stopping.
         predecessor = self._predecessor = await self._stack.enter_async_context(
-            connect_to_predecessor(self._node, get_inheritance())
+            connect_to_predecessor(self._context, get_inheritance())
         )
         await self._switch.open(await predecessor.request_release() if predecessor else Released())
         if predecessor is not None:
@@ -68,7 +68,7 @@ class ProcessLifecycle:
 
     async def mark_serving(self) -> None:
         """Replace the previous process, if any, and allow the next hot restart. May raise `BackendError`."""
-        shutdown = self._node.shutdown
+        shutdown = self._context.shutdown
         if (predecessor := self._predecessor) is not None:
             await predecessor.commit(self.admin)
             self._stack.enter_context(shutdown.on_replaced.subscribe(predecessor.stop_reading_signals))
@@ -84,7 +84,7 @@ class ProcessLifecycle:
     async def wait_for_predecessor(self) -> None:
         """Wait until the previous process has finished its requests, or the shutdown is forced."""
         if self._predecessor is not None:
-            await self._node.shutdown.run_unless_forced(self._predecessor.wait_until_gone())
+            await self._context.shutdown.run_unless_forced(self._predecessor.wait_until_gone())
 
     async def close(self) -> None:
         """Close the control plane. May raise `BackendError`."""

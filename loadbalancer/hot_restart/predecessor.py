@@ -39,19 +39,19 @@ class Predecessor:
 
     def __init__(
         self,
-        node: BalancerProcessContext,
+        context: BalancerProcessContext,
         inheritance: Inheritance,
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
     ) -> None:
-        self._node = node
+        self._context = context
         self._inheritance = inheritance
         self._reader = reader
         self._writer = writer
         self._key = new_token()
         self._leader = _LocalLeader(None, asyncio.get_running_loop().create_future())
         # It must exist before the control plane sets the services, in order to send those.
-        self._server = LeaderServer(self._key, self._leader, node.registry, lambda _: None)
+        self._server = LeaderServer(self._key, self._leader, context.registry, lambda _: None)
         self._tasks = BackgroundTasks()
         self._leased: list[Upstream] = []
 
@@ -61,17 +61,17 @@ class Predecessor:
 
     async def request_release(self) -> Released:
         """Ask the old process to close its control plane, and wait until it has. May raise `BackendError`."""
-        settings = self._node.configuration.settings
+        settings = self._context.configuration.settings
         prepared = Prepared(release=__version__, fleet=settings.fleet, backend=settings.effective_backend())
         self._writer.write(encode_message(prepared))
         if (released := await receive_message(self._reader, Released)) is None:
             raise _make_abandoned_error()
-        self._node.is_handing_over = True
+        self._context.is_handing_over = True
         return released
 
     def lease_upstreams(self) -> None:
         """Keep the adopted replicas from being stopped while the old process may have requests at them."""
-        services = self._node.registry.services.values()
+        services = self._context.registry.services.values()
         self._leased = [upstream for service in services for upstream in service.switch.snapshot.upstreams]
         for upstream in self._leased:
             upstream.leases += 1
@@ -87,7 +87,7 @@ class Predecessor:
         address = authority(*listener.getsockname())
         closed = asyncio.Event()
         server = create_internal_server(
-            self._node.settings, self._server, listener, closed.wait, "server for the previous process"
+            self._context.settings, self._server, listener, closed.wait, "server for the previous process"
         )
         server.start()
 
@@ -137,12 +137,12 @@ class Predecessor:
             signums = b""
         if not signums:  # Whoever has killed the first process meant the load balancer.
             os.kill(os.getpid(), signal.SIGKILL)
-        self._node.shutdown.handle_relayed_signal(signums[0])
+        self._context.shutdown.handle_relayed_signal(signums[0])
 
 
 @asynccontextmanager
 async def connect_to_predecessor(
-    node: BalancerProcessContext, inheritance: Inheritance | None
+    context: BalancerProcessContext, inheritance: Inheritance | None
 ) -> AsyncIterator[Predecessor | None]:
     """Yield the connection to the process that this one replaces, or None after a normal start."""
     if inheritance is None:
@@ -150,7 +150,7 @@ async def connect_to_predecessor(
         return
     # The original stays open, so that the old process sees a failure only after it has been reported.
     reader, writer = await asyncio.open_connection(sock=inheritance.channel.dup(), limit=MAX_MESSAGE_BYTES)
-    predecessor = Predecessor(node, inheritance, reader, writer)
+    predecessor = Predecessor(context, inheritance, reader, writer)
     with closing(writer):
         try:
             yield predecessor

@@ -50,7 +50,7 @@ MAX_HANDOVER_SECONDS = STEP_TIMEOUT_SECONDS + 3 * EXIT_TIMEOUT_SECONDS
 POLL_INTERVAL_SECONDS = 0.05
 MAX_REPORT_BYTES = 2000
 
-log = structlog.get_logger("loadbalancer")
+log = structlog.get_logger(__name__)
 
 
 class HotRestartError(LoadBalancerError):
@@ -107,9 +107,9 @@ class HotRestarter:
     """
 
     def __init__(
-        self, node: BalancerProcessContext, switch: ControlSwitch, sockets: Sequence[socket.socket]
+        self, context: BalancerProcessContext, switch: ControlSwitch, sockets: Sequence[socket.socket]
     ) -> None:
-        self._node = node
+        self._context = context
         self._switch = switch
         self._sockets = sockets
         self.on_start: Subscribers[[]] = Subscribers()
@@ -123,13 +123,13 @@ class HotRestarter:
         self._attempts = BackgroundTasks(LoadBalancerError)
         self._attempt: asyncio.Task[HotRestartResult] | None = None
         self._tasks = BackgroundTasks()
-        self._context = contextvars.copy_context()
+        self._context_variables = contextvars.copy_context()
         """A control plane that an attempt reopens must not inherit the context of an admin request."""
 
     @property
     def is_replaced(self) -> bool:
         """Whether a new process has taken over."""
-        return self._node.shutdown.is_replaced
+        return self._context.shutdown.is_replaced
 
     async def restart(self, wait: float = DEFAULT_WAIT_SECONDS) -> HotRestartResult:
         """Carry out a hot restart. It continues if the caller is cancelled.
@@ -167,7 +167,9 @@ class HotRestarter:
                 code=ErrorCode.HOT_RESTART_IN_PROGRESS,
             )
         self._check_not_stopping()
-        self._attempt = self._context.run(self._attempts.start, self._run_and_log(wait), "hot restart")
+        self._attempt = self._context_variables.run(
+            self._attempts.start, self._run_and_log(wait), "hot restart"
+        )
         return self._attempt
 
     async def _run_and_log(self, wait: float) -> HotRestartResult:
@@ -223,7 +225,7 @@ class HotRestarter:
     @contextmanager
     def _record_signals(self) -> Iterator[set[signal.Signals]]:
         """Collect SIGHUP and SIGUSR1, because the new process may have opened its files before they came."""
-        shutdown, signums = self._node.shutdown, set[signal.Signals]()
+        shutdown, signums = self._context.shutdown, set[signal.Signals]()
         with (
             shutdown.on_reload.subscribe(partial(signums.add, signal.SIGHUP)),
             shutdown.on_reopen.subscribe(partial(signums.add, signal.SIGUSR1)),
@@ -267,7 +269,9 @@ class HotRestarter:
     async def _receive(self, successor: _Successor, kind: type[MessageT]) -> MessageT:
         try:
             async with asyncio.timeout(STEP_TIMEOUT_SECONDS):
-                message = await self._node.shutdown.run_with_grace(receive_message(successor.reader, kind), 0)
+                message = await self._context.shutdown.run_with_grace(
+                    receive_message(successor.reader, kind), 0
+                )
         except TimeoutError:
             raise HotRestartError(
                 f"the new program did not start within {STEP_TIMEOUT_SECONDS:g} s"
@@ -280,11 +284,11 @@ class HotRestarter:
         return message
 
     def _check_not_stopping(self) -> None:
-        if self._node.shutdown.requested.is_set():
+        if self._context.shutdown.requested.is_set():
             raise ShuttingDownError("the load balancer is shutting down")
 
     def _check_same_fleet(self, prepared: Prepared) -> None:
-        settings = self._node.configuration.settings
+        settings = self._context.configuration.settings
         if (prepared.fleet, prepared.backend) != (settings.fleet, settings.effective_backend()):
             raise HotRestartError("another fleet or backend has other replicas, and needs a full restart")
 
@@ -292,7 +296,7 @@ class HotRestarter:
         """Open a control plane again if it was released. If that fails, keep trying in the background."""
         if self._switch.session is not None:
             return
-        self._node.has_started = True  # The saved state counts, as after a failover.
+        self._context.has_started = True  # The saved state counts, as after a failover.
         if not await self._try_to_open():
             self._tasks.start(self._keep_trying_to_open(), "control plane restart")
 
@@ -307,7 +311,7 @@ class HotRestarter:
 
     async def _keep_trying_to_open(self) -> None:
         self.is_ready = False
-        async for _ in retry_attempts(self._node.shutdown.requested):
+        async for _ in retry_attempts(self._context.shutdown.requested):
             if await self._try_to_open():
                 self.is_ready = True
                 return
@@ -316,22 +320,24 @@ class HotRestarter:
         successor.writer.write(encode_message(Committed()))
         self.relay = relay
         on_signal: Callable[[int], None] = partial(forward_signal, relay) if relay else lambda _: None
-        self._node.shutdown.mark_replaced(on_signal)
+        self._context.shutdown.mark_replaced(on_signal)
         leader = LockHolder(HOLDER_PROCESS, "", str(successor.process.pid), "", serving.address, serving.key)
         self._switch.forward_to(leader)
-        self._tasks.start(self._follow(leader), "link to the new process")
+        self._tasks.start(self._follow(leader), "rotation follower")
         self._tasks.start(self._watch(successor), "new process")
 
     async def _follow(self, leader: LockHolder) -> None:
         election = LeaderElection(leader)
         election.is_candidate = False
-        await LeaderClient(self._node.registry, election, lambda: self._node.settings, str).follow(leader)
+        await LeaderClient(self._context.registry, election, lambda: self._context.settings, str).follow(
+            leader
+        )
 
     async def _watch(self, successor: _Successor) -> None:
         """Cut the drain short if the new process exits, because a service manager then waits for this one."""
         try:
             with suppress(ConnectionError):
                 await successor.reader.read()
-            self._node.shutdown.force()
+            self._context.shutdown.force()
         finally:
             successor.writer.close()

@@ -42,7 +42,7 @@ MAX_LARGE_REQUESTS = 8
 memory use, because a body is buffered before the leader checks the admin token.
 """
 
-log = structlog.get_logger("loadbalancer.standby")
+log = structlog.get_logger(__name__)
 
 
 class LeaderLocator(Protocol):

@@ -38,7 +38,7 @@ network failure would let them expire.
 
 M = TypeVar("M", bound=CertificateMessage)
 
-log = structlog.get_logger("loadbalancer.standby")
+log = structlog.get_logger(__name__)
 
 
 class CertificateClient:

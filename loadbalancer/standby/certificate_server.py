@@ -36,7 +36,7 @@ probably not serving either, so the order goes on.
 WARNING_INTERVAL_SECONDS = 60.0
 """The minimum interval between warnings, because a standby reconnects at once after each failure."""
 
-log = structlog.get_logger("loadbalancer.standby")
+log = structlog.get_logger(__name__)
 
 
 @dataclass(eq=False, slots=True)

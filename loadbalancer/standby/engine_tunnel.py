@@ -51,7 +51,7 @@ leader has closed the WebSocket.
 
 RELAY_BYTES = 256 * 1024
 
-log = structlog.get_logger("loadbalancer.standby")
+log = structlog.get_logger(__name__)
 
 
 class TunnelServer:

@@ -53,7 +53,7 @@ the fallback discovery. Meanwhile, clients wait in the listen backlog.
 LOCAL_ADMIN_PATHS = ("/lb/health", "/lb/metrics")
 """The admin paths that a standby handles itself."""
 
-log = structlog.get_logger("loadbalancer.standby")
+log = structlog.get_logger(__name__)
 
 
 class LeaderTerm(Protocol):
@@ -146,8 +146,8 @@ class FailoverManager:
         self._teardown_tasks = BackgroundTasks()
         self._tasks = [
             SupervisedTask(self._run_election, "election"),
-            SupervisedTask(self._follow_leader, "link"),
-            SupervisedTask(self._run_discovery, "lookout"),
+            SupervisedTask(self._follow_leader, "leader connection"),
+            SupervisedTask(self._run_discovery, "fallback discovery"),
         ]
         self.takeover: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         """Resolves when this load balancer's role changes, the leader lock changes hands, or a leader term
@@ -318,7 +318,7 @@ class FailoverManager:
             if action is not None:
                 await wait_shielded(
                     self._takeover_tasks.start(
-                        self._acquire_lock(action.previous_holder), "capture of the claim"
+                        self._acquire_lock(action.previous_holder), "leader lock acquisition"
                     )
                 )
             self._notify_if_changed(before)
@@ -351,7 +351,7 @@ class FailoverManager:
             term, self._term, self._admin = self._term, None, None
             term.prepare_stop()
             self._teardown_tasks.start(
-                self._close_after_handoff(term, self._handoff_interrupt.future), "end of the term"
+                self._close_after_handoff(term, self._handoff_interrupt.future), "leader term shutdown"
             )
 
     async def _close_after_handoff(self, term: LeaderTerm, interrupted: "asyncio.Future[None]") -> None:
@@ -375,7 +375,7 @@ class FailoverManager:
         Raises:
             BackendError: The replicas can be neither adopted nor started.
         """
-        await wait_shielded(self._takeover_tasks.start(self._start_term(serving), "begin of the term"))
+        await wait_shielded(self._takeover_tasks.start(self._start_term(serving), "leader term startup"))
 
     async def _start_term(self, known: Collection[str]) -> None:
         serving = {*known, *self._registry.list_upstream_addresses()}
@@ -391,7 +391,7 @@ class FailoverManager:
         except BaseException:
             # The term must stay current until it is closed, so that its cleanup passes the fence.
             await asyncio.wait(
-                {self._teardown_tasks.start(term.close(lost_leadership=True), "end of the term")}
+                {self._teardown_tasks.start(term.close(lost_leadership=True), "leader term shutdown")}
             )
             self._term = None
             raise

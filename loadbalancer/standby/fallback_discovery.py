@@ -35,9 +35,9 @@ def choose_instances(
     ready, silent = {}, {}
     for instance, outcome in heartbeats.items():
         if outcome is None or (isinstance(outcome, ReportedLoad) and outcome.accepts_requests):
-            ready[instance.spec.number] = instance
+            ready[instance.identity.number] = instance
         elif instance.address in in_rotation and _is_unresponsive(outcome):
-            silent[instance.spec.number] = instance
+            silent[instance.identity.number] = instance
     return [instance for _, instance in sorted((ready or silent).items())]
 
 
@@ -93,11 +93,11 @@ class FallbackDiscovery:
         members = [
             RotationMember(
                 id=leases[instance.id],
-                hostname=instance.spec.hostname,
-                number=instance.spec.number,
+                hostname=instance.identity.hostname,
+                number=instance.identity.number,
                 host=instance.host,
                 port=instance.port,
-                weight=weights.get(instance.spec.hostname, 1),
+                weight=weights.get(instance.identity.hostname, 1),
                 share=1.0,
                 http2=specs[instance].is_http2,
                 request_headers=request_headers,

@@ -36,7 +36,7 @@ STANDBY_TIMEOUT_SECONDS = 10.0
 
 _EMPTY_BODY_HEADERS = [(b"content-length", b"0")]
 
-log = structlog.get_logger("loadbalancer.standby")
+log = structlog.get_logger(__name__)
 
 
 class LeaderServer:

@@ -46,7 +46,7 @@ _LOG_CODES = {
     ServiceStatus.DOWN: LogCode.SERVICE_DOWN,
 }
 
-log = structlog.get_logger("loadbalancer")
+log = structlog.get_logger(__name__)
 
 
 class StatusMonitor:

@@ -45,7 +45,7 @@ REPORT_INTERVAL_SECONDS = 10.0
 
 STANDARD_OUTPUT = "-"
 
-log = structlog.get_logger("loadbalancer")
+log = structlog.get_logger(__name__)
 
 
 class AccessLogFile:

@@ -18,7 +18,7 @@ MAX_BUFFERED_BYTES = 1 << 20
 CLOSE_TIMEOUT_SECONDS = 2.0
 """How long the exiting process waits for queued log lines to be written."""
 
-log = structlog.get_logger("loadbalancer")
+log = structlog.get_logger(__name__)
 
 
 class LogStream:

@@ -68,7 +68,7 @@ SAMPLED_FLAG_DIGITS = frozenset(b"13579bdf")
 trace as sampled.
 """
 
-log = structlog.get_logger("loadbalancer")
+log = structlog.get_logger(__name__)
 
 
 def build_traces_url(endpoint: str) -> URL:

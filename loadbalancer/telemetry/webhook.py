@@ -32,7 +32,7 @@ REQUEST_TIMEOUT_SECONDS = 5.0
 RETRYABLE_STATUSES = (408, 425, 429)
 """The 4xx statuses after which a delivery is retried. Every 5xx status is retried too."""
 
-log = structlog.get_logger("loadbalancer")
+log = structlog.get_logger(__name__)
 
 
 class WebhookSender:

@@ -16,7 +16,7 @@ from loadbalancer.tls.context import CertificateError, KeyPair, TlsServerContext
 from loadbalancer.tls.schedule import ValidityPeriod, split_subject
 from loadbalancer.tls.storage import CertificateStorage
 
-log = structlog.get_logger("loadbalancer")
+log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)

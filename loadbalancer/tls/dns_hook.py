@@ -34,7 +34,7 @@ MAX_OUTPUT_BYTES = 64 * 1024
 
 HookAction = Literal["present", "cleanup"]
 
-log = structlog.get_logger("loadbalancer")
+log = structlog.get_logger(__name__)
 
 
 def get_record_name(subject: str) -> str:

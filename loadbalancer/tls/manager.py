@@ -33,7 +33,7 @@ _LOG_CODES = {
     CertificateStatus.MISSING: LogCode.CERTIFICATE_MISSING,
 }
 
-log = structlog.get_logger("loadbalancer")
+log = structlog.get_logger(__name__)
 
 
 class CertificateManager(Collector):

@@ -58,7 +58,7 @@ MAX_CONCURRENT_ORDERS = 8
 
 T = TypeVar("T")
 
-log = structlog.get_logger("loadbalancer")
+log = structlog.get_logger(__name__)
 
 
 class CertificateIssuer(Protocol):

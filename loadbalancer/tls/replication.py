@@ -35,7 +35,7 @@ KeyFile = Literal["account.key", "root.key"]
 
 _KEY_FILES: tuple[KeyFile, ...] = ("account.key", "root.key")
 
-log = structlog.get_logger("loadbalancer")
+log = structlog.get_logger(__name__)
 
 
 class SubjectRecord(BaseModel):

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 HostsProvider = Callable[[], Collection[str]]
 """A function that returns the hostnames that the load balancer currently serves."""
 
-log = structlog.get_logger("loadbalancer")
+log = structlog.get_logger(__name__)
 
 
 @asynccontextmanager
@@ -108,7 +108,7 @@ async def watch_certificates(certificate: CertificateSelector | None) -> AsyncIt
     if certificate is None:
         yield
         return
-    async with run_supervised(certificate.watch, "folder of certificates"):
+    async with run_supervised(certificate.watch, "certificate file watcher"):
         yield
 
 

@@ -33,7 +33,7 @@ BACKOFF_RESET_SECONDS = 10.0
 
 T = TypeVar("T")
 
-log = structlog.get_logger("loadbalancer")
+log = structlog.get_logger(__name__)
 
 
 class TaskCancelledError(Exception):
@@ -148,10 +148,8 @@ class SupervisedTask:
             return
         if self._loop.time() - self._started_at >= BACKOFF_RESET_SECONDS:
             self._failures = 0
-        delay, self._failures = (
-            backoff_delay(INITIAL_BACKOFF_SECONDS, self._failures, MAX_BACKOFF_SECONDS),
-            self._failures + 1,
-        )
+        delay = backoff_delay(INITIAL_BACKOFF_SECONDS, self._failures, MAX_BACKOFF_SECONDS)
+        self._failures += 1
         self._timer = self._loop.call_later(delay, self.start)
         _log_task_failure(task, resumes_in=delay)
 

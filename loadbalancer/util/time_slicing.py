@@ -67,11 +67,9 @@ class _TimeSlicer:
 
     def _start_iteration(self, started_at: float) -> None:
         if not self.waiting:
-            self._is_scheduled, self._slice, self.remaining = (
-                False,
-                SLICE_SECONDS,
-                min(self.remaining, SLICE_SECONDS),
-            )
+            self._is_scheduled = False
+            self._slice = SLICE_SECONDS
+            self.remaining = min(self.remaining, SLICE_SECONDS)
             return
         now = cpu_time()
         other_time = now - started_at - (self._slice - self.remaining)
@@ -111,11 +109,9 @@ class _SlicedCoroutine(Coroutine[Any, Any, T]):
         try:
             return self._coroutine.send(None) if self._error is None else self._coroutine.throw(self._error)
         finally:
-            slicer.remaining, slicer.step_deadline, self._error = (
-                slicer.step_deadline - precise_time(),
-                float("inf"),
-                None,
-            )
+            slicer.remaining = slicer.step_deadline - precise_time()
+            slicer.step_deadline = float("inf")
+            self._error = None
 
     def throw(self, error: Any, *_: Any) -> Any:
         self._error = error  # As in a task, a cancellation replaces a pending error.

@@ -49,7 +49,7 @@ EXIT_TIMEOUT_SECONDS = 2.0
 killed.
 """
 
-log = structlog.get_logger("loadbalancer.workers")
+log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True)

@@ -30,7 +30,7 @@ INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 0.1, 10.0
 failed start.
 """
 
-log = structlog.get_logger("loadbalancer.workers")
+log = structlog.get_logger(__name__)
 
 
 class WorkerSupervisor:
@@ -55,7 +55,7 @@ class WorkerSupervisor:
         self._stopping = asyncio.Event()
         self._tasks = [
             *(self._create_task(handle) for handle in self._handles),
-            SupervisedTask(self._send_rotations, "rotations for the proxy processes"),
+            SupervisedTask(self._send_rotations, "rotation publisher"),
         ]
 
     def start(self) -> None:

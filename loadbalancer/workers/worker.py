@@ -44,7 +44,7 @@ from loadbalancer.workers.http3_listener import serve_http3
 from loadbalancer.workers.messages import MAX_MESSAGE_BYTES, SYNC_INTERVAL_SECONDS, ControlMessage
 from loadbalancer.workers.rotation_follower import FollowerGroup
 
-log = structlog.get_logger("loadbalancer.workers")
+log = structlog.get_logger(__name__)
 
 
 def main() -> int:

@@ -27,22 +27,22 @@ class DockerBackendRig(DockerBackend):
     _numbers: "itertools.count[int]"
     _versions: dict[ServiceSpec, ServiceVersion]
 
-    def next_spec(self) -> ReplicaIdentity:
+    def next_identity(self) -> ReplicaIdentity:
         """Return another replica: `FLEET-1`, `FLEET-2` …"""
         number = next(self._numbers)
         return ReplicaIdentity(f"{self.fleet}-{number}", number)
 
-    async def launch(self, replica_spec: ReplicaIdentity | None = None, **options: Any) -> Instance:
+    async def launch(self, identity: ReplicaIdentity | None = None, **options: Any) -> Instance:
         """Start a replica.
 
         Args:
-            replica_spec: The replica; None: another one than before.
+            identity: The replica; None: another one than before.
             options: Fields of its `ServiceSpec`.
         """
         service = ServiceSpec.model_validate({"image": SERVER_IMAGE, "command": "sleep 600", **options})
         if service not in self._versions:
             self._versions[service] = ServiceVersion(spec=service, image_id=await self.resolve(service))
-        instance = Instance(replica_spec or self.next_spec(), self._versions[service])
+        instance = Instance(identity or self.next_identity(), self._versions[service])
         await self.start(instance)
         return instance
 

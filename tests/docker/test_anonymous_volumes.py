@@ -73,10 +73,10 @@ async def test_one_of_several_replicas_never_shares_or_loses_a_volume(fleet: str
         crashed = await backend.launch(image=image)
         volume = get_volume(crashed.id)
         await backend.stop(crashed, 0)
-        old = await backend.launch(crashed.spec, image=image)
+        old = await backend.launch(crashed.identity, image=image)
         assert get_volume(old.id) == volume
 
-        new = Instance(old.spec, old.version, has_hostname=False)
+        new = Instance(old.identity, old.version, has_hostname=False)
         await backend.start(new)
         new_volume = get_volume(new.id)
         assert new_volume != volume
@@ -86,7 +86,7 @@ async def test_one_of_several_replicas_never_shares_or_loses_a_volume(fleet: str
         assert has_volume(volume)
         docker("volume", "rm", volume)
 
-        resumed = await backend.launch(crashed.spec, image=image)
+        resumed = await backend.launch(crashed.identity, image=image)
         assert get_volume(resumed.id) == new_volume
         await backend.stop(resumed, 0)
 
@@ -99,7 +99,7 @@ async def test_adopted_container_without_a_marker_passes_its_volume_on(fleet: st
         (adopted,) = backend.adopted
         assert adopted.anonymous_volumes == ["/data"]
         await backend.stop(adopted, 0)
-        new = Instance(adopted.spec, adopted.version, inherits_volumes=True)
+        new = Instance(adopted.identity, adopted.version, inherits_volumes=True)
         await backend.start(new)
         assert get_volume(new.id) == volume
         await backend.stop(new, 0)

@@ -76,19 +76,19 @@ async def read_log_lines(instance: Instance) -> list[str]:
 async def test_starts_named_container_and_streams_logs(
     backend: DockerBackendRig,
 ) -> None:
-    replica_spec = backend.next_spec()
-    instance = await backend.launch(replica_spec, command="sh -c 'echo one; sleep 600'")
-    details = json.loads(docker("inspect", replica_spec.hostname))[0]
+    identity = backend.next_identity()
+    instance = await backend.launch(identity, command="sh -c 'echo one; sleep 600'")
+    details = json.loads(docker("inspect", identity.hostname))[0]
     assert details["Id"] == instance.id
-    assert details["Config"]["Hostname"] == replica_spec.hostname
+    assert details["Config"]["Hostname"] == identity.hostname
     network = details["NetworkSettings"]["Networks"][f"loadbalancer-{backend.fleet}"]
-    assert replica_spec.hostname in network["Aliases"]
+    assert identity.hostname in network["Aliases"]
     assert instance.address == f"{network['IPAddress']}:5000"
     labels = details["Config"]["Labels"]
     assert labels["loadbalancer.fleet"] == backend.fleet
     assert (labels["loadbalancer.hostname"], labels["loadbalancer.number"]) == (
-        replica_spec.hostname,
-        str(replica_spec.number),
+        identity.hostname,
+        str(identity.number),
     )
     async with asyncio.timeout(WAIT_TIMEOUT):
         following = aiter(instance.output(1000, True))
@@ -128,15 +128,15 @@ async def test_reports_immediate_exit(backend: DockerBackendRig) -> None:
 
 @pytest.mark.parametrize("fault", ["kill", "pause"])
 async def test_replacement_takes_over_hostname(backend: DockerBackendRig, fault: str) -> None:
-    replica_spec = backend.next_spec()
-    former = await backend.launch(replica_spec)
-    docker(fault, replica_spec.hostname)
-    replacement = await backend.launch(replica_spec)
+    identity = backend.next_identity()
+    former = await backend.launch(identity)
+    docker(fault, identity.hostname)
+    replacement = await backend.launch(identity)
     await backend.assign_hostname(replacement)
     await backend.assign_hostname(replacement)  # A second call has no effect.
-    assert docker("inspect", "--format", "{{.Id}}", replica_spec.hostname) == replacement.id
+    assert docker("inspect", "--format", "{{.Id}}", identity.hostname) == replacement.id
     await backend.stop(former, 0)
-    assert list_containers(backend.fleet) == [replica_spec.hostname]
+    assert list_containers(backend.fleet) == [identity.hostname]
     await backend.stop(replacement, 0)
 
 
@@ -186,15 +186,15 @@ async def test_second_stop_shortens_timeout(backend: DockerBackendRig) -> None:
 
 
 async def test_prefixes_name_on_conflict_with_foreign_container(backend: DockerBackendRig) -> None:
-    replica_spec = backend.next_spec()
-    docker("run", "--detach", "--name", replica_spec.hostname, SERVER_IMAGE, "sleep", "600")
+    identity = backend.next_identity()
+    docker("run", "--detach", "--name", identity.hostname, SERVER_IMAGE, "sleep", "600")
     try:
-        instance = await backend.launch(replica_spec)
-        assert list_containers(backend.fleet) == [f"{backend.fleet}-{replica_spec.hostname}"]
+        instance = await backend.launch(identity)
+        assert list_containers(backend.fleet) == [f"{backend.fleet}-{identity.hostname}"]
         await backend.stop(instance, 0)
-        assert docker("inspect", "--format", "{{.State.Status}}", replica_spec.hostname) == "running"
+        assert docker("inspect", "--format", "{{.State.Status}}", identity.hostname) == "running"
     finally:
-        docker("rm", "--force", replica_spec.hostname)
+        docker("rm", "--force", identity.hostname)
 
 
 async def test_cancelled_start_leaves_no_container(backend: DockerBackendRig) -> None:
@@ -229,9 +229,11 @@ async def test_adopts_running_containers_and_reports_dead_ones(fleet: str) -> No
     )
     docker("kill", dead)
     async with open_backend(fleet) as backend:
-        found = {result.spec: result for result in backend.adopted}
+        found = {result.identity: result for result in backend.adopted}
         assert set(found) == {ReplicaIdentity(f"{fleet}-{n}", n) for n in (1, 2, 3)}
-        adopted, *others = [found[spec] for spec in sorted(found, key=lambda spec: spec.number)]
+        adopted, *others = [
+            found[identity] for identity in sorted(found, key=lambda identity: identity.number)
+        ]
         assert not adopted.exited.done()
         for other in others:
             assert get_reason_code(await other.exited) is ReasonCode.EXITED_UNOBSERVED
@@ -263,11 +265,11 @@ async def test_detects_exits_during_engine_outage(fleet: str, tmp_path: Path) ->
 @requires_engine_socket
 async def test_retries_failed_cleanup(fleet: str, tmp_path: Path) -> None:
     async with open_backend_via_proxy(fleet, tmp_path) as (proxy, backend):
-        replica_spec = backend.next_spec()
-        dead = await backend.launch(replica_spec)
+        identity = backend.next_identity()
+        dead = await backend.launch(identity)
         docker("kill", dead.id)
         await wait_for_exit(dead)
-        living = [await backend.launch(replica_spec)]
+        living = [await backend.launch(identity)]
         for delay in (0.0, 0.02, 0.1, 0.2):
             proxy.open = True
             starting = asyncio.create_task(backend.launch())
@@ -308,4 +310,4 @@ async def test_logs_only_killed_replicas(fleet: str) -> None:
         with capture_logs() as records:
             await asyncio.gather(backend.stop(obedient, 60), backend.stop(unmoved, 1))
     killed = [record["replica"] for record in records if record.get("code") == LogCode.STOP_TIMEOUT_EXCEEDED]
-    assert killed == [unmoved.spec.hostname]
+    assert killed == [unmoved.identity.hostname]

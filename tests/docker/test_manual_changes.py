@@ -123,7 +123,7 @@ async def test_recreates_removed_network(fleet: str) -> None:
     async with open_backend(fleet) as backend:
         await backend.resolve(ServiceSpec(image=SERVER_IMAGE))
         docker("network", "rm", network)  # The engine never refuses this before the first container.
-        who = backend.next_spec()
+        who = backend.next_identity()
         instance = await backend.launch(who)
         docker("network", "disconnect", "--force", network, instance.id)
         assert (await wait_for_exit(instance)).code is ReasonCode.NETWORK_DISCONNECTED

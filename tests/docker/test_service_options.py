@@ -39,10 +39,10 @@ async def backend(images: None) -> AsyncIterator[DockerBackendRig]:
 
 
 async def start(
-    backend: DockerBackendRig, replica_spec: ReplicaIdentity, service: ServiceSpec, number: int = 3
+    backend: DockerBackendRig, identity: ReplicaIdentity, service: ServiceSpec, number: int = 3
 ) -> Instance:
     image_id = await backend.resolve(service)
-    instance = Instance(replica_spec, ServiceVersion(number=number, spec=service, image_id=image_id))
+    instance = Instance(identity, ServiceVersion(number=number, spec=service, image_id=image_id))
     await backend.start(instance)
     return instance
 
@@ -67,8 +67,8 @@ def networks(backend: DockerBackendRig) -> Iterator[tuple[str, str]]:
 async def test_options_reach_container(
     backend: DockerBackendRig, networks: tuple[str, str], tmp_path: Path
 ) -> None:
-    replica_spec = backend.next_spec()
-    name, number = replica_spec.hostname, str(replica_spec.number)
+    identity = backend.next_identity()
+    name, number = identity.hostname, str(identity.number)
 
     def inside(command: str) -> str:
         return docker("exec", name, "sh", "-c", command)
@@ -93,7 +93,7 @@ async def test_options_reach_container(
         network=networks,
     )
     try:
-        instance = await start(backend, replica_spec, options)
+        instance = await start(backend, identity, options)
         details = json.loads(docker("inspect", name))[0]
         variables = dict(line.partition("=")[::2] for line in inside("env").splitlines())
         wanted = {"PORT": "8080", "HOSTNAME": name, "SERVER_ID": name, "SERVER_NUMBER": number}
@@ -141,7 +141,7 @@ async def test_engine_rejection_names_option(
     backend: DockerBackendRig, options: dict[str, Any], code: ErrorCode, pattern: str
 ) -> None:
     with pytest.raises(BackendError, match=pattern) as raised:
-        await start(backend, backend.next_spec(), make_service_spec(command="sleep 600", **options))
+        await start(backend, backend.next_identity(), make_service_spec(command="sleep 600", **options))
     assert raised.value.code is code
 
 
@@ -171,15 +171,15 @@ async def test_version_pins_image_id(fleet: str, image_with: Callable[[str], str
     tag = image_with("sleep 600")
     spec = ServiceSpec(image=tag)
     async with open_backend(fleet) as backend:
-        replica_spec = backend.next_spec()
+        identity = backend.next_identity()
         old = ServiceVersion(spec=spec, image_id=await backend.resolve(spec))
-        first = Instance(replica_spec, old)
+        first = Instance(identity, old)
         await backend.start(first)
         docker("build", "--tag", tag, "-", stdin=f"FROM {SERVER_IMAGE}\nENV NEW=1\n")
         assert await backend.resolve(spec) != old.image_id
-        docker("kill", replica_spec.hostname)
+        docker("kill", identity.hostname)
         await backend.stop(first, 0)
-        second = Instance(replica_spec, old)
+        second = Instance(identity, old)
         await backend.start(second)
         assert docker("inspect", "--format", "{{.Image}}", second.id) == old.image_id
     async with open_backend(fleet) as later:
@@ -188,7 +188,7 @@ async def test_version_pins_image_id(fleet: str, image_with: Callable[[str], str
         await later.stop(found, 0)
         docker("rmi", "--force", str(old.image_id))
         with raises_code(BackendError, ErrorCode.IMAGE_NOT_FOUND, str(old.image_id), "loadbalancer deploy"):
-            await later.start(Instance(replica_spec, old))
+            await later.start(Instance(identity, old))
 
 
 def build_registry_responses(text: str) -> dict[str, tuple[str, bytes]]:

@@ -166,7 +166,7 @@ def test_standby_tasks_restart_after_failure(fleet: str, tmp_path: Path) -> None
         background_load(standby.request_status) as statuses,
     ):
         for lb in (active, standby):
-            for name in ("election", "link", "lookout", "server for standbys"):
+            for name in ("election", "leader connection", "fallback discovery", "peer server"):
                 kill_task(lb, tmp_path, name)
         active.kill()
         eventually(lambda: get_health(standby) == "serving (active)", "the other one takes over")

@@ -20,7 +20,7 @@ from loadbalancer.fleet.reconcile.instance_runner import InstanceRunner
 from tests.harness import PYTHON, LoadBalancer, free_port, has_ipv6_loopback, wait_until
 from tests.unit.fleet.fakes import FakeEventRecorder, make_snapshot
 
-SPEC = ReplicaIdentity("Server-1", 1)
+IDENTITY = ReplicaIdentity("Server-1", 1)
 START_TIMEOUT = 3600.0
 
 SERVER = "import http.server, os, socket, sys; "
@@ -46,7 +46,7 @@ class ReplicaStarter:
             FakeEventRecorder(), FleetOptions(make_snapshot, timing=FleetTiming(start=START_TIMEOUT))
         )
         runner = InstanceRunner(self.backend, self.prober, board)
-        self.instance = Instance(SPEC, version)
+        self.instance = Instance(IDENTITY, version)
         timeouts: list[asyncio.Timeout] = []
         real_timeout = asyncio.timeout
 
@@ -66,7 +66,7 @@ class ReplicaStarter:
             mock.patch.object(asyncio, "timeout", record_timeout),
             mock.patch("loadbalancer.fleet.reconcile.instance_runner.NOT_READY_LOG_SECONDS", 0),
         ):
-            runner.launch(Replica(SPEC, version, instances=[self.instance]), self.instance)
+            runner.launch(Replica(IDENTITY, version, instances=[self.instance]), self.instance)
             if time_out_when is not None:
                 await wait_until(is_due)
                 timeouts[-1].reschedule(0)

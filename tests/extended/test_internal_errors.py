@@ -100,6 +100,6 @@ async def test_start_without_free_files_raises_backend_error() -> None:
     try:
         with no_files_left(), pytest.raises(BackendError, match=r"Server-1.*Too many open files"):
             await backend.start(instance)
-        assert not backend._host.ports.reserved, "its port is free again"
+        assert not backend._supervisor.ports.reserved, "its port is free again"
     finally:
         await backend.close()

@@ -30,7 +30,7 @@ from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.log_codes import LogCode
 from tests.harness import PYTHON, WAIT_TIMEOUT, LoadBalancer, eventually, wait_until
 
-SPEC = ReplicaIdentity("Server-1", 1)
+IDENTITY = ReplicaIdentity("Server-1", 1)
 
 REPLICA = """
     import json, os, signal, socket, subprocess, sys
@@ -61,8 +61,8 @@ class SingleVersionBackend(ProcessBackend):
 
     version: ServiceVersion
 
-    async def launch(self, spec: ReplicaIdentity = SPEC) -> Instance:
-        instance = Instance(spec, self.version)
+    async def launch(self, identity: ReplicaIdentity = IDENTITY) -> Instance:
+        instance = Instance(identity, self.version)
         await self.start(instance)
         return instance
 
@@ -142,7 +142,7 @@ async def test_backends_choose_distinct_ports(backends: list[SingleVersionBacken
     instances = []
     for _ in range(2):
         backend = await open_backend(backends, "sleep 600")  # It has not bound its port yet.
-        backend._host.ports = PortAllocator(random.Random(1))
+        backend._supervisor.ports = PortAllocator(random.Random(1))
         instances.append(await backend.launch())
     assert instances[0].port != instances[1].port
     port = instances[0].port
@@ -227,8 +227,8 @@ async def test_cancelled_start_leaves_no_process(backends: list[SingleVersionBac
         await asyncio.wait({start})
         if not start.cancelled():
             await backend.stop(start.result(), 0)
-    assert await backend._host.close() == 0
-    assert not backend._host.ports.reserved
+    assert await backend._supervisor.close() == 0
+    assert not backend._supervisor.ports.reserved
 
 
 async def test_runs_script_without_shebang_or_pidfd(
@@ -244,7 +244,7 @@ async def test_starts_one_process_per_loop_iteration(backends: list[SingleVersio
     backend = await open_backend(backends, "sleep 600")
     starts, counts = asyncio.gather(*(backend.launch() for _ in range(10))), set()
     while not starts.done():
-        counts.add(len(backend._host._groups))
+        counts.add(len(backend._supervisor._groups))
         await asyncio.sleep(0)
     assert counts == set(range(11))
 
@@ -252,10 +252,10 @@ async def test_starts_one_process_per_loop_iteration(backends: list[SingleVersio
 async def test_exit_is_noticed_after_the_shim_was_killed(backends: list[SingleVersionBackend]) -> None:
     backend = await open_backend(backends, "sleep 600")
     orphan = await backend.launch()
-    shim = backend._host._shim
+    shim = backend._supervisor._shim
     assert shim is not None
     shim.kill()
-    await wait_until(lambda: asyncio.sleep(0, backend._host._shim is not shim))
+    await wait_until(lambda: asyncio.sleep(0, backend._supervisor._shim is not shim))
     assert not (await backend.launch()).exited.done()
     assert not orphan.exited.done()
     os.kill(int(orphan.id), signal.SIGKILL)
@@ -345,7 +345,9 @@ async def test_survives_very_long_output_lines(backends: list[SingleVersionBacke
         assert (await instance.wait_for_exit_reason(WAIT_TIMEOUT)).endswith("end")
 
 
-@pytest.mark.parametrize("fate", ["", "backend._host._shim.kill(), await backend._host._connection.closed"])
+@pytest.mark.parametrize(
+    "fate", ["", "backend._supervisor._shim.kill(), await backend._supervisor._connection.closed"]
+)
 async def test_replicas_exit_when_load_balancer_is_killed(replica: str, fate: str) -> None:
     """The test waits for the connection of each replica to break, which happens when the replica ends."""
     program = f"""
@@ -375,7 +377,7 @@ async def test_replicas_exit_when_load_balancer_is_killed(replica: str, fate: st
     lines = [await process.stdout.readline() for _ in range(3 if fate else 2)]
     assert any(LogCode.GUARD_PROCESS_RESTARTED.encode() in line for line in lines) == bool(fate)
     ports = [int(line) for line in lines if line.strip().isdigit()]
-    connections = [await connect(Instance(SPEC, host="127.0.0.1", port=port)) for port in ports]
+    connections = [await connect(Instance(IDENTITY, host="127.0.0.1", port=port)) for port in ports]
     for reader, _ in connections:
         await reader.readline()
     process.kill()

@@ -40,7 +40,7 @@ async def test_children_finish_their_jobs(tmp_path: Path, wrapper: str, stopper:
             await backend.stop(instance, WAIT_TIMEOUT)
         else:
             await backend.detach_instances()
-            assert await backend._host.close(WAIT_TIMEOUT) == 1
+            assert await backend._supervisor.close(WAIT_TIMEOUT) == 1
     finally:
         await backend.close()
     assert (tmp_path / "result").read_text() == "job 0, signalled again: False"

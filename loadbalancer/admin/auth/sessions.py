@@ -45,7 +45,7 @@ recently is evicted first.
 
 _SESSION_PATTERN = re.compile(r"([0-9]{1,12})\.[A-Za-z0-9_-]+")
 
-log = structlog.get_logger("loadbalancer.admin")
+log = structlog.get_logger(__name__)
 
 
 class SessionStore:

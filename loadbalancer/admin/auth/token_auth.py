@@ -48,7 +48,7 @@ _PUBLIC_PREFIX = "/lb/page/"
 MAX_LOGGED_PATH_LENGTH = 200
 """Request paths are truncated to this many characters in log records."""
 
-log = structlog.get_logger("loadbalancer.admin")
+log = structlog.get_logger(__name__)
 
 
 def is_public_path(path: str) -> bool:

@@ -42,7 +42,7 @@ MAX_TIMEOUT_SECONDS = 365 * 86_400
 END_OF_FILE = b"\x04"
 """Ctrl-D, with which input ends on a terminal."""
 
-log = structlog.get_logger("loadbalancer.admin")
+log = structlog.get_logger(__name__)
 
 
 class _StrictModel(BaseModel):

@@ -136,9 +136,9 @@ class AnonymousVolumes:
         """
         spec = instance.version.spec
         targets = list_anonymous_targets(spec, declared)
-        if instance.spec.is_job or not (targets or declared or spec.volumes):
+        if instance.identity.is_job or not (targets or declared or spec.volumes):
             return []
-        marker = (await self._list_markers(instance.spec) or [VolumeMarker()])[-1]
+        marker = (await self._list_markers(instance.identity) or [VolumeMarker()])[-1]
         is_resumed = instance.has_hostname and marker.image in ("", instance.version.image_id)
         if not (instance.inherits_volumes or is_resumed):
             return []
@@ -151,32 +151,32 @@ class AnonymousVolumes:
                 log.warning(
                     "volume was removed",
                     code=LogCode.VOLUME_MISSING,
-                    replica=instance.spec.hostname,
+                    replica=instance.identity.hostname,
                     volume=name,
                     reason=f"{target} starts with a new volume",
                 )
             elif exists:
-                _log_unused(instance.spec, target, name)
+                _log_unused(instance.identity, target, name)
         return binds
 
     async def record(self, instance: Instance, details: dict[str, Any]) -> None:
         """Make the anonymous volumes of a container those of its replica, given its inspect data."""
         mounts = find_anonymous_mounts(instance.version.spec, details)
-        if instance.spec.is_job or not mounts:
+        if instance.identity.is_job or not mounts:
             return
-        markers = await self._list_markers(instance.spec)
+        markers = await self._list_markers(instance.identity)
         previous = markers[-1] if markers else VolumeMarker()
         mounts = previous.mounts | mounts  # A rollback may need a volume that this image does not declare.
         if (previous.mounts, previous.image) == (mounts, details["Image"]):
             return
-        config = _build_marker(self._fleet, instance.spec, previous.order + 1, details["Image"], mounts)
+        config = _build_marker(self._fleet, instance.identity, previous.order + 1, details["Image"], mounts)
         await self._docker.volumes.create(config)  # type: ignore[no-untyped-call]
         for marker in markers:
             with ignore_not_found():
                 await (await self._docker.volumes.get(marker.name)).delete()  # type: ignore[no-untyped-call]
         for target, volume in previous.mounts.items():
             if mounts[target] != volume and await self._exists(volume):
-                _log_unused(instance.spec, target, volume)
+                _log_unused(instance.identity, target, volume)
 
     async def _list_markers(self, replica: ReplicaIdentity) -> list[VolumeMarker]:
         """Return a replica's markers, oldest first. There are several only after an interrupted `record`."""

@@ -40,7 +40,7 @@ from loadbalancer.backends.docker.container_config import (
     build_health_command,
     get_container_env,
     get_labels,
-    parse_replica_spec,
+    parse_replica_identity,
     read_legacy_replica_count,
     read_versions,
 )
@@ -86,7 +86,12 @@ from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.fleet.model import exit_reasons
 from loadbalancer.fleet.model.backend import Backend, FoundJob, ResourceReading
-from loadbalancer.fleet.model.instance import PRE_DEPLOY_SPEC, Instance, InstanceInspector, ReplicaIdentity
+from loadbalancer.fleet.model.instance import (
+    PRE_DEPLOY_IDENTITY,
+    Instance,
+    InstanceInspector,
+    ReplicaIdentity,
+)
 from loadbalancer.log_codes import LogCode
 from loadbalancer.util.clock_and_random import new_token
 from loadbalancer.util.tasks import BackgroundTasks
@@ -269,11 +274,15 @@ class DockerBackend(Backend):
             await self._volumes.resolve_binds(
                 versions[details["Id"]].spec
             )  # Resolve now, while an existing container shows which volumes are in use.
-            spec = parse_replica_spec(get_labels(details))
-            if spec is None and LABEL_JOB in get_labels(details) and details["State"]["Status"] != "created":
+            identity = parse_replica_identity(get_labels(details))
+            if (
+                identity is None
+                and LABEL_JOB in get_labels(details)
+                and details["State"]["Status"] != "created"
+            ):
                 await self._adopt_job(details, versions[details["Id"]])
                 continue
-            if spec is None:
+            if identity is None:
                 if hostname := get_labels(details).get(LABEL_HOSTNAME):
                     log_interrupted_job(hostname)
                 if details["State"]["Running"]:
@@ -281,11 +290,11 @@ class DockerBackend(Backend):
                 else:
                     await remove_container(self._docker, details["Id"])
                 continue
-            instance = Instance(spec, versions[details["Id"]])
+            instance = Instance(identity, versions[details["Id"]])
             await self._adopt(instance, details, healthy_images)
             name = details["Name"].removeprefix("/")
-            instance.set_has_hostname(name == spec.hostname)
-            role = rank_container(name, spec.hostname, self._fleet)
+            instance.set_has_hostname(name == identity.hostname)
+            role = rank_container(name, identity.hostname, self._fleet)
             instances.append((role, instance))
         found = [instance for _, instance in sorted(instances, key=lambda entry: entry[0])]
         await self._record_volumes(found, containers)
@@ -302,25 +311,25 @@ class DockerBackend(Backend):
 
     async def start(self, instance: Instance) -> None:
         """Create and start a container, and look up its address."""
-        spec, version, start_id = instance.spec, instance.version, new_token(6)
+        identity, version, start_id = instance.identity, instance.version, new_token(6)
         is_alone = instance.has_hostname
-        if spec.is_job:
+        if identity.is_job:
             await self._job_cleanups.join()  # Two migrations must not run concurrently.
         create_task = asyncio.ensure_future(self._create_container(instance, start_id))
         try:
             async with engine_call(
-                f"start {spec.hostname}",
+                f"start {identity.hostname}",
                 timeout=None,
                 explain=lambda message: explain_api_error(
-                    message, version.spec, command_option=spec.command_option
+                    message, version.spec, command_option=identity.command_option
                 ),
             ):
                 # A cancelled call may still create a container.
                 container = await asyncio.shield(create_task)
-                if is_alone and not spec.is_job:  # Otherwise the other instance's volumes still count.
+                if is_alone and not identity.is_job:  # Otherwise the other instance's volumes still count.
                     await self._anonymous_volumes.record(instance, await container.show())
                 for extra_network in version.spec.networks[1:]:
-                    endpoint = build_endpoint(spec, version.spec, self._service, extra_network)
+                    endpoint = build_endpoint(identity, version.spec, self._service, extra_network)
                     await network.connect_container(self._docker, extra_network, container.id, endpoint)
                 if (attachment := instance.attachment) is not None:
                     attachment.streams = streams = ContainerStreams(container)
@@ -335,12 +344,12 @@ class DockerBackend(Backend):
             address = replica_network.get_address(details) or ""
             if not address and details["State"]["Running"]:
                 raise BackendError(
-                    f"{spec.hostname} has no address on the network '{replica_network.name}'",
+                    f"{identity.hostname} has no address on the network '{replica_network.name}'",
                     code=ErrorCode.NETWORK_ERROR,
                 )
         except BaseException:
             self._stale_networks.update(self._networks)
-            await self._start_cleanup.clean_up(create_task, start_id, spec.hostname)
+            await self._start_cleanup.clean_up(create_task, start_id, identity.hostname)
             raise
         self._watch(instance, details, address)
 
@@ -350,7 +359,7 @@ class DockerBackend(Backend):
 
         Both containers already have the hostname as their network alias.
         """
-        hostname = instance.spec.hostname
+        hostname = instance.identity.hostname
         async with engine_call(f"rename {hostname}"):
             if instance.anonymous_volumes and (
                 details := await self._inspect(self._docker.containers.container(instance.id))
@@ -391,7 +400,7 @@ class DockerBackend(Backend):
                         instance.log_stop_timeout(grace)
         if instance.exited.done() or grace > 0:
             await instance.wait_until_output_recorded()
-        await remove_container(self._docker, instance.id, keep_volumes=not instance.spec.is_job)
+        await remove_container(self._docker, instance.id, keep_volumes=not instance.identity.is_job)
         self._watcher.unwatch(instance, "stopped")
         self._invalidate_unused_networks()
 
@@ -485,7 +494,7 @@ class DockerBackend(Backend):
         """Stop a job's container of an earlier run, using the grace period that it was created with."""
         try:
             await self.stop(
-                Instance(PRE_DEPLOY_SPEC, id=details["Id"]),
+                Instance(PRE_DEPLOY_IDENTITY, id=details["Id"]),
                 details["Config"].get("StopTimeout", DEFAULT_STOP_TIMEOUT_SECONDS),
             )
         except BackendError as error:
@@ -498,9 +507,9 @@ class DockerBackend(Backend):
     async def _record_volumes(self, found: Sequence[Instance], containers: Sequence[dict[str, Any]]) -> None:
         """Record the anonymous volumes of each replica's first instance, which earlier releases did not."""
         details = {container["Id"]: container for container in containers}
-        first = {instance.spec: instance for instance in reversed(found)}
+        first = {instance.identity: instance for instance in reversed(found)}
         for instance in first.values():
-            async with engine_call(f"record the volumes of {instance.spec.hostname}"):
+            async with engine_call(f"record the volumes of {instance.identity.hostname}"):
                 await self._anonymous_volumes.record(instance, details[instance.id])
 
     async def _adopt(
@@ -536,7 +545,7 @@ class DockerBackend(Backend):
     def _watch(self, instance: Instance, details: dict[str, Any], address: str) -> None:
         instance.mark_started(details["Id"], address, instance.version.spec.port)
         container = self._docker.containers.container(instance.id)
-        health_command = build_health_command(instance.spec, instance.version)
+        health_command = build_health_command(instance.identity, instance.version)
         has_template = instance.version.spec.container_template is not None
         instance.attach(
             InstanceInspector(
@@ -571,7 +580,7 @@ class DockerBackend(Backend):
             log.debug(
                 "cannot list replica processes",
                 code=LogCode.PROCESS_LIST_UNAVAILABLE,
-                replica=instance.spec.hostname,
+                replica=instance.identity.hostname,
                 reason=str(error),
             )
             return False
@@ -581,10 +590,10 @@ class DockerBackend(Backend):
         """Create an instance's container without starting it. The container is named after the replica's
         hostname; `container_names` describes the alternatives if that name is taken.
         """
-        spec, version = instance.spec, instance.version
+        identity, version = instance.identity, instance.version
         image = await read_image_config(self._docker, version.image_id or version.spec.image)
         config = build_container_config(
-            spec,
+            identity,
             version,
             self._fleet,
             await self._get_network(version.spec),
@@ -598,7 +607,7 @@ class DockerBackend(Backend):
         add_binds(config["HostConfig"], binds)
         if instance.job_label:
             config["Labels"][LABEL_JOB] = instance.job_label
-        if spec.is_job:
+        if identity.is_job:
             config["StopTimeout"] = math.ceil(instance.grace)
         if (cloned := config["HostConfig"].get("LogConfig")) is not None:
             cloned["Config"] = build_log_options(cloned.get("Config") or {}, cloned)
@@ -608,14 +617,14 @@ class DockerBackend(Backend):
             config["HostConfig"]["LogConfig"] = {"Type": "", "Config": options}
         if instance.attachment is not None:
             configure_attachment(config, instance.attachment)
-        names = candidate_names(spec.hostname, self._fleet)
+        names = candidate_names(identity.hostname, self._fleet)
         for name in names if instance.has_hostname else ():
             if (created := await self._create_with_name(name, config, instance)) is not None:
                 if name != names[0]:
                     log.info(
                         "container name taken",
                         code=LogCode.CONTAINER_NAME_IN_USE,
-                        replica=spec.hostname,
+                        replica=identity.hostname,
                         name=names[0],
                         instead=name,
                     )
@@ -627,7 +636,7 @@ class DockerBackend(Backend):
         name = f"{names[0]}{NEXT_MARKER}{start_id}"
         if (created := await self._create_with_name(name, config, instance)) is None:
             raise BackendError(
-                f"cannot start {spec.hostname}: the container name {name} is already in use",
+                f"cannot start {identity.hostname}: the container name {name} is already in use",
                 code=ErrorCode.CONTAINER_NAME_IN_USE,
             )
         return created
@@ -642,7 +651,7 @@ class DockerBackend(Backend):
             if error.status == NOT_FOUND and "image" in error.message.lower():
                 message = describe_removed_image(instance.version)
                 raise BackendError(
-                    f"cannot start {instance.spec.hostname}: {message}", code=ErrorCode.IMAGE_NOT_FOUND
+                    f"cannot start {instance.identity.hostname}: {message}", code=ErrorCode.IMAGE_NOT_FOUND
                 ) from None
             if error.status != CONFLICT:
                 raise
@@ -654,7 +663,7 @@ class DockerBackend(Backend):
                 all=True, filters={"label": [f"{LABEL_START_ID}={start_id}"]}
             )
         for container in created:
-            is_replica = parse_replica_spec(container["Labels"]) is not None
+            is_replica = parse_replica_identity(container["Labels"]) is not None
             await remove_container(self._docker, container.id, keep_volumes=is_replica)
 
     async def _get_network(self, spec: ServiceSpec) -> network.ReplicaNetwork:

@@ -38,7 +38,7 @@ INIT_PROGRAMS = ("/init", "/sbin/init", "/usr/sbin/init", "/lib/systemd/systemd"
 
 
 def build_container_config(
-    spec: ReplicaIdentity,
+    identity: ReplicaIdentity,
     version: ServiceVersion,
     fleet: str,
     network: ReplicaNetwork,
@@ -56,17 +56,17 @@ def build_container_config(
         image_config: The container defaults of the image, if they are known.
     """
     service = version.spec
-    replica_env = build_replica_env(spec, version, service.port, token)
+    replica_env = build_replica_env(identity, version, service.port, token)
     if service.container_template is None:
-        config = _build_from_options(spec, service, replica_env, image_config or {})
+        config = _build_from_options(identity, service, replica_env, image_config or {})
     else:
         config = _build_from_template(
-            spec, service, service.container_template, replica_env, image_config or {}
+            identity, service, service.container_template, replica_env, image_config or {}
         )
     config["Image"] = version.image_id or service.image
-    config["Labels"].update(build_labels(spec, version, fleet))
+    config["Labels"].update(build_labels(identity, version, fleet))
     config["HostConfig"]["NetworkMode"] = network.name
-    endpoint = build_endpoint(spec, service, service_name, network.name) if network.has_dns else {}
+    endpoint = build_endpoint(identity, service, service_name, network.name) if network.has_dns else {}
     config["NetworkingConfig"] = {"EndpointsConfig": {network.name: endpoint}}
     if service.command:
         config["Cmd"] = build_command(service, replica_env)
@@ -74,31 +74,34 @@ def build_container_config(
 
 
 def _build_from_template(
-    spec: ReplicaIdentity,
+    identity: ReplicaIdentity,
     service: ServiceSpec,
     template: ContainerTemplate,
     replica_env: dict[str, str],
     image_config: Mapping[str, Any],
 ) -> dict[str, Any]:
-    worker = service.get_process(spec.process)
+    worker = service.get_process(identity.process)
     is_own = worker is not None and worker.container_template is not None
-    config = clone_template(template, spec, image_config, is_own=is_own)
+    config = clone_template(template, identity, image_config, is_own=is_own)
     # The program was not written for variables such as PORT or SERVER_ID, and may give them another meaning.
     added = dict(service.env)
     if TOKEN_ENV_VAR in replica_env:
         added[TOKEN_ENV_VAR] = replica_env[TOKEN_ENV_VAR]
     kept = [entry for entry in config["Env"] if entry.partition("=")[0] not in added]
     config["Env"] = [*kept, *(f"{name}={value}" for name, value in added.items())]
-    if spec.is_job and config["HostConfig"].get("Init") is None:  # As PID 1, it would ignore SIGTERM.
+    if identity.is_job and config["HostConfig"].get("Init") is None:  # As PID 1, it would ignore SIGTERM.
         config["HostConfig"]["Init"] = needs_init(service, config)
     return config
 
 
 def _build_from_options(
-    spec: ReplicaIdentity, service: ServiceSpec, replica_env: dict[str, str], image_config: Mapping[str, Any]
+    identity: ReplicaIdentity,
+    service: ServiceSpec,
+    replica_env: dict[str, str],
+    image_config: Mapping[str, Any],
 ) -> dict[str, Any]:
     config: dict[str, Any] = {
-        "Hostname": spec.hostname,
+        "Hostname": identity.hostname,
         "User": service.user,
         "Env": [f"{name}={value}" for name, value in {**dict(service.env), **replica_env}.items()],
         "Labels": dict(service.labels),
@@ -106,56 +109,56 @@ def _build_from_options(
     }
     if anonymous_volumes := [volume for volume in service.volumes if ":" not in volume]:
         config["Volumes"] = {target: {} for target in anonymous_volumes}
-    if spec.is_worker:  # The image's health check is that of the web process.
+    if identity.is_worker:  # The image's health check is that of the web process.
         config["Healthcheck"] = {"Test": ["NONE"]}
     if service.entrypoint is not None:
         config["Entrypoint"] = build_entrypoint(service.entrypoint, replica_env)
-    if service.stop_signal and not spec.is_job:
+    if service.stop_signal and not identity.is_job:
         config["StopSignal"] = service.stop_signal
     config["HostConfig"]["Init"] = needs_init(service, image_config)
     return config
 
 
 def build_endpoint(
-    spec: ReplicaIdentity, service: ServiceSpec, service_name: str, network: str
+    identity: ReplicaIdentity, service: ServiceSpec, service_name: str, network: str
 ) -> dict[str, Any]:
     """Return the settings with which a container joins a network that resolves names."""
-    endpoint = {"Aliases": build_aliases(spec, service, service_name)}
+    endpoint = {"Aliases": build_aliases(identity, service, service_name)}
     if links := get_links(service.container_template, network):
         endpoint["Links"] = links
     return endpoint
 
 
-def build_aliases(spec: ReplicaIdentity, service: ServiceSpec, service_name: str) -> list[str]:
+def build_aliases(identity: ReplicaIdentity, service: ServiceSpec, service_name: str) -> list[str]:
     """Return the names under which other containers reach an instance.
 
     The service's name resolves to its web replicas, or to its workers if it has no web process, as a database
     does. `SERVICE-TYPE` resolves to the workers of one type. With a container template, those names belong
     to Compose's services.
     """
-    aliases = [spec.hostname]
+    aliases = [identity.hostname]
     if service.container_template is not None:
         return aliases
-    if service_name and spec.is_worker:
-        aliases.append(format_worker_prefix(service_name, spec.process))
-    if service_name and not spec.is_job and not (spec.is_worker and service.has_web):
+    if service_name and identity.is_worker:
+        aliases.append(format_worker_prefix(service_name, identity.process))
+    if service_name and not identity.is_job and not (identity.is_worker and service.has_web):
         aliases.append(service_name)
     return aliases
 
 
-def build_labels(spec: ReplicaIdentity, version: ServiceVersion, fleet: str) -> dict[str, str]:
+def build_labels(identity: ReplicaIdentity, version: ServiceVersion, fleet: str) -> dict[str, str]:
     """Return the Docker labels by which a restarted load balancer recognizes and adopts a replica."""
-    if spec.is_job:  # Its arguments may be secrets, and other tools copy labels into logs and metrics.
+    if identity.is_job:  # Its arguments may be secrets, and other tools copy labels into logs and metrics.
         version = version.model_copy(update={"spec": version.spec.model_copy(update={"command": ""})})
     return {
         LABEL_FLEET: fleet,
-        LABEL_HOSTNAME: spec.hostname,
-        LABEL_NUMBER: str(spec.number),
+        LABEL_HOSTNAME: identity.hostname,
+        LABEL_NUMBER: str(identity.number),
         LABEL_IMAGE: version.spec.image,
         LABEL_VERSION: str(version.number),
         LABEL_SPEC: version.to_label(),
         LABEL_RELEASE: __version__,
-        **({LABEL_PROCESS: spec.process} if spec.is_worker else {}),
+        **({LABEL_PROCESS: identity.process} if identity.is_worker else {}),
     }
 
 
@@ -183,9 +186,12 @@ def needs_init(service: ServiceSpec, image_config: Mapping[str, Any]) -> bool:
     return not argv or argv[0] not in INIT_PROGRAMS
 
 
-def build_health_command(spec: ReplicaIdentity, version: ServiceVersion) -> list[str]:
+def build_health_command(identity: ReplicaIdentity, version: ServiceVersion) -> list[str]:
     """Return a worker's health command as an argument list, which is empty if it has none."""
-    worker, replica_env = version.spec.get_process(spec.process), build_replica_env(spec, version, 0, None)
+    worker, replica_env = (
+        version.spec.get_process(identity.process),
+        build_replica_env(identity, version, 0, None),
+    )
     return [
         expand_variables(word, replica_env) for word in shlex.split(worker.health_command if worker else "")
     ]
@@ -203,7 +209,7 @@ def _build_host_config(service: ServiceSpec) -> dict[str, Any]:
     return config
 
 
-def parse_replica_spec(labels: dict[str, str]) -> ReplicaIdentity | None:
+def parse_replica_identity(labels: dict[str, str]) -> ReplicaIdentity | None:
     """Return a replica's hostname and number from Docker labels, or None if either is missing or invalid."""
     hostname, number = labels.get(LABEL_HOSTNAME, ""), labels.get(LABEL_NUMBER, "")
     if not (hostname and number.isascii() and number.isdigit() and int(number) >= 1):
@@ -215,10 +221,13 @@ def instance_from_labels(host: str, id: str, labels: dict[str, str]) -> Instance
     """Build an `Instance` from Docker labels, which do not include the values of environment variables.
     Return None if the labels do not describe a web replica, or if `host` is empty.
     """
-    spec, version = parse_replica_spec(labels), ServiceVersion.from_label(labels.get(LABEL_SPEC, ""), {})
-    if spec is None or spec.is_worker or version is None or not host:
+    identity, version = (
+        parse_replica_identity(labels),
+        ServiceVersion.from_label(labels.get(LABEL_SPEC, ""), {}),
+    )
+    if identity is None or identity.is_worker or version is None or not host:
         return None
-    return Instance(spec, version, id=id, host=host, port=version.spec.port)
+    return Instance(identity, version, id=id, host=host, port=version.spec.port)
 
 
 def get_labels(details: dict[str, Any]) -> dict[str, str]:

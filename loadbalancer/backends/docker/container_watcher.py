@@ -265,7 +265,7 @@ class ContainerWatcher:
                 for container_id in [
                     id
                     for id, watched in self._watched.items()
-                    if not (watched.instance.spec.is_job or watched.instance.spec.is_worker)
+                    if not (watched.instance.identity.is_job or watched.instance.identity.is_worker)
                 ]:
                     async with engine_call("read the health status of a replica"):
                         with ignore_not_found():

@@ -35,7 +35,7 @@ LOAD_TIMEOUT_SECONDS, MIN_LOAD_BYTES_PER_SECOND = 300, 2_000_000
 `MIN_LOAD_BYTES_PER_SECOND` bytes.
 """
 
-log = structlog.get_logger("loadbalancer.fleet")
+log = structlog.get_logger(__name__)
 
 
 class ImageLoader:

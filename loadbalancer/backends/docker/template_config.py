@@ -16,7 +16,7 @@ from loadbalancer.fleet.model.instance import ReplicaIdentity
 
 def clone_template(
     template: ContainerTemplate,
-    spec: ReplicaIdentity,
+    identity: ReplicaIdentity,
     image_config: Mapping[str, Any],
     *,
     is_own: bool,
@@ -32,7 +32,7 @@ def clone_template(
     """
     if not template.body:
         raise BackendError(
-            f"cannot start {spec.hostname}: its container template is missing from the saved state; "
+            f"cannot start {identity.hostname}: its container template is missing from the saved state; "
             "run loadbalancer up",
             code=ErrorCode.STATE_CORRUPTED,
         )
@@ -44,7 +44,7 @@ def clone_template(
         host.update(PortBindings={}, PublishAllPorts=False)
         config.pop("MacAddress", None)
         config.pop("Hostname", None)
-    config.setdefault("Hostname", spec.hostname)
+    config.setdefault("Hostname", identity.hostname)
     # The engine adds the labels of the image, which name the service if Compose has built it. Traefik would
     # then pool the clones with the load balancer. A label cannot be removed, but an empty one is ignored.
     inherited = image_config.get("Labels") or ()
@@ -52,9 +52,9 @@ def clone_template(
     if not config.get("Entrypoint") and image_config.get("Entrypoint"):
         config["Entrypoint"] = []  # With null, the engine would restore what the original has removed.
     has_own_check = is_own and config.get("Healthcheck") != image_config.get("Healthcheck")
-    if config.get("Healthcheck") and (spec.is_job or (spec.is_worker and not has_own_check)):
+    if config.get("Healthcheck") and (identity.is_job or (identity.is_worker and not has_own_check)):
         config["Healthcheck"] = {"Test": ["NONE"]}  # The check is that of the web process.
-    if spec.is_job:  # It runs another program.
+    if identity.is_job:  # It runs another program.
         config.update(Tty=False, OpenStdin=False, StopSignal="SIGTERM")
     return config
 

@@ -41,7 +41,7 @@ class TemplateReadinessCheck:
         self._command = build_healthcheck_command(config)
         nanoseconds = (config.get("Healthcheck") or {}).get("Timeout") or 0
         self._timeout = nanoseconds / 1e9 or DEFAULT_TIMEOUT_SECONDS
-        self._needs_protocol_check = not (instance.spec.is_worker or instance.version.spec.is_http2)
+        self._needs_protocol_check = not (instance.identity.is_worker or instance.version.spec.is_http2)
 
     async def __call__(self) -> str:
         """Return why the container is not ready, or an empty string if it is."""
@@ -66,7 +66,7 @@ class TemplateReadinessCheck:
             return Reason(message, ReasonCode.PORT_UNREACHABLE)
         problem = f"does not speak plain HTTP on port {port}"
         if protocol in _REMEDIES:
-            message = f"{instance.spec.hostname} {problem}, but {protocol}; {_REMEDIES[protocol]}"
+            message = f"{instance.identity.hostname} {problem}, but {protocol}; {_REMEDIES[protocol]}"
             raise BackendError(
                 Reason(message, ReasonCode.HEALTH_CHECK_BROKEN), code=ErrorCode.REPLICA_START_FAILED
             )

@@ -84,7 +84,7 @@ class ProcessBackend(Backend):
     environment. Only the bundled sample services run in the load balancer's interpreter.
 
     Args:
-        host: The `ProcessSupervisor` that all services share, or None to create one that is closed with this
+        supervisor: The supervisor that all services share, or None to create one that is closed with this
             backend.
         environ: The environment that replicas inherit, or None for the load balancer's.
         shut_down: Shuts the load balancer down with the given reason. It is called when no replica can ever
@@ -97,14 +97,14 @@ class ProcessBackend(Backend):
 
     def __init__(
         self,
-        host: ProcessSupervisor | None = None,
+        supervisor: ProcessSupervisor | None = None,
         fleet: str = "",
         environ: Mapping[str, str] | None = None,
         shut_down: Callable[[str], None] = lambda reason: None,
         file: Path | None = None,
     ) -> None:
-        self._owns_host = host is None
-        self._host = host or ProcessSupervisor()
+        self._owns_supervisor = supervisor is None
+        self._supervisor = supervisor or ProcessSupervisor()
         self._state_file = file
         self.log_folder = file.with_suffix(".logs") if file else None
         self._job_locks = JobLocks(file)
@@ -121,8 +121,8 @@ class ProcessBackend(Backend):
 
     async def open(self) -> None:
         """Open the `ProcessSupervisor` if this backend created it."""
-        if self._owns_host:
-            await self._host.open()
+        if self._owns_supervisor:
+            await self._supervisor.open()
 
     async def close(self) -> None:
         """Finish removing unused version folders, and close the `ProcessSupervisor` if this backend created
@@ -133,8 +133,8 @@ class ProcessBackend(Backend):
         self._job_locks.remove_finished()
         if self._folders is not None:
             await self._folders.close()
-        if self._owns_host:
-            await self._host.close()
+        if self._owns_supervisor:
+            await self._supervisor.close()
 
     async def find_instances(self) -> Sequence[Instance]:
         """Adopt the service's processes from the shim, and return those of replicas. Jobs that cannot be
@@ -142,16 +142,16 @@ class ProcessBackend(Backend):
         """
         instances = []
         # Of two instances of a replica, the older one serves until it is told to stop.
-        for group in sorted(await self._host.adopt(self._fleet), key=lambda group: group.is_stopping):
+        for group in sorted(await self._supervisor.adopt(self._fleet), key=lambda group: group.is_stopping):
             instance = self._adopt(group)
-            if not instance.spec.is_job:
+            if not instance.identity.is_job:
                 instances.append(instance)
             elif instance.job_label:
                 skipped, lines = json.loads(group.note) if group.note else (0, [EARLIER_OUTPUT_NOTE])
                 self._found_jobs[instance] = FoundJob(instance, lines, skipped)
             else:
                 self._job_cleanups.start(self.stop(instance, instance.grace), "stop leftover job")
-        self._job_locks.find_leftovers({instance.spec.hostname for instance in self._found_jobs})
+        self._job_locks.find_leftovers({instance.identity.hostname for instance in self._found_jobs})
         return instances
 
     def find_jobs(self) -> Sequence[FoundJob]:
@@ -162,8 +162,8 @@ class ProcessBackend(Backend):
         for process in (*self._processes.values(), *self._exited_jobs.values()):
             unread = await process.detach()
             if process.group.is_attached:
-                self._host.detach(process.group, unread, self._describe_job_output(process))
-                self._host.ports.release(process.port)
+                self._supervisor.detach(process.group, unread, self._describe_job_output(process))
+                self._supervisor.ports.release(process.port)
 
     async def read_resources(self, instances: Sequence[Instance]) -> dict[Instance, ResourceReading]:
         """Read the counters of each replica's processes from /proc, which only Linux has."""
@@ -223,35 +223,35 @@ class ProcessBackend(Backend):
     async def start(self, instance: Instance) -> None:
         """Start a replica's process, and give it a free loopback port to listen on."""
         files = instance.version.spec.files
-        if instance.spec.is_job:
+        if instance.identity.is_job:
             await self._job_cleanups.join()  # Two migrations must not run concurrently.
             await self._job_locks.wait_for_leftovers()
         async with self.folders().use(files) if files else contextlib.nullcontext() as folder:
             await self._start(instance, folder)
 
     async def _start(self, instance: Instance, folder: Path | None) -> None:
-        spec, version = instance.spec, instance.version
+        identity, version = instance.identity, instance.version
         try:
-            port = self._host.ports.allocate()
+            port = self._supervisor.ports.allocate()
         except OSError as error:
             raise BackendError(
-                f"{spec.hostname}: cannot allocate a port: {error.strerror}", code=ErrorCode.NO_FREE_PORT
+                f"{identity.hostname}: cannot allocate a port: {error.strerror}", code=ErrorCode.NO_FREE_PORT
             ) from error
         try:
             group, label = await self._spawn(instance, port, folder)
         except BaseException as error:
-            self._host.ports.release(port)
+            self._supervisor.ports.release(port)
             if isinstance(error, OSError):
                 hint = (
                     NOT_INSTALLED_HINT
-                    if folder and spec.number and isinstance(error, FileNotFoundError)
+                    if folder and identity.number and isinstance(error, FileNotFoundError)
                     else ""
                 )
                 # Arguments may be secrets.
                 program = next(iter(shlex.split(version.spec.command)), "python")
                 hint = format_assignment_hint(program) or hint
                 raise BackendError(
-                    f"{spec.hostname}: cannot run '{mask_program(program)}': {error.strerror}{hint}",
+                    f"{identity.hostname}: cannot run '{mask_program(program)}': {error.strerror}{hint}",
                     code=ErrorCode.COMMAND_NOT_EXECUTABLE,
                 ) from error
             raise
@@ -267,7 +267,7 @@ class ProcessBackend(Backend):
             instance.attach(replace(instance.handle, check_health=check))
 
     async def _check_health(self, instance: Instance, command: str, folder: Path | None) -> str:
-        replica_env = build_replica_env(instance.spec, instance.version, 0, self.token)
+        replica_env = build_replica_env(instance.identity, instance.version, 0, self.token)
         environ = build_folder_env(folder, self._environ | dict(instance.version.spec.env)) | replica_env
         argv = [expand_variables(word, replica_env) for word in await build_argv(command, environ, folder)]
         return await run_health_command(argv, environ, folder)
@@ -288,7 +288,7 @@ class ProcessBackend(Backend):
             process.grace_deadline = asyncio.get_running_loop().time() + grace + OUTPUT_DRAIN_SECONDS
             if not process.group.is_stopping:
                 process.terminator.signal_next()
-                self._host.mark_stopping(process.group)
+                self._supervisor.mark_stopping(process.group)
             await asyncio.wait({finished}, timeout=grace)
             if not finished.done() and procfs.is_group_alive(process.group.pid):
                 instance.log_stop_timeout(grace)
@@ -372,12 +372,12 @@ class ProcessBackend(Backend):
         )
         if self.token is not None and label.token is not None:
             self.token.adopt_newest([("", {TOKEN_ENV_VAR: label.token})])
-        self._host.ports.reserve(label.port)
+        self._supervisor.ports.reserve(label.port)
         files = label.version.spec.files
         self._watch(instance, group, label, self.folders().root / files if files else None)
         if group.exited.done():
             instance.mark_exited(_describe_status(group.exited.result()), None)
-        elif group.is_stopping and not instance.spec.is_job:
+        elif group.is_stopping and not instance.identity.is_job:
             instance.terminating.set_result("the previous load balancer was stopping it")
         return instance
 
@@ -398,15 +398,15 @@ class ProcessBackend(Backend):
     async def _spawn(
         self, instance: Instance, port: int, folder: Path | None
     ) -> tuple[ProcessGroup, _ProcessLabel]:
-        spec, version = instance.spec, instance.version
+        identity, version = instance.identity, instance.version
         environ = build_folder_env(folder, self._environ | dict(version.spec.env))
         argv = await build_argv(version.spec.command, environ, folder)
-        async with self._host.spawn_lock:
+        async with self._supervisor.spawn_lock:
             await asyncio.sleep(0)
-        replica_env = build_replica_env(spec, version, port, self.token)
+        replica_env = build_replica_env(identity, version, port, self.token)
         argv = [expand_variables(argument, replica_env) for argument in argv]
         label = _ProcessLabel(
-            identity=spec,
+            identity=identity,
             version=version,
             port=port,
             grace=instance.grace,
@@ -416,9 +416,9 @@ class ProcessBackend(Backend):
             is_output_private=instance.is_output_private,
         )
         record = label.to_record(self._fleet, new_token(4))
-        if spec.is_job:
+        if identity.is_job:
             return await self._spawn_job(instance, record, argv, environ | replica_env, folder), label
-        return await self._host.spawn(record, argv, environ | replica_env, folder), label
+        return await self._supervisor.spawn(record, argv, environ | replica_env, folder), label
 
     async def _spawn_job(
         self,
@@ -429,12 +429,12 @@ class ProcessBackend(Backend):
         folder: Path | None,
     ) -> ProcessGroup:
         """Start a job's process with its lock file, and with streams of its own if a client is attached."""
-        with self._job_locks.create(instance.spec.hostname, instance.grace) as lock_fds:
+        with self._job_locks.create(instance.identity.hostname, instance.grace) as lock_fds:
             if (attachment := instance.attachment) is None:
-                return await self._host.spawn(record, argv, environ, folder, pass_fds=lock_fds)
+                return await self._supervisor.spawn(record, argv, environ, folder, pass_fds=lock_fds)
             attachment.streams = streams = ProcessStreams(attachment.terminal)
             environ |= {"TERM": attachment.term} if attachment.terminal else {}
-            group = await self._host.spawn(
+            group = await self._supervisor.spawn(
                 record, streams.wrap_command(argv), environ, folder, streams.child_fds, lock_fds
             )
         streams.mark_started(lambda number: group.signal(signal.Signals(number)))
@@ -462,19 +462,19 @@ class ProcessBackend(Backend):
             del self._processes[instance.id]
         log_tail = exit_reasons.extract_log_tail(process.list_exit_lines())
         instance.mark_exited("", log_tail)
-        if not (instance.spec.is_job or instance.spec.is_worker or status is None):
+        if not (instance.identity.is_job or instance.identity.is_worker or status is None):
             self._startup_failures.record_exit(status, log_tail, are_others_running=bool(self._processes))
 
     async def _remove(self, process: ReplicaProcess) -> None:
-        self._host.ports.release(process.port)
-        if process.instance.spec.is_job:
+        self._supervisor.ports.release(process.port)
+        if process.instance.identity.is_job:
             self._job_locks.remove(process.hostname)
-        await self._host.remove(process.group)
+        await self._supervisor.remove(process.group)
 
 
 def choose_stop_signal(instance: Instance, program: str) -> signal.Signals:
     """Return the signal that asks an instance's process to stop, given the name or path of its program."""
-    if instance.version.spec.stop_signal or instance.spec.is_job:
+    if instance.version.spec.stop_signal or instance.identity.is_job:
         return instance.stop_signal
     return PROGRAM_STOP_SIGNALS.get(os.path.basename(program), instance.stop_signal)
 

@@ -60,7 +60,7 @@ class ReplicaProcess:
         monitor: "Callable[[ReplicaProcess], Coroutine[Any, Any, None]]",
     ) -> None:
         self.group = group
-        self.hostname = hostname = instance.spec.hostname
+        self.hostname = hostname = instance.identity.hostname
         self.port = port
         # PIDs are reused.
         incarnation = f"{group.pid}-{group.key}"

@@ -32,7 +32,7 @@ from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.log_codes import LogCode
 from loadbalancer.util import private_files
 
-log = structlog.get_logger("loadbalancer")
+log = structlog.get_logger(__name__)
 
 
 class StateOwner(BaseModel):

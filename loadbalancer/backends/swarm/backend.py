@@ -253,7 +253,7 @@ class SwarmBackend(Backend):
                 self._services.adopt(swarm_service)
                 if last_task := task or started.get(swarm_service.id):
                     await self._adopt_volumes(swarm_service, last_task)
-                instance = Instance(swarm_service.spec, version)
+                instance = Instance(swarm_service.identity, version)
                 replica_network = await self._find_primary_network(version.spec)
                 if task is None or network.get_task_address(task, replica_network.id) is None:
                     self._instances[instance] = swarm_service
@@ -290,22 +290,22 @@ class SwarmBackend(Backend):
 
     async def start(self, instance: Instance) -> None:
         """Create an instance's Swarm service, and wait until the container of its task exists."""
-        spec, version, start_id = instance.spec, instance.version, new_token(6)
+        identity, version, start_id = instance.identity, instance.version, new_token(6)
         create_task: asyncio.Future[SwarmService] | None = None
-        for task_id in [*self._leftover_tasks] if spec.is_job else ():  # Migrations must not overlap.
+        for task_id in [*self._leftover_tasks] if identity.is_job else ():  # Migrations must not overlap.
             async with swarm_call("stop a leftover job", timeout=self.grace + TASK_STOP_TIMEOUT_SECONDS):
                 await self._task_watcher.wait_until_exited(task_id, self.grace)
             self._leftover_tasks.discard(task_id)
         try:
             async with swarm_call(
-                f"start {spec.hostname}",
+                f"start {identity.hostname}",
                 timeout=None,
                 explain=lambda message: explain_api_error(
-                    message, version.spec, command_option=spec.command_option
+                    message, version.spec, command_option=identity.command_option
                 ),
             ):
                 await self._check_not_being_removed()
-                await self._remove_dead(spec)
+                await self._remove_dead(identity)
                 await self._images.prepare(version.image_id)
                 obstacles = self._find_obstacles(instance)
                 config = await self._build_config(instance, start_id)
@@ -329,7 +329,7 @@ class SwarmBackend(Backend):
                         )
                         return
                     create_task = asyncio.ensure_future(
-                        self._services.create(spec, config, reservation.node_id)
+                        self._services.create(identity, config, reservation.node_id)
                     )
                     # A cancelled call may still create a service, whose id would then be unknown.
                     swarm_service = await asyncio.shield(create_task)
@@ -340,7 +340,7 @@ class SwarmBackend(Backend):
                 self._watch(instance, swarm_service, task, replica_network)
         except BaseException:
             if create_task is not None:
-                await self._start_cleanup.clean_up(create_task, start_id, spec.hostname)
+                await self._start_cleanup.clean_up(create_task, start_id, identity.hostname)
             raise
 
     async def assign_hostname(self, instance: Instance) -> None:
@@ -348,7 +348,7 @@ class SwarmBackend(Backend):
         because the hostname is already the service's network alias.
         """
         if (swarm_service := self._instances.get(instance)) is not None:
-            async with swarm_call(f"record the successor of {instance.spec.hostname}"):
+            async with swarm_call(f"record the successor of {instance.identity.hostname}"):
                 await self._services.promote(swarm_service)
 
     async def stop(self, instance: Instance, grace: float) -> None:
@@ -446,26 +446,28 @@ class SwarmBackend(Backend):
         )
 
     async def _build_config(self, instance: Instance, start_id: str) -> SwarmServiceConfig:
-        spec, version = instance.spec, instance.version
+        identity, version = instance.identity, instance.version
         if version.image_id is not None and self._images.is_uploaded(version):
             image = version.image_id
         else:
             image = await resolve_image_reference(self._docker, version)
         defaults = await read_image_config(self._docker, image)
         # After a failover, this manager may lack the image that declares the replica's volumes.
-        declared = defaults.get("Volumes") or () if defaults else self._volumes.list_anonymous_targets(spec)
+        declared = (
+            defaults.get("Volumes") or () if defaults else self._volumes.list_anonymous_targets(identity)
+        )
         anonymous = list_anonymous_targets(version.spec, declared)
         mounted = version.spec
         if instance.inherits_volumes:
-            mounted = name_anonymous_volumes(mounted, anonymous, spec, self._fleet)
+            mounted = name_anonymous_volumes(mounted, anonymous, identity, self._fleet)
         config = build_service_config(
-            spec,
+            identity,
             version,
             image=image,
             mounts=build_mounts(mounted),
             image_config=defaults,
             labels={
-                **build_labels(spec, version, self._fleet),
+                **build_labels(identity, version, self._fleet),
                 **self._get_stack_label(),
                 LABEL_START_ID: start_id,
             },
@@ -476,7 +478,7 @@ class SwarmBackend(Backend):
             service_name=self._service,
         )
         config["TaskTemplate"]["Placement"]["Platforms"] = await self._find_platforms(image)
-        owner = overlaps.format_owner(self._fleet, spec)
+        owner = overlaps.format_owner(self._fleet, identity)
         config["TaskTemplate"]["ContainerSpec"]["Labels"][overlaps.LABEL_OWNER] = owner
         if instance.attachment is not None:
             config["TaskTemplate"]["LogDriver"] = LOSSLESS_LOG_DRIVER
@@ -507,8 +509,8 @@ class SwarmBackend(Backend):
         mounts = await self._volumes.find_local(get_mounts(task["Spec"]))
         swarm_service.has_local_data = bool(mounts)
         node_id = task.get("NodeID", "")
-        if node_id in self._poller.latest.nodes and not self._volumes.has_claim(swarm_service.spec):
-            await self._volumes.claim(swarm_service.spec, node_id, mounts)
+        if node_id in self._poller.latest.nodes and not self._volumes.has_claim(swarm_service.identity):
+            await self._volumes.claim(swarm_service.identity, node_id, mounts)
 
     async def _wait_for_predecessors(self, instance: Instance, *, has_local_data: bool) -> None:
         """Wait until the removed tasks that must not overlap an instance have exited.
@@ -516,14 +518,14 @@ class SwarmBackend(Backend):
         Raises:
             BackendError: An earlier deployment job may still be running on a node that is down.
         """
-        spec = instance.spec
-        if spec.is_job:
-            is_exclusive = overlaps.is_deployment_job(spec)
+        identity = instance.identity
+        if identity.is_job:
+            is_exclusive = overlaps.is_deployment_job(identity)
         else:
-            is_exclusive = has_local_data or demands_stop_first(instance.version.spec, spec.process)
+            is_exclusive = has_local_data or demands_stop_first(instance.version.spec, identity.process)
         if not is_exclusive:
             return
-        owner = overlaps.format_owner(self._fleet, spec)
+        owner = overlaps.format_owner(self._fleet, identity)
         clock = asyncio.get_running_loop().time
         deadline = clock() + instance.get_stop_timeout(self.grace) + TASK_STOP_TIMEOUT_SECONDS
 
@@ -536,11 +538,11 @@ class SwarmBackend(Backend):
             return None
 
         snapshot = await self._poller.poll_until(check)
-        if spec.is_job and (lost := overlaps.find_lost_node(snapshot, owner)):
+        if identity.is_job and (lost := overlaps.find_lost_node(snapshot, owner)):
             raise BackendError(
-                f"cannot start the {spec.hostname} command: an earlier one may still be running on the node "
-                f"{lost.name}, which is down; bring the node back, or make sure that it is off and confirm "
-                f"that with: docker node update --availability drain {lost.name}",
+                f"cannot start the {identity.hostname} command: an earlier one may still be running on the "
+                f"node {lost.name}, which is down; bring the node back, or make sure that it is off and "
+                f"confirm that with: docker node update --availability drain {lost.name}",
                 code=ErrorCode.PRE_DEPLOY_FAILED,
             )
 
@@ -563,16 +565,16 @@ class SwarmBackend(Backend):
             await self._services.reschedule(swarm_service, config)
             task = await self._wait_until_started(swarm_service, instance)
         swarm_service.has_local_data = bool(reservation.mounts)
-        if not (instance.spec.is_job and reservation.is_required):  # Such a job uses another claim.
-            await self._volumes.claim(instance.spec, swarm_service.node_id, reservation.mounts)
+        if not (instance.identity.is_job and reservation.is_required):  # Such a job uses another claim.
+            await self._volumes.claim(instance.identity, swarm_service.node_id, reservation.mounts)
         return task
 
-    async def _remove_dead(self, spec: ReplicaIdentity) -> None:
+    async def _remove_dead(self, identity: ReplicaIdentity) -> None:
         """Remove the Swarm services of a replica's exited or hung instances, so that the new instance can
         reuse the service name.
         """
         for other, swarm_service in [*self._instances.items()]:
-            if swarm_service.spec == spec and (
+            if swarm_service.identity == identity and (
                 other.exited.done() or (other.failure and not other.can_drain)
             ):
                 if other.exited.done():
@@ -603,10 +605,12 @@ class SwarmBackend(Backend):
             # The node may have lost the image, and as the emptiest node it would be chosen for every retry.
             self._suspect_nodes.add(swarm_service.node_id, asyncio.get_running_loop().time())
             self._images.check_again()
-            message = explain_api_error(exit_reason, spec, command_option=swarm_service.spec.command_option)
+            message = explain_api_error(
+                exit_reason, spec, command_option=swarm_service.identity.command_option
+            )
             raise BackendError(
                 Reason(
-                    f"cannot start {swarm_service.spec.hostname}: {message}",
+                    f"cannot start {swarm_service.identity.hostname}: {message}",
                     detail=Reason.from_source(exit_reason).detail,
                 ),
                 code=ErrorCode.REPLICA_START_FAILED,
@@ -624,7 +628,7 @@ class SwarmBackend(Backend):
         address = network.get_task_address(task, replica_network.id) or ""
         if not address and task["Status"]["State"] not in TERMINAL_STATES:
             raise BackendError(
-                f"{swarm_service.spec.hostname} has no address on the network '{replica_network.name}'",
+                f"{swarm_service.identity.hostname} has no address on the network '{replica_network.name}'",
                 code=ErrorCode.NETWORK_ERROR,
             )
         swarm_service.task_id = task["ID"]

@@ -50,7 +50,7 @@ CLEANUP_TIMEOUT_SECONDS = 10.0
 INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 5.0, 3600.0
 """The first and the maximum delay before a node that could not get its images is tried again."""
 
-log = structlog.get_logger("loadbalancer.fleet")
+log = structlog.get_logger(__name__)
 
 
 class _SharedUploads(UploadStore):

@@ -117,11 +117,11 @@ class InteractiveJobs:
         token: FleetToken | None,
     ) -> None:
         """Start a job on a node, with the image and mounts of `service_config`. May raise `DockerError`."""
-        spec, version = instance.spec, instance.version
+        identity, version = instance.identity, instance.version
         await self._check(version.spec, networks)
         if (docker := self._engines.by_node.get(node_id)) is None:
             raise BackendError(
-                f"cannot start {spec.hostname}: no available node satisfies --placement",
+                f"cannot start {identity.hostname}: no available node satisfies --placement",
                 code=ErrorCode.NO_ELIGIBLE_NODE,
             )
         template = service_config["TaskTemplate"]
@@ -130,7 +130,7 @@ class InteractiveJobs:
         image_id = await resolve_image(
             docker, version.spec.model_copy(update={"image": reference, "pull": pull})
         )
-        config = build_container_config(spec, version, self._fleet, networks[0], token, self._service)
+        config = build_container_config(identity, version, self._fleet, networks[0], token, self._service)
         config.pop("Volumes", None)
         config["Image"] = image_id
         config["Healthcheck"] = {"Test": ["NONE"]}
@@ -158,7 +158,7 @@ class InteractiveJobs:
     ) -> DockerContainer:
         container = await docker.containers.create(config)
         for network in networks[1:]:
-            endpoint = build_endpoint(instance.spec, instance.version.spec, self._service, network.name)
+            endpoint = build_endpoint(instance.identity, instance.version.spec, self._service, network.name)
             await connect_container(docker, network.name, container.id, endpoint)
         attachment.streams = streams = ContainerStreams(container)
         await streams.open()

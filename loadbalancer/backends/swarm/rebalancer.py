@@ -29,7 +29,7 @@ INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 30.0, 86_400.0
 target node may never get the image.
 """
 
-log = structlog.get_logger("loadbalancer.fleet")
+log = structlog.get_logger(__name__)
 
 
 class SwarmRebalancer:
@@ -106,15 +106,15 @@ class SwarmRebalancer:
             or any(
                 instance.phase not in (InstancePhase.SERVING, InstancePhase.STOPPING)
                 for instance in self._services
-                if not instance.spec.is_job
+                if not instance.identity.is_job
             )
         ):
             return  # Wait for other changes to finish.
         is_due = (
             self._rebalance_at is not None and now >= self._rebalance_at and not self._get_suspect_nodes()
         )
-        for process in sorted({instance.spec.process for instance in node_by_instance}):
-            of_type = {one: node for one, node in node_by_instance.items() if one.spec.process == process}
+        for process in sorted({instance.identity.process for instance in node_by_instance}):
+            of_type = {one: node for one, node in node_by_instance.items() if one.identity.process == process}
             if move := self._plan_move(of_type, should_spread=is_due):
                 await self._move(*move)
                 return
@@ -153,7 +153,7 @@ class SwarmRebalancer:
         source = service.node_id if service else ""
         try:
             with instance.moving(reason):
-                await self._restart(instance.spec.hostname)
+                await self._restart(instance.identity.hostname)
         except BackendError as error:
             if not instance.exited.done():  # An exited instance is replaced as usual.
                 self._record_failure(instance, str(error))
@@ -161,14 +161,14 @@ class SwarmRebalancer:
             log.debug(
                 "replica move deferred",
                 code=LogCode.REPLICA_MOVE_DEFERRED,
-                replica=instance.spec.hostname,
+                replica=instance.identity.hostname,
                 reason=str(error),
             )
         else:
             successors = [
                 self._services[other]
                 for other in self._map_instances_to_nodes()
-                if other.spec == instance.spec
+                if other.identity == instance.identity
             ]
             if any(successor.force_update for successor in successors):
                 self._record_failure(
@@ -180,7 +180,7 @@ class SwarmRebalancer:
                 log.info(
                     "replica moved",
                     code=LogCode.REPLICA_MOVED,
-                    replica=instance.spec.hostname,
+                    replica=instance.identity.hostname,
                     reason=reason,
                     reason_code=Reason.from_source(reason).code,
                 )
@@ -191,7 +191,7 @@ class SwarmRebalancer:
         log.warning(
             "replica move failed",
             code=LogCode.REPLICA_MOVE_FAILED,
-            replica=instance.spec.hostname,
+            replica=instance.identity.hostname,
             reason=reason,
             again_in=delay,
         )

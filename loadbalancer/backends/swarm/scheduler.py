@@ -86,7 +86,7 @@ class SwarmScheduler:
             NoEligibleNodeError: The node that has the instance's data cannot run it, or every eligible node
                 has an obstacle.
         """
-        replica = instance.spec
+        replica = instance.identity
         placement = instance.version.spec.placement
         others = self._locate_replicas()
         others.pop((fleet, replica), None)

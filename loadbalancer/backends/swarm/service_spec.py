@@ -14,7 +14,7 @@ from loadbalancer.backends.docker.container_config import (
     build_health_command,
     needs_init,
     parse_env,
-    parse_replica_spec,
+    parse_replica_identity,
 )
 from loadbalancer.backends.docker.log_limits import build_log_options
 from loadbalancer.backends.replica_env import build_replica_env
@@ -65,7 +65,7 @@ class SwarmService:
     """
 
     id: str
-    spec: ReplicaIdentity
+    identity: ReplicaIdentity
     node_id: str = ""
     force_update: int = 0
     task_id: str = ""
@@ -78,7 +78,7 @@ ObjectReferences = list[dict[str, Any]]
 
 
 def build_service_config(
-    spec: ReplicaIdentity,
+    identity: ReplicaIdentity,
     version: ServiceVersion,
     *,
     image: str,
@@ -104,12 +104,12 @@ def build_service_config(
         image_config: The container defaults of the image, if this node has it.
     """
     service = version.spec
-    aliases = build_aliases(spec, service, service_name)
-    replica_env = build_replica_env(spec, version, service.port, token)
+    aliases = build_aliases(identity, service, service_name)
+    replica_env = build_replica_env(identity, version, service.port, token)
     env = {**dict(service.env), **replica_env}
     container: dict[str, Any] = {
         "Image": image,
-        "Hostname": spec.hostname,
+        "Hostname": identity.hostname,
         "User": service.user,
         "Env": [f"{name}={_escape_template(value)}" for name, value in env.items()],
         "Labels": dict(service.labels),
@@ -119,15 +119,15 @@ def build_service_config(
         "StopGracePeriod": round(grace * NANOSECONDS_PER_SECOND),
         **objects,
     }
-    if spec.is_job:  # Swarm would kill it for failing the server's health check.
+    if identity.is_job:  # Swarm would kill it for failing the server's health check.
         container["Healthcheck"] = {"Test": ["NONE"]}
-    if spec.is_worker:
-        container["Healthcheck"] = _build_worker_healthcheck(spec, version)
+    if identity.is_worker:
+        container["Healthcheck"] = _build_worker_healthcheck(identity, version)
     if service.command:
         container["Args"] = build_command(service, replica_env)
     if service.entrypoint is not None:
         container["Command"] = build_entrypoint(service.entrypoint, replica_env)
-    if service.stop_signal and not spec.is_job:
+    if service.stop_signal and not identity.is_job:
         container["StopSignal"] = service.stop_signal
     log_driver = {
         "Name": "",
@@ -168,15 +168,15 @@ def _escape_mount(mount: dict[str, Any]) -> dict[str, Any]:
     return mount | {key: _escape_template(mount[key]) for key in ("Source", "Target") if key in mount}
 
 
-def _build_worker_healthcheck(spec: ReplicaIdentity, version: ServiceVersion) -> dict[str, Any]:
+def _build_worker_healthcheck(identity: ReplicaIdentity, version: ServiceVersion) -> dict[str, Any]:
     """Return the health check that replaces the image's in a worker. The worker's node runs the health
     command, because a manager cannot run commands on other nodes.
     """
-    worker = version.spec.get_process(spec.process)
+    worker = version.spec.get_process(identity.process)
     if worker is None or not worker.health_command:
         return {"Test": ["NONE"]}
     return {
-        "Test": ["CMD", *build_health_command(spec, version)],
+        "Test": ["CMD", *build_health_command(identity, version)],
         "Interval": max(round(worker.health_interval * NANOSECONDS_PER_SECOND), MIN_HEALTHCHECK_NANOSECONDS),
         "Timeout": max(round(worker.health_timeout * NANOSECONDS_PER_SECOND), MIN_HEALTHCHECK_NANOSECONDS),
         "Retries": HEALTH_COMMAND_RETRIES,
@@ -204,24 +204,25 @@ def parse_replica_services(
     non_replica_ids: list[str] = []
     for details in services:
         labels = details["Spec"].get("Labels") or {}
-        spec = parse_replica_spec(labels)
+        identity = parse_replica_identity(labels)
         version = ServiceVersion.from_label(labels.get(LABEL_SPEC, ""), get_service_env(details))
-        if spec is None or version is None:
+        if identity is None or version is None:
             non_replica_ids.append(details["ID"])
         else:
             sequence = labels.get(LABEL_SEQUENCE, "")
             versions[
-                SwarmService(details["ID"], spec, sequence=int(sequence) if sequence.isdecimal() else 0)
+                SwarmService(details["ID"], identity, sequence=int(sequence) if sequence.isdecimal() else 0)
             ] = version
     newest = {
-        service.spec: service.sequence for service in sorted(versions, key=lambda service: service.sequence)
+        service.identity: service.sequence
+        for service in sorted(versions, key=lambda service: service.sequence)
     }
 
     def rank(service: SwarmService) -> int:
         """Return 0 for a Swarm service that is serving, 1 for one that is about to replace another, and 2 for
         one that has been replaced.
         """
-        return 1 if not service.sequence else 0 if service.sequence == newest[service.spec] else 2
+        return 1 if not service.sequence else 0 if service.sequence == newest[service.identity] else 2
 
     return {service: versions[service] for service in sorted(versions, key=rank)}, non_replica_ids
 

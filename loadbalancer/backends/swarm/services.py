@@ -35,7 +35,7 @@ class SwarmServiceManager:
     def locate_replicas(self) -> dict[ReplicaIdentity, str]:
         """Return the node ID of each replica's newest task. Its older tasks are about to stop."""
         return {
-            swarm_service.spec: swarm_service.node_id
+            swarm_service.identity: swarm_service.node_id
             for swarm_service in self._services.values()
             if swarm_service.node_id
         }
@@ -44,18 +44,18 @@ class SwarmServiceManager:
         """Start tracking a Swarm service that an earlier run of the load balancer created."""
         self._services[swarm_service.id] = swarm_service
 
-    def last_sequence(self, spec: ReplicaIdentity) -> int:
+    def last_sequence(self, identity: ReplicaIdentity) -> int:
         """Return the highest `LABEL_SEQUENCE` among a replica's Swarm services, or 0 if none has one."""
         return max(
             (
                 swarm_service.sequence
                 for swarm_service in self._services.values()
-                if swarm_service.spec == spec
+                if swarm_service.identity == identity
             ),
             default=0,
         )
 
-    async def create(self, spec: ReplicaIdentity, config: SwarmServiceConfig, node: str) -> SwarmService:
+    async def create(self, identity: ReplicaIdentity, config: SwarmServiceConfig, node: str) -> SwarmService:
         """Create a replica's Swarm service. Its name is the replica's hostname, with a suffix if that name is
         taken.
 
@@ -65,7 +65,7 @@ class SwarmServiceManager:
         Raises:
             BackendError: All candidate names are taken.
         """
-        hostname, sequence = spec.hostname, 0 if self.last_sequence(spec) else 1
+        hostname, sequence = identity.hostname, 0 if self.last_sequence(identity) else 1
         version = f"{hostname}-v{config['Labels'][LABEL_VERSION]}"
         for name in (hostname, version, f"{version}-{new_token(3)}"):
             labels = {**config["Labels"], **({LABEL_SEQUENCE: str(sequence)} if sequence else {})}
@@ -77,7 +77,7 @@ class SwarmServiceManager:
                 if error.status != CONFLICT:
                     raise
                 continue
-            swarm_service = self._services[service] = SwarmService(service, spec, node, sequence=sequence)
+            swarm_service = self._services[service] = SwarmService(service, identity, node, sequence=sequence)
             return swarm_service
         raise BackendError(
             f"cannot start {hostname}: all names for its service are taken",
@@ -99,7 +99,7 @@ class SwarmServiceManager:
 
     async def promote(self, swarm_service: SwarmService) -> None:
         """Record in a Swarm service's labels that it has replaced the replica's previous service."""
-        newest = self.last_sequence(swarm_service.spec)
+        newest = self.last_sequence(swarm_service.identity)
         sequence = newest + (swarm_service.sequence != newest or not swarm_service.sequence)
 
         def mutate(current: SwarmServiceConfig) -> None:

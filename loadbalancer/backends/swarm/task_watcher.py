@@ -232,7 +232,7 @@ class TaskWatcher:
             if id in snapshot.tasks and describe_task_exit(snapshot.tasks[id], snapshot.nodes) is None
         }
         are_others_serving = any(
-            id in alive and watched.phase is InstancePhase.SERVING and not watched.spec.is_worker
+            id in alive and watched.phase is InstancePhase.SERVING and not watched.identity.is_worker
             for id, (watched, _) in self._watched.items()
         )
         stopping: set[str] = set()

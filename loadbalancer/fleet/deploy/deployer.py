@@ -51,7 +51,7 @@ RESPONSE_TIMEOUT_SECONDS = 3.0
 background.
 """
 
-log = structlog.get_logger("loadbalancer.fleet")
+log = structlog.get_logger(__name__)
 
 
 class DeploymentObserver(Protocol):
@@ -396,7 +396,7 @@ class Deployer:
                 and run.record.id == preparation.deployment_id
             ):
                 for replica in replica_set.all_members():
-                    if replica.spec.process in new.spec.process_types:
+                    if replica.identity.process in new.spec.process_types:
                         replica_set.set_target(replica, new)
 
     def _has_only_static_files(self, spec: ServiceSpec) -> bool:

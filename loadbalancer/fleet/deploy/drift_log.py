@@ -8,7 +8,7 @@ from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.state import config_merge
 from loadbalancer.log_codes import LogCode
 
-log = structlog.get_logger("loadbalancer.fleet.fleet")
+log = structlog.get_logger(__name__)
 
 
 def _list_drifted_options(replica_set: ReplicaSet, version: ServiceVersion) -> list[str]:

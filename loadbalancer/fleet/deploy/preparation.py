@@ -39,7 +39,7 @@ BEFORE_SKIPPED_NOTE = (
     "each version, set release-command, or build-command for each folder"
 )
 
-log = structlog.get_logger("loadbalancer.fleet")
+log = structlog.get_logger(__name__)
 
 
 def plan_commands(
@@ -197,7 +197,7 @@ class VersionPreparation:
                 if result.error is not None:
                     raise result.error
                 if result.status is not JobStatus.SUCCEEDED:
-                    option = job.instance.spec.command_option
+                    option = job.instance.identity.command_option
                     prefix = f"the {option} " if option.endswith("command") else f"the {option} command "
                     if request.kind is JobKind.BUILD:  # An image, by contrast, is built on the client.
                         prefix += "on the server "

@@ -41,7 +41,7 @@ from loadbalancer.util.clock_and_random import WallClock, to_datetime
 STEP_INTERVAL_SECONDS = 0.1
 """Maximum time between two steps of a running deployment. An event triggers a step immediately."""
 
-log = structlog.get_logger("loadbalancer.fleet")
+log = structlog.get_logger(__name__)
 
 
 class DeploymentRun:
@@ -157,7 +157,7 @@ class RolloutRunner:
         now = to_datetime(self._wall_clock())
         stored_versions = {member.hostname: member.version for member in desired.members or ()}
         replaced = {
-            replica.spec: replica.version
+            replica.identity: replica.version
             for replica in self._replica_set.members()
             if stored_versions.get(replica.hostname) not in (None, replica.version.number)
         }
@@ -193,7 +193,7 @@ class RolloutRunner:
             replicas = {
                 replica.hostname: replica
                 for replica in self._replica_set.select()
-                if replica.should_run or not (replica.spec.process in types or replica.stop_problem)
+                if replica.should_run or not (replica.identity.process in types or replica.stop_problem)
             }
             run.stats.observe(replicas.values())
             old, new = run.stats.get_outcomes()
@@ -201,7 +201,7 @@ class RolloutRunner:
             actions = run.state_machine.step(observed, old, new, asyncio.get_running_loop().time())
         types = run.direction[1].spec.process_types  # The step may have started a rollback.
         pairs = ((replicas[action.hostname], action) for action in actions)
-        return [(replica, action) for replica, action in pairs if replica.spec.process in types]
+        return [(replica, action) for replica, action in pairs if replica.identity.process in types]
 
     def on_replica_event(self, event: str, replica: Replica, reason: str | None = None) -> None:
         """Tell the rollout state machine when a replica exits, hangs or is ejected. Implements
@@ -252,7 +252,7 @@ def _observe_replica(replica: Replica, process_types: tuple[str, ...]) -> Observ
         is_draining=replica.is_draining,
         is_member=replica.is_member,
         is_silent=any(instance.probe_history.suggests_busy for instance in replica.live_instances),
-        process=replica.spec.process,
+        process=replica.identity.process,
         is_in_gap=replica.is_in_gap,
-        is_obsolete=replica.spec.process not in process_types,
+        is_obsolete=replica.identity.process not in process_types,
     )

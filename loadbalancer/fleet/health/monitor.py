@@ -53,7 +53,7 @@ EJECTION_RESET_FACTOR = 10
 rotation for this multiple of `FleetTiming.eject`.
 """
 
-log = structlog.get_logger("loadbalancer.fleet")
+log = structlog.get_logger(__name__)
 
 
 class HealthProbe(Protocol):

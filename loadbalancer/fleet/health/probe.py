@@ -39,7 +39,7 @@ TEMPLATE_HOST = "localhost"
 for a load balancer is more likely to allow this host than the container's address.
 """
 
-log = structlog.get_logger("loadbalancer.fleet")
+log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)

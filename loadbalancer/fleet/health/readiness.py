@@ -29,7 +29,7 @@ async def wait_for_readiness_check(instance: Instance, timeout: float) -> None:
     except TimeoutError:
         raise BackendError(
             Reason.from_source(failure).wrap(
-                f"{instance.spec.hostname} was not ready within {timeout:g} s: ",
+                f"{instance.identity.hostname} was not ready within {timeout:g} s: ",
                 "; if it needs longer to start, increase start-timeout",
             ),
             code=ErrorCode.START_TIMEOUT,

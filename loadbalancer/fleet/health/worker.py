@@ -36,7 +36,7 @@ async def wait_until_healthy(instance: Instance, worker: ProcessSpec, uptime: fl
     except TimeoutError:
         raise BackendError(
             Reason.from_source(failure).wrap(
-                f"{instance.spec.hostname} did not pass its health-command within {timeout:g} s: ",
+                f"{instance.identity.hostname} did not pass its health-command within {timeout:g} s: ",
                 "; if it needs longer to start, increase start-timeout",
                 code=ReasonCode.UNHEALTHY,
             ),

@@ -39,7 +39,7 @@ CLOSE_TIMEOUT_SECONDS = 5.0
 
 T = TypeVar("T")
 
-log = structlog.get_logger("loadbalancer.fleet")
+log = structlog.get_logger(__name__)
 
 
 class ChunkQueue:

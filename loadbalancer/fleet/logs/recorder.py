@@ -66,14 +66,14 @@ class LogRecorder:
 
     def record_replica(self, instance: Instance) -> None:
         """Record the output of a replica's instance, which has been started or adopted."""
-        spec = instance.spec
-        self.record(instance, spec.process, instance.incarnation[:24])
+        identity = instance.identity
+        self.record(instance, identity.process, instance.incarnation[:24])
 
     def record(self, instance: Instance, process: str, name: str) -> None:
         """Record the output of a running instance. See `OutputOrigin` for `process` and `name`."""
         if instance.handle is None or instance in self._tasks or self._is_closing:
             return
-        origin = OutputOrigin(instance.spec.hostname, process, instance.version.number, name)
+        origin = OutputOrigin(instance.identity.hostname, process, instance.version.number, name)
         feed = instance.handle.feed or BufferedFeed(instance.output, self._wall_clock)
         task = SupervisedTask(lambda: self._copy(instance, origin, feed), f"log of {origin.hostname}")
         task.finished.add_done_callback(lambda _: self._tasks.pop(instance))
@@ -119,7 +119,7 @@ class _LineClassifier:
     def __init__(self, instance: Instance) -> None:
         self._kind = OutputKind.PRIVATE if instance.is_output_private else OutputKind.REGULAR
         self._filter = (
-            None if instance.spec.is_job else HeartbeatLogFilter(instance.version.spec.heartbeat_path)
+            None if instance.identity.is_job else HeartbeatLogFilter(instance.version.spec.heartbeat_path)
         )
         self._last_time = 0
 

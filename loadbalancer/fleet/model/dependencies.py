@@ -14,7 +14,7 @@ from loadbalancer.log_codes import LogCode
 
 POLL_SECONDS = 0.1
 
-log = structlog.get_logger("loadbalancer.fleet")
+log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,7 +27,7 @@ from loadbalancer.routing.origin import Origin
 from loadbalancer.routing.upstream import Upstream, authority
 from loadbalancer.util.waiting import WakeupEvent
 
-log = structlog.get_logger("loadbalancer.fleet")
+log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +64,7 @@ class ReplicaIdentity:
         return options.get(self.hostname, "the command")
 
 
-PRE_DEPLOY_SPEC = ReplicaIdentity("before", 0)
+PRE_DEPLOY_IDENTITY = ReplicaIdentity("before", 0)
 """The hostname and number under which the `--before` command runs."""
 
 EXIT_OUTPUT_SECONDS = 60.0
@@ -156,7 +156,7 @@ class Instance:
     """One container or process of a replica, from the decision to start it until its removal.
 
     Args:
-        spec: The hostname and number of the replica that the instance belongs to.
+        identity: The hostname and number of the replica that the instance belongs to.
         version: The version as the replica's process type runs it (`ServiceVersion.for_process`).
         generation: How many restarts of the replica had been requested when the instance was created.
         grace: Seconds between SIGTERM and SIGKILL if the instance is stopped because the load balancer was
@@ -168,7 +168,7 @@ class Instance:
             backend stores it with the instance.
     """
 
-    spec: ReplicaIdentity
+    identity: ReplicaIdentity
     version: ServiceVersion = FIRST_VERSION
     generation: int = 0
     grace: float = 0.0
@@ -260,7 +260,7 @@ class Instance:
     @property
     def worker_spec(self) -> ProcessSpec | None:
         """The process type if the instance is a worker, otherwise None."""
-        return self.version.spec.get_process(self.spec.process)
+        return self.version.spec.get_process(self.identity.process)
 
     def get_stop_timeout(self, default: float) -> float:
         """Return the seconds between SIGTERM and SIGKILL: those of the process type, or else `default`."""
@@ -271,12 +271,12 @@ class Instance:
     def stop_signal(self) -> signal.Signals:
         """The signal that asks a process to stop. A job runs another program, so it always gets SIGTERM."""
         name = self.version.spec.stop_signal
-        return signal.Signals[name] if name and not self.spec.is_job else signal.SIGTERM
+        return signal.Signals[name] if name and not self.identity.is_job else signal.SIGTERM
 
     @property
     def origin(self) -> Origin | None:
         """The external server that this instance stands for, or None if it is a container or process."""
-        return self.version.spec.get_origin(self.spec.number)
+        return self.version.spec.get_origin(self.identity.number)
 
     @property
     def probe_spec(self) -> ServiceSpec:
@@ -338,7 +338,7 @@ class Instance:
         """
         if not self.serving_since:
             return None
-        return 0.0 if self.spec.is_worker else asyncio.get_running_loop().time() - self.last_heartbeat_at
+        return 0.0 if self.identity.is_worker else asyncio.get_running_loop().time() - self.last_heartbeat_at
 
     @property
     def exit_output_max_age(self) -> float | None:
@@ -436,7 +436,7 @@ class Instance:
         log.warning(
             "killed after --stop-timeout",
             code=LogCode.STOP_TIMEOUT_EXCEEDED,
-            replica=self.spec.hostname,
+            replica=self.identity.hostname,
             reason=f"it was still running {grace:g} s after the stop signal",
             remedy="increase --stop-timeout to let it finish its background work",
         )
@@ -465,7 +465,7 @@ class Instance:
 
     def switch_version(self, version: ServiceVersion) -> None:
         """Pass the instance on to a version that shares its replicas with the present one."""
-        self.version = version.for_process(self.spec.process)
+        self.version = version.for_process(self.identity.process)
         if self.upstream is not None:
             self.upstream.version = version.number
 
@@ -488,10 +488,10 @@ class Instance:
         """Enter the `SERVING` phase. An instance that has served before keeps its upstream and request
         counters. A worker has neither.
         """
-        if not self.spec.is_worker:
+        if not self.identity.is_worker:
             self.upstream = self.upstream or Upstream(
-                self.spec.hostname,
-                self.spec.number,
+                self.identity.hostname,
+                self.identity.number,
                 self.host,
                 self.port,
                 http2=self.version.spec.is_http2,

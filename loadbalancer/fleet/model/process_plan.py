@@ -71,12 +71,12 @@ def plan_workers(
     workers = [replica for replica in replicas if replica.is_worker]
     changes = WorkerChanges()
     changes.removed += [
-        worker for worker in workers if worker.is_member and worker.spec.process not in versions
+        worker for worker in workers if worker.is_member and worker.identity.process not in versions
     ]
     for name, version in versions.items():
         if (process := version.spec.get_process(name)) is None:
             continue
-        members = [worker for worker in workers if worker.spec.process == name and worker.is_member]
+        members = [worker for worker in workers if worker.identity.process == name and worker.is_member]
         wanted = counts.get(name, process.replicas)
         members.sort(key=lambda worker: (worker.serving_instance is None, worker.number))
         changes.removed += members[wanted:]

@@ -61,13 +61,13 @@ class Replica:
     run under them.
 
     Args:
-        spec: Hostname and ring number.
+        identity: Hostname and ring number.
         target: The version that the replica should run.
         backoff: Computes the delays between restarts.
         wall_clock: Returns the Unix time in seconds.
     """
 
-    spec: ReplicaIdentity
+    identity: ReplicaIdentity
     target: ServiceVersion = FIRST_VERSION
     backoff: RestartBackoff = field(default_factory=RestartBackoff, repr=False)
     membership: MembershipState = MembershipState.MEMBER
@@ -110,17 +110,17 @@ class Replica:
 
     @property
     def hostname(self) -> str:
-        return self.spec.hostname
+        return self.identity.hostname
 
     @property
     def number(self) -> int:
         """The ring number, which determines the replica's positions on the consistent hash ring."""
-        return self.spec.number
+        return self.identity.number
 
     @property
     def is_worker(self) -> bool:
         """Whether the replica belongs to a process type that gets no requests."""
-        return self.spec.is_worker
+        return self.identity.is_worker
 
     @property
     def revision(self) -> tuple[int, int]:
@@ -353,9 +353,9 @@ class Replica:
         """Create an instance of the target version, add it to `instances` and return it. The instance is not
         started yet. See `Instance` for the arguments.
         """
-        version = self.target.for_process(self.spec.process)
+        version = self.target.for_process(self.identity.process)
         instance = Instance(
-            self.spec,
+            self.identity,
             version,
             self.generation,
             grace,

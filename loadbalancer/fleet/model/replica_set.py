@@ -115,11 +115,11 @@ class ReplicaSet:
 
     def select(self, process: str | None = None) -> list[Replica]:
         """Return the replicas of one process type or of all, sorted by type and number with `web` first."""
-        workers = sorted(self.workers, key=lambda worker: (worker.spec.process, worker.number))
+        workers = sorted(self.workers, key=lambda worker: (worker.identity.process, worker.number))
         return [
             replica
             for replica in (*self.sorted_replicas(), *workers)
-            if process in (None, replica.spec.process)
+            if process in (None, replica.identity.process)
         ]
 
     def all_members(self) -> list[Replica]:
@@ -196,7 +196,7 @@ class ReplicaSet:
         """Return the state of the named process types, and of any other type that still has replicas."""
         groups: dict[str, list[Replica]] = {name: [] for name in names}
         for replica in self.select():
-            groups.setdefault(replica.spec.process, []).append(replica)
+            groups.setdefault(replica.identity.process, []).append(replica)
         return [
             ProcessTypeState(
                 name,

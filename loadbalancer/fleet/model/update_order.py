@@ -51,12 +51,12 @@ class UpdateOrders:
     """
 
     def __init__(self, replicas: Iterable[Replica], start_first: Collection[str] = ()) -> None:
-        self._counts = Counter(replica.spec.process for replica in replicas if replica.should_run)
+        self._counts = Counter(replica.identity.process for replica in replicas if replica.should_run)
         self._start_first = start_first
 
     def is_single(self, replica: Replica) -> bool:
         """Return whether the replica's process type has at most one replica."""
-        return self._counts[replica.spec.process] <= 1
+        return self._counts[replica.identity.process] <= 1
 
     def stops_first(self, replica: Replica) -> bool:
         """Return whether two instances of the replica must never run at once."""
@@ -67,14 +67,15 @@ class UpdateOrders:
         the data hinders the other version too.
         """
         return any(
-            demands_stop_first(spec, replica.spec.process, self._start_first) for spec in _list_specs(replica)
+            demands_stop_first(spec, replica.identity.process, self._start_first)
+            for spec in _list_specs(replica)
         )
 
     def is_at_risk(self, replica: Replica) -> bool:
         """Return whether the replica may be the only user of its data, and no order has been chosen for it.
         Several replicas share their volumes all the time, so their program must be able to.
         """
-        is_chosen = WEB in self._start_first or replica.spec.process in self._start_first
+        is_chosen = WEB in self._start_first or replica.identity.process in self._start_first
         if is_chosen or not self.is_single(replica) or self.is_stop_first_chosen(replica):
             return False
         return any(instance.anonymous_volumes for instance in replica.instances) or any(
@@ -83,5 +84,5 @@ class UpdateOrders:
 
 
 def _list_specs(replica: Replica) -> list[ServiceSpec]:
-    target = replica.target.spec.for_process(replica.spec.process)
+    target = replica.target.spec.for_process(replica.identity.process)
     return [target, *(instance.version.spec for instance in replica.instances)]

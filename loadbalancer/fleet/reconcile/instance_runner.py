@@ -82,7 +82,7 @@ of a `docker restart`, which fails if the container is removed.
 STOP_ATTEMPTS_BEFORE_REPORT = 3
 """Failed stop attempts after which the problem is reported. Retries continue afterwards."""
 
-log = structlog.get_logger("loadbalancer.fleet")
+log = structlog.get_logger(__name__)
 
 
 class InstanceRunner:
@@ -218,7 +218,7 @@ class InstanceRunner:
         elif not phase_changed.done():
             exit_reason = await instance.wait_for_exit_reason(LOG_TAIL_TIMEOUT_SECONDS)
             raise BackendError(
-                exit_reason.wrap(f"{instance.spec.hostname} exited before it was healthy: "),
+                exit_reason.wrap(f"{instance.identity.hostname} exited before it was healthy: "),
                 code=ErrorCode.REPLICA_START_FAILED,
             )
 
@@ -250,7 +250,8 @@ class InstanceRunner:
                     instance.mark_started(origin.url, origin.name, origin.port)
         except TimeoutError:
             raise BackendError(
-                f"{instance.spec.hostname} could not be started within {timeout:g} s (see --start-timeout)",
+                f"{instance.identity.hostname} could not be started within {timeout:g} s "
+                "(see --start-timeout)",
                 code=ErrorCode.START_TIMEOUT,
             ) from None
         self._on_started(instance)
@@ -284,7 +285,7 @@ class InstanceRunner:
                         log.info(
                             "replica not ready yet",
                             code=LogCode.REPLICA_NOT_READY,
-                            replica=instance.spec.hostname,
+                            replica=instance.identity.hostname,
                             reason=reason,
                         )
                         instance.report_problem(reason.wrap("not ready yet: "))
@@ -293,7 +294,7 @@ class InstanceRunner:
         except TimeoutError:
             raise BackendError(
                 _explain_not_ready(last_miss, instance).wrap(
-                    f"{instance.spec.hostname} did not pass a heartbeat within {timeout:g} s: ",
+                    f"{instance.identity.hostname} did not pass a heartbeat within {timeout:g} s: ",
                     "; if it needs longer to start, increase --start-timeout",
                 ),
                 code=ErrorCode.START_TIMEOUT,
@@ -371,7 +372,7 @@ class InstanceRunner:
                 log.warning(
                     "cannot transfer hostname",
                     code=LogCode.HOSTNAME_TRANSFER_FAILED,
-                    replica=instance.spec.hostname,
+                    replica=instance.identity.hostname,
                     reason=str(error),
                 )
                 await asyncio.sleep(next(delays))
@@ -421,7 +422,7 @@ class InstanceRunner:
         default = self._timing.stop
         timeout = instance.get_stop_timeout(default)
         for spec in (replica.target.spec, self._replica_set.options.service):
-            if (worker := spec.get_process(replica.spec.process)) is not None:
+            if (worker := spec.get_process(replica.identity.process)) is not None:
                 timeout = max(timeout, default if worker.stop_timeout is None else worker.stop_timeout)
         return timeout
 
@@ -508,7 +509,7 @@ async def _check_exposure(instance: Instance) -> None:
         log.warning(
             "replica listens on a non-loopback address",
             code=LogCode.REPLICA_EXPOSED,
-            replica=instance.spec.hostname,
+            replica=instance.identity.hostname,
             addresses=instance.exposed_addresses,
             reason=exit_reasons.EXPOSURE_RISK,
             remedy=exit_reasons.EXPOSURE_HINT,

@@ -145,9 +145,9 @@ def _has_predecessor(replica: Replica, leaving: Iterable[Replica], orders: Updat
     stops_first = orders.stops_first(replica)
     for other in leaving:
         # Both are asked, because only a running instance shows which volumes its image declares.
-        if other.spec.process == replica.spec.process and (stops_first or orders.stops_first(other)):
+        if other.identity.process == replica.identity.process and (stops_first or orders.stops_first(other)):
             return True
-        is_removed_type = other.spec.process not in replica.target.spec.process_types
+        is_removed_type = other.identity.process not in replica.target.spec.process_types
         if is_removed_type and stops_first and orders.stops_first(other):
             return True
     return False

@@ -57,7 +57,7 @@ often than this many replicas normally would.
 """
 
 
-log = structlog.get_logger("loadbalancer.fleet")
+log = structlog.get_logger(__name__)
 
 
 class Reconciler:
@@ -239,7 +239,7 @@ class Reconciler:
         grace = 0.0
         is_stop_first_chosen = orders.is_stop_first_chosen(replica)
         # A worker may finish its job if the load balancer is killed, unless it must not overlap another.
-        if (worker := replica.target.spec.get_process(replica.spec.process)) and not is_stop_first_chosen:
+        if (worker := replica.target.spec.get_process(replica.identity.process)) and not is_stop_first_chosen:
             grace = (
                 self._replica_set.options.timing.stop if worker.stop_timeout is None else worker.stop_timeout
             )

@@ -39,20 +39,22 @@ def restore_process_types(instance: Instance, desired: DesiredFleet) -> ServiceV
     stored = next((known for known in desired.versions if known.number == version.number), None)
     if stored is None:
         return version
-    own = stored.spec.for_process(instance.spec.process)
+    own = stored.spec.for_process(instance.identity.process)
     secrets: dict[str, object] = {"container_template": own.container_template}
-    if version.spec.processes and not instance.spec.is_worker:
+    if version.spec.processes and not instance.identity.is_worker:
         secrets["processes"] = own.processes
     return version.model_copy(update={"spec": version.spec.model_copy(update=secrets)})
 
 
 def find_surviving_instance(
-    spec: ReplicaIdentity, found: Sequence[Instance], serving: Collection[str]
+    identity: ReplicaIdentity, found: Sequence[Instance], serving: Collection[str]
 ) -> Instance | None:
-    """Return the running instance in `found` to keep for the replica `spec`, or None if there is none. An
+    """Return the running instance in `found` to keep for the replica `identity`, or None if there is none. An
     instance whose address is in `serving` is preferred.
     """
-    candidates = [instance for instance in found if instance.spec == spec and not instance.exited.done()]
+    candidates = [
+        instance for instance in found if instance.identity == identity and not instance.exited.done()
+    ]
     return next(
         (instance for instance in candidates if instance.address in serving),
         candidates[0] if candidates else None,
@@ -78,7 +80,7 @@ def adopt_instances(
         BackendError: The saved state refers to a version that it does not contain.
     """
     configured, is_scaled_to_zero = options.service, desired.members == ()
-    found = [instance for instance in found if not instance.spec.is_worker]
+    found = [instance for instance in found if not instance.identity.is_worker]
     desired = desired.model_copy(
         update={
             "versions": tuple(complete_version(version, desired, configured) for version in desired.versions)
@@ -87,8 +89,10 @@ def adopt_instances(
     if desired.members is None and not found:  # Only the options can provide the replica count.
         desired = desired.retire()
     members = {
-        spec: survivor.version if (survivor := find_surviving_instance(spec, found, serving)) else version
-        for spec, version in _collect_members(desired, found).items()
+        identity: survivor.version
+        if (survivor := find_surviving_instance(identity, found, serving))
+        else version
+        for identity, version in _collect_members(desired, found).items()
     }
     if not desired.current and not desired.deployments and members:  # No state was saved.
         numbers = [version.number for version in members.values()]
@@ -111,9 +115,9 @@ def collect_workers(
     stored = {version.number: version for version in desired.versions}
     workers = {}
     for instance in found:
-        if instance.spec.is_worker and instance.spec not in workers:
-            version = (find_surviving_instance(instance.spec, found, ()) or instance).version
-            workers[instance.spec] = stored.get(version.number, version)
+        if instance.identity.is_worker and instance.identity not in workers:
+            version = (find_surviving_instance(instance.identity, found, ()) or instance).version
+            workers[instance.identity] = stored.get(version.number, version)
     return workers
 
 
@@ -134,10 +138,10 @@ def _collect_members(
     members: dict[ReplicaIdentity, ServiceVersion] = {}
     for instance in found:
         if all(
-            instance.spec.hostname != spec.hostname and instance.spec.number != spec.number
-            for spec in members
+            instance.identity.hostname != identity.hostname and instance.identity.number != identity.number
+            for identity in members
         ):
-            members[instance.spec] = instance.version
+            members[instance.identity] = instance.version
     return members
 
 

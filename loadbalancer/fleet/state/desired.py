@@ -354,9 +354,9 @@ class DesiredFleet(StoredState):
         existing member with the same hostname is replaced.
         """
         members = {member.hostname: member for member in self.members or ()}
-        for spec, version in replicas.items():
-            members[spec.hostname] = MemberEntry(
-                hostname=spec.hostname, number=spec.number, version=version.number
+        for identity, version in replicas.items():
+            members[identity.hostname] = MemberEntry(
+                hostname=identity.hostname, number=identity.number, version=version.number
             )
         ordered = sorted(members.values(), key=lambda member: member.number)
         return self.copy_with(replicas.values(), members=tuple(ordered))

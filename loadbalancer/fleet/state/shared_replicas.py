@@ -30,7 +30,7 @@ def restore_inherited_version(instance: Instance, desired: DesiredFleet) -> Serv
     which the instance started, and the instance may have passed to another one since.
     """
     numbers = [
-        member.version for member in desired.members or () if member.hostname == instance.spec.hostname
+        member.version for member in desired.members or () if member.hostname == instance.identity.hostname
     ]
     # Workers are not stored. If a rollout had already moved one on, it does so again when it resumes.
     numbers.append(desired.current)
@@ -41,5 +41,5 @@ def restore_inherited_version(instance: Instance, desired: DesiredFleet) -> Serv
         if version.number == instance.version.number:
             break
         if version.shares_replicas_with(instance.version):
-            return version.for_process(instance.spec.process)
+            return version.for_process(instance.identity.process)
     return instance.version

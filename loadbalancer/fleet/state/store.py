@@ -29,7 +29,7 @@ WRITE_RETRY_SECONDS = 1.0
 VERIFY_INTERVAL_SECONDS = 30.0
 """Interval between checks that the saved state has not been deleted."""
 
-log = structlog.get_logger("loadbalancer.fleet")
+log = structlog.get_logger(__name__)
 
 
 class StoredState(BaseModel):

@@ -39,7 +39,7 @@ from loadbalancer.telemetry.throttled_log import ThrottledLog
 from loadbalancer.util.clock_and_random import new_rng
 from loadbalancer.util.tasks import TaskCancelledError
 
-log = structlog.get_logger("loadbalancer.proxy")
+log = structlog.get_logger(__name__)
 
 
 class DownstreamConnection(Protocol):

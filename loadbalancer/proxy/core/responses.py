@@ -29,7 +29,7 @@ from loadbalancer.proxy.upstream.channel import HandlerSteps, UpstreamChannel
 MAX_BUFFERED_RESPONSE_BYTES: Final = 64 * 1024
 """The largest response body that the proxy briefly holds back in order to send it in one piece."""
 
-log = structlog.get_logger("loadbalancer.proxy")
+log = structlog.get_logger(__name__)
 
 
 def stream_response(

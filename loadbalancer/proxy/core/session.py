@@ -38,7 +38,7 @@ HALF_CLOSE_GRACE_SECONDS: Final = 1.0
 
 T = TypeVar("T")
 
-log = structlog.get_logger("loadbalancer.proxy")
+log = structlog.get_logger(__name__)
 
 
 def log_stalled_client(seconds: float) -> None:

@@ -44,7 +44,7 @@ MAX_CONNECTIONS = 10_000
 socket, so the file descriptor limit does not restrict them.
 """
 
-log = structlog.get_logger("loadbalancer.proxy")
+log = structlog.get_logger(__name__)
 
 
 class Http3Endpoint:

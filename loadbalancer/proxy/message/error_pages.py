@@ -73,7 +73,7 @@ _HTML_CONTENT_TYPE = ("Content-Type", "text/html; charset=utf-8")
 _CSP_HEADER = ("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'; img-src data:")
 _VARY_HEADER = ("Vary", "Accept")
 
-log = structlog.get_logger("loadbalancer.proxy")
+log = structlog.get_logger(__name__)
 
 
 class ErrorPages:

@@ -48,7 +48,7 @@ _TOO_MANY_CHECKS = failure_response(
     code=ErrorCode.TOO_MANY_ATTEMPTS,
 )
 
-log = structlog.get_logger("loadbalancer.proxy")
+log = structlog.get_logger(__name__)
 
 
 class BasicAuth(RequestMiddleware):

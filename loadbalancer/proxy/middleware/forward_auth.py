@@ -76,7 +76,7 @@ _CREDENTIALS = (b"authorization", b"cookie")
 response replaces them in the request to the application.
 """
 
-log = structlog.get_logger("loadbalancer.proxy")
+log = structlog.get_logger(__name__)
 
 
 class ForwardAuth(RequestMiddleware):

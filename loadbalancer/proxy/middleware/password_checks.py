@@ -32,7 +32,7 @@ share one address.
 _EXECUTOR = ThreadPoolExecutor(1, "passwords")
 """The thread that runs bcrypt. All services share it, so that password guessing uses at most one core."""
 
-log = structlog.get_logger("loadbalancer.proxy")
+log = structlog.get_logger(__name__)
 
 
 class PasswordCheck:

@@ -11,7 +11,7 @@ from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.message.response import encode_closing_response
 from loadbalancer.proxy.transport.lingering_close import LINGER_SECONDS
 
-log = structlog.get_logger("loadbalancer.proxy")
+log = structlog.get_logger(__name__)
 
 
 def is_plaintext_http(first_byte: bytes) -> bool:

@@ -31,7 +31,7 @@ from loadbalancer.proxy.upstream.channel import HandlerRunner, UpstreamChannel
 from loadbalancer.proxy.upstream.connector import UpstreamConnector
 from loadbalancer.routing.origin import Origin
 
-log = structlog.get_logger("loadbalancer.proxy")
+log = structlog.get_logger(__name__)
 
 
 class Http2UpstreamConnection(Http2FrameWriter):

@@ -124,21 +124,21 @@ class HostBackend(rig.ServiceBackend):
         await super().start(instance)
         host, spec, version = self._host, to_spec(instance.version), instance.version
         container = self.engine.containers[instance.id]
-        if instance.spec.is_job:
-            if instance.spec.hostname == "release":
+        if instance.identity.is_job:
+            if instance.identity.hostname == "release":
                 host.releases.append(container)
                 is_passing = UNRELEASABLE not in spec.values()
                 asyncio.get_running_loop().call_later(
                     RELEASE_SECONDS / 2, self._release, container, is_passing
                 )
             return
-        if not instance.spec.is_worker:
+        if not instance.identity.is_worker:
             host.specs[version.number] = spec
         if version.number not in host.released:
             host.unreleased.add(version.number)
-        count = sum(other.spec == instance.spec for other in self.engine.running.values())
+        count = sum(other.identity == instance.identity for other in self.engine.running.values())
         if version.spec.update_order == "stop-first" and count > 1:
-            host.overlaps.append(instance.spec.hostname)
+            host.overlaps.append(instance.identity.hostname)
         # A broken worker leaves the web replicas of its version healthy.
         if any(BROKEN in value for name, value in spec.items() if not name.startswith("process.")):
             self.engine.terminate(container, describe_exit(1))
@@ -438,18 +438,20 @@ class VersionHistoryMachine(RuleBasedStateMachine):
             await advance_time(seconds)
             deployment = await self.world.call("GET", f"/{SERVICE}/deploy")
             containers = [*engine.running.values()]
-            running = [one.version for one in containers if not (one.spec.is_worker or one.spec.is_job)]
+            running = [
+                one.version for one in containers if not (one.identity.is_worker or one.identity.is_job)
+            ]
             types = running[0].spec.process_types if running else ()
-            if deployment["state"] in FINAL_STATES and Counter(one.spec.process for one in containers) == {
-                WEB: self.replicas
-            } | {name: WORKER_COUNTS[name] for name in types if name != WEB}:
+            if deployment["state"] in FINAL_STATES and Counter(
+                one.identity.process for one in containers
+            ) == {WEB: self.replicas} | {name: WORKER_COUNTS[name] for name in types if name != WEB}:
                 break
         else:
             raise AssertionError(f"the service never settles: {deployment}, {containers}")
         history = await self.world.call("GET", f"/{SERVICE}/versions")
         assert {one.version.number for one in containers} == {history["current"]}
         for one in containers:
-            assert one.version.spec == running[0].spec.for_process(one.spec.process)
+            assert one.version.spec == running[0].spec.for_process(one.identity.process)
         assert await self.world.request(SERVICE) == SERVICE
         retained = {
             version["version"]: version["rejected"] for version in history["versions"] if version["good"]

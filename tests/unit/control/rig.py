@@ -62,8 +62,8 @@ class ServiceBackend(FakeBackend):
         self._world, self._service = world, service
 
     async def start(self, instance: Instance) -> None:
-        if instance.spec.is_job:
-            one = self.engine.create(instance.spec.hostname, instance.spec, instance.version)
+        if instance.identity.is_job:
+            one = self.engine.create(instance.identity.hostname, instance.identity, instance.version)
             self._world.migrations.append(one)
             self._watch(instance, one)
             seconds = float(instance.version.spec.command)
@@ -79,11 +79,11 @@ class ServiceBackend(FakeBackend):
     def _watch(self, instance: Instance, container: SimulatedContainer) -> None:
         super()._watch(instance, container)
         instance.host = self._service
-        if instance.spec.is_worker:
+        if instance.identity.is_worker:
             instance.attach(InstanceInspector(instance.output, check_health=partial(self._check, instance)))
 
     async def _check(self, instance: Instance) -> str:
-        return describe_exit(1) if instance.spec.hostname in self._world.unhealthy else ""
+        return describe_exit(1) if instance.identity.hostname in self._world.unhealthy else ""
 
 
 class SimulatedLoadBalancer:

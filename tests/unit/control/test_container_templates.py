@@ -27,7 +27,7 @@ async def up(world: ControlPlaneRig, options: dict[str, Any], query: str = "") -
 
 
 def get_running(world: ControlPlaneRig) -> dict[str, ServiceVersion]:
-    return {one.spec.hostname: one.version for one in world.engines["web"].running.values()}
+    return {one.identity.hostname: one.version for one in world.engines["web"].running.values()}
 
 
 def get_images(world: ControlPlaneRig) -> dict[str, str]:

@@ -126,7 +126,7 @@ async def test_each_version_runs_its_own_procfile(world: ControlPlaneRig) -> Non
         await world.settle()
         await advance_time(10)
         return sorted(
-            container.version.spec.for_process(container.spec.process).command.partition("exec ")[2][:-1]
+            container.version.spec.for_process(container.identity.process).command.partition("exec ")[2][:-1]
             for container in world.engines["shop"].running.values()
         )
 

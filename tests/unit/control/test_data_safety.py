@@ -106,7 +106,7 @@ async def test_replaced_worker_gets_the_longer_stop_timeout(
     graces = {}
 
     async def record(instance: Instance, grace: float) -> None:
-        graces[instance.spec.process] = grace
+        graces[instance.identity.process] = grace
         await stop(instance, grace)
 
     backend.stop = record  # type: ignore[method-assign]

@@ -45,9 +45,9 @@ def watch_containers(world: ControlPlaneRig) -> list[list[str]]:
     create = engine.create
 
     def record(*args: Any, **options: Any) -> Any:
-        others = [container.spec.hostname for container in engine.running.values()]
+        others = [container.identity.hostname for container in engine.running.values()]
         container = create(*args, **options)
-        seen.append([*others, container.spec.hostname])
+        seen.append([*others, container.identity.hostname])
         return container
 
     engine.create = record  # type: ignore[method-assign]
@@ -100,7 +100,7 @@ async def test_concurrent_requests_for_one_replica_count_do_not_add_up(world: Co
 @scenario
 async def test_procfile_types_with_similar_names_get_different_hostnames(world: ControlPlaneRig) -> None:
     await start(world, SHOP + 'procfile = "Procfile"\n')
-    hostnames = Counter(container.spec.hostname for container in world.engines["shop"].running.values())
+    hostnames = Counter(container.identity.hostname for container in world.engines["shop"].running.values())
     assert hostnames == {"shop-mail-out-1": 1, "shop-mail-out-2": 1}
 
 
@@ -174,7 +174,7 @@ async def test_arguments_of_a_job_stay_out_of_its_labels(world: ControlPlaneRig)
     await world.start(SHOP)
     await world.call("POST", "/shop/jobs", {"command": ["73519"]})
     (job,) = world.migrations
-    assert "73519" not in str(build_labels(job.spec, job.version, "lb"))
+    assert "73519" not in str(build_labels(job.identity, job.version, "lb"))
 
 
 @scenario

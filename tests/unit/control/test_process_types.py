@@ -26,7 +26,9 @@ JOBS = '[service.shop]\nimage = "shop:1"\n' + process_table("worker")
 
 def running(world: ControlPlaneRig) -> Counter[tuple[str, int]]:
     """Count the running containers by process type and version."""
-    return Counter((one.spec.process, one.version.number) for one in world.engines["shop"].running.values())
+    return Counter(
+        (one.identity.process, one.version.number) for one in world.engines["shop"].running.values()
+    )
 
 
 async def start(world: ControlPlaneRig, text: str) -> None:
@@ -41,7 +43,7 @@ def watch_overlap(world: ControlPlaneRig, process: str, peaks: list[int]) -> Non
 
     def record(*args: Any, **options: Any) -> Any:
         container = create(*args, **options)
-        peaks.append(sum(one.spec.process == process for one in engine.containers.values()))
+        peaks.append(sum(one.identity.process == process for one in engine.containers.values()))
         return container
 
     engine.create = record  # type: ignore[method-assign]

@@ -67,7 +67,7 @@ class FakeBackend(SimulatedBackend):
         return await super().resolve(spec)
 
     async def start(self, instance: Instance) -> None:
-        self.started.append((now(), instance.spec.hostname))
+        self.started.append((now(), instance.identity.hostname))
         self._starting += 1
         self.max_concurrent_starts = max(self.max_concurrent_starts, self._starting)
         try:

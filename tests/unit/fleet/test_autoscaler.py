@@ -70,7 +70,7 @@ async def test_scale_in_removes_down_then_newest() -> None:
         await wait_until(lambda: len(upstream_names(fleet)) == 4, within=3)
         members = await fleet.members()
         oldest, _, third, newest = members
-        backend.engine.refuse = lambda spec: "no such image" if spec.hostname == third else None
+        backend.engine.refuse = lambda identity: "no such image" if identity.hostname == third else None
         backend.crash(third)
         load.in_flight = 13
         await wait_until(lambda: bool(recorder.hostnames_for("gone")), within=130)
@@ -85,11 +85,11 @@ async def test_scale_in_removes_down_then_newest() -> None:
 async def test_retries_failed_start_without_extra_replicas() -> None:
     load, backend = FakeDemand(1), FakeBackend()
     async with running_fleet(backend, replicas=1, scaling=ALWAYS_ON, demand=load) as (fleet, recorder):
-        backend.engine.refuse = lambda spec: "no such image"
+        backend.engine.refuse = lambda identity: "no such image"
         load.in_flight = 1000
         await advance_time(3)
         assert len(await fleet.members()) == 10
-        backend.engine.refuse = lambda spec: None
+        backend.engine.refuse = lambda identity: None
         await wait_until(lambda: len(upstream_names(fleet)) == 10, within=60)
         assert [after for _, after, _ in recorder.scalings][-1] == 10
 
@@ -97,7 +97,7 @@ async def test_retries_failed_start_without_extra_replicas() -> None:
 @scenario
 async def test_does_not_scale_while_no_replica_starts() -> None:
     load, backend = FakeDemand(3), FakeBackend()
-    backend.engine.refuse = lambda spec: "no such image"
+    backend.engine.refuse = lambda identity: "no such image"
     fleet, recorder = make_fleet(backend, replicas=2, scaling=ALWAYS_ON, demand=load)
     await fleet.open()
     await advance_time(1)
@@ -169,13 +169,13 @@ async def test_retries_failed_wake_up() -> None:
     load, backend = FakeDemand(), FakeBackend()
     async with running_fleet(backend, replicas=1, scaling=SCALE_TO_ZERO, demand=load) as (fleet, _):
         await wait_until(lambda: not backend.engine.running, within=22)
-        backend.engine.refuse = lambda spec: "no such image"
+        backend.engine.refuse = lambda identity: "no such image"
         load.in_flight = 1
         fleet.publisher.request_waits()
         await advance_time(1)
         assert fleet.publisher.asleep
         assert fleet.autoscaler.describe().state == "waking"
-        backend.engine.refuse = lambda spec: None
+        backend.engine.refuse = lambda identity: None
         await wait_until(lambda: bool(upstream_names(fleet)), within=5)
 
 

@@ -49,7 +49,7 @@ class CronBackend(FakeBackend):
         saved = DesiredFleet.model_validate_json(self.engine.saved_state).cron[name].last_run
         assert saved is not None
         self._cluster.starts.append((name, saved.time, self._cluster.now()))
-        container = self.engine.create(instance.spec.hostname, instance.spec, instance.version)
+        container = self.engine.create(instance.identity.hostname, instance.identity, instance.version)
         self._watch(instance, container)
         exit_reason = describe_exit(int(status))
         asyncio.get_running_loop().call_later(float(seconds), self.engine.terminate, container, exit_reason)

@@ -20,7 +20,7 @@ from tests.unit.fleet.fakes import FakeBackend, advance_time, make_fleet, scenar
 @scenario
 async def test_outage_retry_rate_is_independent_of_fleet_size() -> None:
     backend = FakeBackend()
-    backend.engine.dies_at_once = lambda spec: True
+    backend.engine.dies_at_once = lambda identity: True
     fleet, _ = make_fleet(backend, replicas=60)
     with capture_logs() as logs:
         await fleet.open()
@@ -44,7 +44,7 @@ async def test_outage_retry_rate_is_independent_of_fleet_size() -> None:
 @scenario
 async def test_retry_rate_holds_after_scaling_down() -> None:
     backend = FakeBackend()
-    backend.engine.dies_at_once = lambda spec: True
+    backend.engine.dies_at_once = lambda identity: True
     fleet, _ = make_fleet(backend, replicas=60)
     await fleet.open()
     await advance_time(600)

@@ -122,7 +122,7 @@ async def test_slow_replica_does_not_delay_other_checks() -> None:
 async def test_crash_loop_backs_off() -> None:
     backend = FakeBackend()
     async with running_fleet(backend) as (fleet, _):
-        backend.engine.dies_at_once = lambda spec: True
+        backend.engine.dies_at_once = lambda identity: True
         backend.started.clear()
         backend.crash("Server-1")
         await advance_time(300)
@@ -136,7 +136,7 @@ async def test_crash_loop_backs_off() -> None:
         assert replica.reason is not None
         assert describe_exit(1) in replica.reason
         assert await fleet.members() == ["Server-1", "Server-2", "Server-3"]
-        backend.engine.dies_at_once = lambda spec: False
+        backend.engine.dies_at_once = lambda identity: False
         await wait_until(lambda: len(fleet.snapshot.upstreams) == 3, within=31)
 
 
@@ -184,7 +184,7 @@ async def test_remove_while_replacement_starts() -> None:
 async def test_remove_during_backoff() -> None:
     backend = FakeBackend()
     async with running_fleet(backend) as (fleet, _):
-        backend.engine.refuse = lambda spec: "no memory left"
+        backend.engine.refuse = lambda identity: "no memory left"
         backend.crash("Server-1")
         await advance_time(60)
         started_at = now()

@@ -112,7 +112,7 @@ async def test_rejects_add_beyond_capacity() -> None:
 @scenario
 async def test_failed_add_removes_its_replicas() -> None:
     backend = FakeBackend()
-    backend.engine.refuse = lambda spec: "there is no image 'x'" if spec.hostname == "bad" else None
+    backend.engine.refuse = lambda identity: "there is no image 'x'" if identity.hostname == "bad" else None
     async with running_fleet(backend) as (fleet, _):
         with pytest.raises(BackendError, match="no image"):
             await fleet.add(3, ["good", "bad"])
@@ -126,10 +126,10 @@ async def test_failed_add_removes_its_replicas() -> None:
 async def test_add_reports_immediate_exit() -> None:
     backend = FakeBackend()
     async with running_fleet(backend) as (fleet, _):
-        backend.engine.dies_at_once = lambda spec: True
+        backend.engine.dies_at_once = lambda identity: True
         with raises_code(BackendError, ErrorCode.REPLICA_START_FAILED, describe_exit(1)):
             await fleet.add(1)
-        backend.engine.dies_at_once = lambda spec: False
+        backend.engine.dies_at_once = lambda identity: False
         assert len(backend.engine.running) == 3
 
 
@@ -174,7 +174,7 @@ async def test_removal_order() -> None:
         for _ in range(5):
             fleet.snapshot.upstreams[1].record_failure()
         await wait_until(lambda: "Server-2" not in upstream_names(fleet), within=1)
-        backend.engine.refuse = lambda spec: "no memory"
+        backend.engine.refuse = lambda identity: "no memory"
         backend.crash("Server-1")
         await wait_until(lambda: "Server-1" not in upstream_names(fleet), within=1)
         assert await fleet.remove(1) == ["Server-2", "Server-3", "Server-4"]

@@ -45,10 +45,10 @@ def test_failed_restart_changes_nothing() -> None:
         await fleet.open()
         await advance_time(5)
         before = await fleet.describe()
-        backend.engine.refuse = lambda spec: "no room"
+        backend.engine.refuse = lambda identity: "no room"
         with pytest.raises(BackendError, match="no room"):
             await fleet.restart("Server-1")
-        backend.engine.refuse = lambda spec: None
+        backend.engine.refuse = lambda identity: None
         assert await fleet.describe() == before
         await fleet.restart("Server-1")
         await fleet.close()
@@ -59,7 +59,7 @@ def test_failed_restart_changes_nothing() -> None:
 def test_restart_skips_backoff() -> None:
     async def main() -> None:
         backend = FakeBackend()
-        backend.engine.dies_at_once = lambda spec: spec.hostname == "Server-2"
+        backend.engine.dies_at_once = lambda identity: identity.hostname == "Server-2"
         fleet, _ = make_fleet(backend)
         await fleet.open()
         await advance_time(300)

@@ -14,10 +14,10 @@ PULL_SECONDS = 60
 
 class PullingBackend(FakeBackend):
     async def start(self, instance: Instance) -> None:
-        for _ in range(PULL_SECONDS if instance.spec.hostname in ("slow", "stuck") else 0):
+        for _ in range(PULL_SECONDS if instance.identity.hostname in ("slow", "stuck") else 0):
             instance.report_start_delay(Reason("its node is pulling the image"))
             await asyncio.sleep(1)
-        if instance.spec.hostname == "stuck":
+        if instance.identity.hostname == "stuck":
             await asyncio.sleep(3600)
         await super().start(instance)
 

@@ -4,7 +4,7 @@ import pytest
 
 from loadbalancer.backends.swarm.overlaps import LABEL_OWNER, find_lost_node, find_stopping_node, format_owner
 from loadbalancer.backends.swarm.poller import ClusterSnapshot
-from loadbalancer.fleet.model.instance import PRE_DEPLOY_SPEC, ReplicaIdentity
+from loadbalancer.fleet.model.instance import PRE_DEPLOY_IDENTITY, ReplicaIdentity
 from tests.unit.backends.swarm.test_placement import make_node
 
 RELEASE = ReplicaIdentity("release", 0)
@@ -26,7 +26,7 @@ def test_release_command_waits_for_an_earlier_migration(
     fleet: str, desired: str, state: str, node: dict[str, str], expected: str
 ) -> None:
     task = {
-        "Spec": {"ContainerSpec": {"Labels": {LABEL_OWNER: format_owner(fleet, PRE_DEPLOY_SPEC)}}},
+        "Spec": {"ContainerSpec": {"Labels": {LABEL_OWNER: format_owner(fleet, PRE_DEPLOY_IDENTITY)}}},
         "NodeID": "a",
         "DesiredState": desired,
         "Status": {"State": state},

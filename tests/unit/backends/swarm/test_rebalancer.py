@@ -35,7 +35,7 @@ async def record_move_times(situation: str, outcome: str) -> list[int]:
 
     async def restart(hostname: str) -> None:
         times.append(round(clock() - started_at))
-        (service,) = [service for service in services.values() if service.spec.hostname == hostname]
+        (service,) = [service for service in services.values() if service.identity.hostname == hostname]
         if outcome == "fails":
             raise BackendError("no such image")
         service.node_id, service.force_update = {"moves": ("b", 0), "stays": ("a", 0)}.get(outcome, ("a", 1))

@@ -22,12 +22,12 @@ from loadbalancer.fleet.model.instance import ReplicaIdentity
 from loadbalancer.fleet.model.reason_codes import ReasonCode
 from tests.error_assertions import get_reason_code
 
-SPEC = ReplicaIdentity("S1", 1)
+IDENTITY = ReplicaIdentity("S1", 1)
 
 
 def build_service_config(service: ServiceSpec) -> dict[str, Any]:
     return configuration(
-        SPEC,
+        IDENTITY,
         ServiceVersion(number=2, spec=service),
         image="sha256:x",
         labels={},
@@ -109,7 +109,7 @@ def test_rejects_unsupported_mount_options(service: ServiceSpec) -> None:
 def make_service_inspection(
     name: str, version: int, succession: int | None, created: int = 1
 ) -> dict[str, Any]:
-    labels = build_labels(SPEC, ServiceVersion(number=version), "fleet")
+    labels = build_labels(IDENTITY, ServiceVersion(number=version), "fleet")
     if succession is not None:
         labels[LABEL_SEQUENCE] = str(succession)
     return {

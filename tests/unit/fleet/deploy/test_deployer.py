@@ -120,9 +120,9 @@ def test_rolls_back_version_that_never_gets_ready(fault: str) -> None:
             watch = CapacityWatcher(fleet)
             before = set(backend.engine.running)
             if fault == "exits at once":
-                backend.engine.dies_at_once = lambda spec: True
+                backend.engine.dies_at_once = lambda identity: True
             elif fault == "cannot start":
-                backend.engine.refuse = lambda spec: "no memory left"
+                backend.engine.refuse = lambda identity: "no memory left"
             else:
                 backend.engine.never_ready = lambda container: container.version.number == 2
             await fleet.deployer.deploy(QUICK_DEPLOYMENT)
@@ -161,7 +161,7 @@ async def test_rolls_back_when_all_replicas_are_removed() -> None:
 async def test_rolls_back_on_unexpected_error() -> None:
     backend = FakeBackend()
 
-    def defect(spec: ReplicaIdentity) -> str:
+    def defect(identity: ReplicaIdentity) -> str:
         raise UnicodeEncodeError("utf-8", "x", 0, 1, "surrogates not allowed")
 
     async with running_fleet(backend, replicas=3) as (fleet, _):
@@ -389,12 +389,12 @@ async def test_failed_rollback_can_be_retried() -> None:
     backend = FakeBackend()
     async with deploying_fleet(backend, replicas=2) as (fleet, _):
         await wait_for_stage(fleet, "done")
-        backend.engine.refuse = lambda spec: "no such image"
+        backend.engine.refuse = lambda identity: "no such image"
         await fleet.deployer.roll_back()
         await wait_for_stage(fleet, "failed")
         assert "no such image" in str(fleet.deployer.describe().reason)
         assert len(fleet.snapshot.upstreams) == 2
-        backend.engine.refuse = lambda spec: None
+        backend.engine.refuse = lambda identity: None
         await fleet.deployer.roll_back()
         await wait_for_stage(fleet, "rolled-back")
 

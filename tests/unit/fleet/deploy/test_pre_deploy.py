@@ -43,7 +43,7 @@ class PreDeployBackend(FakeBackend):
         self.interrupted = 0
 
     async def start(self, instance: Instance) -> None:
-        if not instance.spec.is_job:
+        if not instance.identity.is_job:
             await super().start(instance)
             return
         spec = instance.version.spec
@@ -52,7 +52,7 @@ class PreDeployBackend(FakeBackend):
         asyncio.get_running_loop().call_later(self.seconds, instance.mark_exited, self.how)
 
     async def stop(self, instance: Instance, grace: float) -> None:
-        if not instance.spec.is_job:
+        if not instance.identity.is_job:
             await super().stop(instance, grace)
             return
         self.interrupted += not instance.exited.done()

@@ -11,7 +11,7 @@ from tests.unit.fleet.fakes import scenario
 
 def make_serving_replica(version: int) -> tuple[Replica, Upstream]:
     replica = Replica(ReplicaIdentity("s", 1))
-    one = Instance(replica.spec, ServiceVersion(number=version), id="i", phase=InstancePhase.SERVING)
+    one = Instance(replica.identity, ServiceVersion(number=version), id="i", phase=InstancePhase.SERVING)
     one.upstream = Upstream("s", 1, "h", 1)
     replica.instances.append(one)
     return replica, one.upstream

@@ -274,12 +274,12 @@ async def test_replaces_stateful_replicas_one_at_a_time() -> None:
 async def test_wait_for_other_replacement_is_limited() -> None:
     backend = FakeBackend()
     async with running_fleet(backend, start=30.0, copies_state=True) as (fleet, recorder):
-        backend.engine.refuse = lambda spec: "no memory"
+        backend.engine.refuse = lambda identity: "no memory"
         backend.crash("Server-1")
         backend.hang("Server-2")
         elapsed = await wait_until(lambda: "Server-2" in recorder.hostnames_for("down"), within=35)
         assert elapsed > 29
-        backend.engine.refuse = lambda spec: None
+        backend.engine.refuse = lambda identity: None
         await wait_until(lambda: len(upstream_names(fleet)) == 3, within=60)
 
 

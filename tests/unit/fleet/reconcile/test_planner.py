@@ -28,7 +28,7 @@ def make_replica(
     for text in phases:
         phase, version, *odd = text.split()
         instance = Instance(
-            result.spec, ServiceVersion(number=int(version)), phase=InstancePhase(phase), id="x"
+            result.identity, ServiceVersion(number=int(version)), phase=InstancePhase(phase), id="x"
         )
         if "dead" in odd:
             instance.failure = BackendError("killed by SIGKILL")
@@ -169,7 +169,7 @@ def test_gives_up_one_first_when_all_checks_fail() -> None:
         first.instances.clear()
         first.is_replaced_first, first.next_start_at = True, 99.0
         assert [act for act, _, _ in plan_steps(first, *others)] == [ActionKind.DEFER, ActionKind.DEFER]
-        first.instances.append(Instance(first.spec, first.target, phase=InstancePhase.SERVING, id="y"))
+        first.instances.append(Instance(first.identity, first.target, phase=InstancePhase.SERVING, id="y"))
         first.is_replaced_first = False
         assert [act for act, _, _ in plan_steps(first, *others)] == [ActionKind.FAIL, ActionKind.FAIL]
 

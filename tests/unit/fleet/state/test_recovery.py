@@ -565,8 +565,8 @@ def test_resumes_legacy_deployment(stage: str, present: tuple[int, ...], state: 
         backend = FakeBackend()
         fleet, recorder = make_fleet(backend, replicas=len(present), service=CONFIGURED_SPEC)
         for number, version in enumerate(present, 1):
-            spec = ReplicaIdentity(f"S{number}", number)
-            backend.engine.create(spec.hostname, spec, {4: OLD, 5: NEW}[version])
+            identity = ReplicaIdentity(f"S{number}", number)
+            backend.engine.create(identity.hostname, identity, {4: OLD, 5: NEW}[version])
         backend.engine.saved_state = convert_legacy_state([make_legacy_record(stage)], [], len(present))
         await fleet.open()
         assert fleet.deployer.describe().state == state
@@ -583,8 +583,8 @@ def test_mixed_versions_without_state_converge_on_majority() -> None:
         backend = FakeBackend()
         fleet, _ = make_fleet(backend, service=CONFIGURED_SPEC)
         for number, version in enumerate((OLD, NEW, NEW), 1):
-            spec = ReplicaIdentity(f"S{number}", number)
-            backend.engine.create(spec.hostname, spec, version)
+            identity = ReplicaIdentity(f"S{number}", number)
+            backend.engine.create(identity.hostname, identity, version)
         with capture_logs():
             await fleet.open()
         await wait_until(lambda: not fleet.deployer.is_running, within=60)
