@@ -26,8 +26,8 @@ from analysis.harness.load_balancer import (
     replica_command,
     request,
 )
-from loadbalancer.cli.commands import commands
-from loadbalancer.cli.commands import run as run_command_line
+from loadbalancer.cli.commands.root import commands
+from loadbalancer.cli.commands.root import run as run_command_line
 from loadbalancer.cli.early_bind import PreboundPort
 from loadbalancer.error_codes import ErrorCode
 

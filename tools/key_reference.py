@@ -10,7 +10,7 @@ from typing import Literal, get_args, get_origin
 
 from pydantic.fields import FieldInfo
 
-from loadbalancer.cli.project_code import BuildTable, FolderTable
+from loadbalancer.cli.project.code import BuildTable, FolderTable
 from loadbalancer.config.cron_options import CronOptions
 from loadbalancer.config.global_options import GlobalOptions
 from loadbalancer.config.loader.service_tables import ROUTE_FIELDS, SERVICE_FIELDS

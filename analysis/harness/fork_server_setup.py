@@ -7,7 +7,12 @@ from typing import Any
 
 from werkzeug.routing import Rule
 
-for module in ("loadbalancer.app", "loadbalancer.cli.commands", "loadbalancer.cli.main", "encodings.idna"):
+for module in (
+    "loadbalancer.app",
+    "loadbalancer.cli.commands.root",
+    "loadbalancer.cli.main",
+    "encodings.idna",
+):
     import_module(module)
 
 _compile_url_builder = Rule._compile_builder

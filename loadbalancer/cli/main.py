@@ -16,7 +16,7 @@ def main() -> None:
         from loadbalancer.hot_restart.inheritance import get_inheritance
 
         early_port = PreboundPort(None if get_inheritance() else guess_bind_target(argv, os.environ))
-    from loadbalancer.cli.commands import run
+    from loadbalancer.cli.commands.root import run
 
     if not is_serve:
         signal.signal(signal.SIGINT, sigint_handler)

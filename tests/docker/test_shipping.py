@@ -25,7 +25,7 @@ from loadbalancer.artifacts.uploads import CorruptedUploadError, UploadStore, co
 from loadbalancer.backends.docker import client as engine
 from loadbalancer.backends.docker import image_loader
 from loadbalancer.backends.docker.backend import DockerBackend
-from loadbalancer.cli import resumable_transfer
+from loadbalancer.cli.client import resumable_transfer
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError

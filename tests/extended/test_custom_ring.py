@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.cli import ring_chart
+from loadbalancer.cli.output import ring_chart
 from loadbalancer.config.loader.custom_ring import load_custom_preset, simulate_distribution
 from loadbalancer.config.loader.sources import SettingsError, load_configuration
 from loadbalancer.config.settings import Settings

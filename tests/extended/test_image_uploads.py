@@ -14,7 +14,7 @@ import pytest
 from aiohttp import web
 
 from loadbalancer.artifacts.uploads import compute_blob
-from loadbalancer.cli import upload
+from loadbalancer.cli.client import upload
 from loadbalancer.error_codes import ErrorCode
 from tests.extended.fake_engine import IMAGE, FakeEngine
 from tests.extended.test_shipping import assert_succeeds, url_of, versions

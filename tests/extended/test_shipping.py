@@ -16,7 +16,7 @@ import pytest
 
 from loadbalancer.artifacts.disk import MIN_FREE_BYTES
 from loadbalancer.artifacts.uploads import compress_chunk, compute_blob
-from loadbalancer.cli import admin_client, resumable_transfer
+from loadbalancer.cli.client import admin_client, resumable_transfer
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.log_codes import LogCode
 from tests.faulty_proxy import FaultyProxy

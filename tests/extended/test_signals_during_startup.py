@@ -181,7 +181,8 @@ def test_signal_before_startup_exits(
 
 
 @pytest.mark.parametrize(
-    ("command", "module", "status"), [("serve", "net.listeners", 0), ("status", "cli.serve_options", 130)]
+    ("command", "module", "status"),
+    [("serve", "net.listeners", 0), ("status", "cli.commands.serve_options", 130)],
 )
 def test_ctrl_c_during_imports_prints_no_traceback(
     trace: LeakDetector, command: str, module: str, status: int

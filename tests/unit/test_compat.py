@@ -102,7 +102,7 @@ def test_current_names_do_not_load_the_table() -> None:
         "import sys\n"
         "opened = []\n"
         "sys.addaudithook(lambda event, args: event == 'open' and opened.append(str(args[0])))\n"
-        "import loadbalancer.app, loadbalancer.cli.commands, loadbalancer.workers.worker, server.app\n"
+        "import loadbalancer.app, loadbalancer.cli.commands.root, loadbalancer.workers.worker, server.app\n"
         "assert opened and not any(path.endswith('renamed.toml') for path in opened)"
     )
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 import pytest
 
-from loadbalancer.cli.commands import commands
+from loadbalancer.cli.commands.root import commands
 from loadbalancer.config.loader.sources import load_configuration
 from tests.harness import loadbalancer
 

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives import serialization
 from structlog.testing import capture_logs
 
 from loadbalancer.admin.common.json_parsing import parse_json_object
-from loadbalancer.cli import upload
+from loadbalancer.cli.client import upload
 from loadbalancer.errors import BadRequestError
 from loadbalancer.local_response import LocalResponse
 from loadbalancer.proxy.message.error_pages import CACHE_SECONDS, ErrorPages, negotiate_error_response

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.cli.project_file import read_services
+from loadbalancer.cli.project.file import read_services
 from loadbalancer.config.global_options import GlobalOptions
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
 from loadbalancer.util.time_slicing import run_in_steps

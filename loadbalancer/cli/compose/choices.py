@@ -10,7 +10,7 @@ from typing import Self
 
 from pydantic import BaseModel, ConfigDict, ValidationError
 
-from loadbalancer.cli.admin_client import CommandError
+from loadbalancer.cli.client.admin_client import CommandError
 from loadbalancer.cli.compose.connection import run_docker
 from loadbalancer.error_codes import ErrorCode
 

@@ -20,8 +20,8 @@ from urllib.parse import urlsplit
 
 import click
 
-from loadbalancer.cli import admin_client
-from loadbalancer.cli.admin_client import CommandError
+from loadbalancer.cli.client import admin_client
+from loadbalancer.cli.client.admin_client import CommandError
 from loadbalancer.config.defaults import get_state_folder
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.util.clock_and_random import precise_time

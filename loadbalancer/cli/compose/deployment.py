@@ -7,7 +7,7 @@ import sys
 from collections.abc import Sequence
 
 from loadbalancer.backends.docker.anonymous_volumes import build_handover_marker
-from loadbalancer.cli.admin_client import CommandError
+from loadbalancer.cli.client.admin_client import CommandError
 from loadbalancer.cli.compose import connection, definitions, description, removal, tables
 from loadbalancer.cli.compose import model as queries
 from loadbalancer.cli.compose.choices import Choices, ComposeOptions, write_choices
@@ -18,8 +18,8 @@ from loadbalancer.cli.compose.model import Model
 from loadbalancer.cli.compose.plan import ImageDefaults, Plan, WebPlan, build_plan
 from loadbalancer.cli.compose.project import Container, load_project
 from loadbalancer.cli.compose.selection import select_webs
-from loadbalancer.cli.project_deployment import ProjectDeployment
-from loadbalancer.cli.project_file import ServiceTable
+from loadbalancer.cli.project.deployment import ProjectDeployment
+from loadbalancer.cli.project.file import ServiceTable
 from loadbalancer.config.service_spec import WEB
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.util.printable import make_printable

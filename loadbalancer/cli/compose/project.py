@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from loadbalancer.backends.docker import compose_labels
-from loadbalancer.cli.admin_client import CommandError
+from loadbalancer.cli.client.admin_client import CommandError
 from loadbalancer.cli.compose.choices import Choices, ComposeOptions, read_choices
 from loadbalancer.cli.compose.connection import read_remembered_projects, run_docker
 from loadbalancer.cli.compose.model import Model, ProjectRefusedError, repair_model

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from loadbalancer.cli.admin_client import AdminResponse, CommandError, _extract_message
+from loadbalancer.cli.client.admin_client import AdminResponse, CommandError, _extract_message
 from loadbalancer.error_codes import ErrorCode
 from tests.unit.assertions import expect_error
 

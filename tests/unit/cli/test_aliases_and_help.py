@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from loadbalancer.cli.serve_options import COMMON_OPTIONS
+from loadbalancer.cli.commands.serve_options import COMMON_OPTIONS
 from loadbalancer.config.settings import FLAG_OPTIONS, Settings, to_option_name
 from loadbalancer.error_codes import ErrorCode
 from tests.harness import free_port, loadbalancer

@@ -17,10 +17,10 @@ from pathlib import Path
 import click
 import pytest
 
-from loadbalancer.cli import admin_client, docker_exec
-from loadbalancer.cli.admin_client import AdminUnavailableError, CommandError, NotRunningError
+from loadbalancer.cli.client import admin_client, docker_exec
+from loadbalancer.cli.client.admin_client import AdminUnavailableError, CommandError, NotRunningError
+from loadbalancer.cli.commands.connection_options import add_load_balancer_options, add_service_options
 from loadbalancer.cli.compose import connection
-from loadbalancer.cli.connection_options import add_load_balancer_options, add_service_options
 from loadbalancer.error_codes import ErrorCode
 from tests.unit.assertions import assert_mentions, expect_error
 

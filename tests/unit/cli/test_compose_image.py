@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.cli.admin_client import CommandError
+from loadbalancer.cli.client.admin_client import CommandError
 from loadbalancer.cli.compose import image
 from loadbalancer.error_codes import ErrorCode
 from tests.unit.assertions import expect_error

@@ -6,9 +6,9 @@ from typing import Any
 import click
 import pytest
 
-from loadbalancer.cli.admin_client import CommandError
-from loadbalancer.cli.deploy_commands import _parse_env_options, wait_for_deployment
-from loadbalancer.cli.deploy_progress import describe_deployment, describe_rollback, follow_deployment
+from loadbalancer.cli.client.admin_client import CommandError
+from loadbalancer.cli.commands.deploy import _parse_env_options, wait_for_deployment
+from loadbalancer.cli.output.deploy_progress import describe_deployment, describe_rollback, follow_deployment
 
 
 def make_deployment(stage: str, replaced: int = 0, reason: str | None = None) -> dict[str, object]:

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from loadbalancer.cli import admin_client
+from loadbalancer.cli.client import admin_client
 from tests.harness import loadbalancer
 
 

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from loadbalancer.artifacts.manifest import ManifestEntry
-from loadbalancer.cli import upload
-from loadbalancer.cli.admin_client import CommandError
-from loadbalancer.cli.project_file import read_services
+from loadbalancer.cli.client import upload
+from loadbalancer.cli.client.admin_client import CommandError
+from loadbalancer.cli.project.file import read_services
 from loadbalancer.error_codes import ErrorCode
 from tests.error_assertions import assert_mentions
 from tests.unit.artifacts.test_folders import write_files

@@ -8,7 +8,7 @@ from unittest import mock
 
 import pytest
 
-from loadbalancer.cli import admin_client
+from loadbalancer.cli.client import admin_client
 from tests.harness import loadbalancer
 from tests.unit.assertions import assert_mentions
 from tests.unit.cli.test_deploy_command import make_deployment

@@ -6,8 +6,8 @@ from typing import Any
 import click
 import pytest
 
-from loadbalancer.cli.change_progress import format_change
-from loadbalancer.cli.serve_options import ServeOptionsCommand
+from loadbalancer.cli.commands.serve_options import ServeOptionsCommand
+from loadbalancer.cli.output.change_progress import format_change
 from loadbalancer.config.loader.sources import SettingsError, load_configuration, load_settings
 from loadbalancer.config.settings import FLAG_OPTIONS, strip_option_variables, to_option_name
 from loadbalancer.control.desired_state import SERVICE_FIELDS, ServiceEntry

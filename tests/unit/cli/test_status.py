@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from rich.live import Live
 
-from loadbalancer.cli import status
-from loadbalancer.cli.status import RateMeter, build_replica_rows
-from loadbalancer.cli.status_render import describe_scaling
+from loadbalancer.cli.output import status
+from loadbalancer.cli.output.status import RateMeter, build_replica_rows
+from loadbalancer.cli.output.status_render import describe_scaling
 
 
 def make_row(hostname: str, requests: int, identifier: str | None = "a") -> dict[str, Any]:

@@ -4,7 +4,7 @@ from typing import Any
 
 from rich.console import Console
 
-from loadbalancer.cli.status_render import render_status as picture
+from loadbalancer.cli.output.status_render import render_status as picture
 from tests.unit.cli.test_status import make_row
 
 NORMAL_TRAFFIC = {"requests": 123_456, "errors": 0, "p50": 2.0, "p99": 120.0}

@@ -5,8 +5,8 @@ from unittest import mock
 
 import pytest
 
-from loadbalancer.cli import admin_client, upload
-from loadbalancer.cli.admin_client import CommandError
+from loadbalancer.cli.client import admin_client, upload
+from loadbalancer.cli.client.admin_client import CommandError
 from loadbalancer.error_codes import ErrorCode
 from tests.harness import loadbalancer
 from tests.unit.artifacts.test_file_selection import add_missing_submodule

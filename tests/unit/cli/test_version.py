@@ -5,7 +5,7 @@ from click.testing import CliRunner
 
 from loadbalancer import __version__
 from loadbalancer.cli.build_info import make_compile_command
-from loadbalancer.cli.commands import commands
+from loadbalancer.cli.commands.root import commands
 from loadbalancer.proxy.message import header_forwarding
 
 

@@ -23,7 +23,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
 from analysis.product_simulation.engine import SimulatedContainer
-from loadbalancer.cli.deploy_progress import FINAL_STATES
+from loadbalancer.cli.output.deploy_progress import FINAL_STATES
 from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion
 from loadbalancer.control import service_settings
 from loadbalancer.error_codes import ErrorCode

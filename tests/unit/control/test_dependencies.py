@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.cli.systemd import compute_stop_seconds
+from loadbalancer.cli.output.systemd import compute_stop_seconds
 from loadbalancer.config.dependencies import compute_stop_order
 from loadbalancer.config.loader.sources import SettingsError, load_configuration
 from loadbalancer.error_codes import ErrorCode

@@ -5,7 +5,7 @@ from unittest import mock
 
 import pytest
 
-from loadbalancer.cli.deploy_progress import describe_drift
+from loadbalancer.cli.output.deploy_progress import describe_drift
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode

@@ -6,7 +6,7 @@ from pathlib import Path
 import click
 import pytest
 
-from loadbalancer.cli.deploy_commands import deploy
+from loadbalancer.cli.commands.deploy import deploy
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.fleet.model import procfile_reader

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from loadbalancer.cli.status import show_once
+from loadbalancer.cli.output.status import show_once
 from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
 from tests.unit.control.test_process_types import process_table, start
 

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 from rich.console import Console
 
 from loadbalancer.backends.process.output_buffer import OutputBuffer
-from loadbalancer.cli.status_render import render_status
+from loadbalancer.cli.output.status_render import render_status
 from loadbalancer.fleet import resource_usage
 from loadbalancer.fleet.model.backend import ResourceReading
 from loadbalancer.fleet.model.instance import Instance, InstanceInspector

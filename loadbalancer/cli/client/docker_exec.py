@@ -1,0 +1,177 @@
+"""Connects to the unpublished admin API of a container, through `docker exec`.
+
+The `docker` CLI knows the user's contexts and `DOCKER_HOST=ssh://…`. Each `docker exec` may cost an SSH
+login, and firewalls limit their rate. A process is therefore kept, and carries one connection after another.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import os
+import socket
+import subprocess
+import sys
+import tempfile
+import threading
+from concurrent.futures import Future
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+from aiohttp.client_proto import ResponseHandler
+
+from loadbalancer.cli.client import relay
+
+CONNECT_TIMEOUT_SECONDS = 60.0
+"""This includes an SSH login and the start of a process on a busy server."""
+
+REUSE_TIMEOUT_SECONDS = 2.0
+"""How long a new connection waits for a relay to finish closing the previous one."""
+
+CONTAINER_USER = "65532"
+"""The user that `docker-entrypoint.sh` switches to, who owns the socket."""
+
+
+class ExecError(Exception):
+    """The socket in the container cannot be reached. The message gives the reason.
+
+    This is no `OSError`, because aiohttp would replace that with an error of its own.
+    """
+
+
+class NotListeningError(ExecError):
+    """The container runs, but nothing listens on the socket."""
+
+
+class DockerExecConnector(aiohttp.BaseConnector):
+    """An aiohttp connector for the Unix socket `path` in `container`."""
+
+    def __init__(self, container: str, path: str) -> None:
+        super().__init__()
+        self._command = build_command(container, path)
+
+    async def _create_connection(self, *args: Any, **kwargs: Any) -> ResponseHandler:
+        connected: Future[None] = Future()
+        connected.set_running_or_notify_cancel()
+        ours, theirs = socket.socketpair()
+        # The relays outlive each event loop, so threads serve them. Daemon threads cannot delay Ctrl-C.
+        threading.Thread(target=_carry, args=(self._command, theirs, connected), daemon=True).start()
+        try:
+            async with asyncio.timeout(CONNECT_TIMEOUT_SECONDS):
+                await asyncio.wrap_future(connected)
+        except BaseException as error:
+            ours.close()
+            if isinstance(error, TimeoutError):
+                raise ExecError(f"docker exec did not answer within {CONNECT_TIMEOUT_SECONDS:g} s") from None
+            raise
+        _, protocol = await self._loop.create_connection(self._factory, sock=ours)
+        return protocol
+
+
+def build_command(container: str, path: str) -> tuple[str, ...]:
+    """Return the command that runs `relay` for the socket `path` in `container`."""
+    program = ("python", "-IS", "-c", Path(relay.__file__).read_text("utf-8"), path)
+    return ("docker", "exec", "--interactive", "--user", CONTAINER_USER, "--", container, *program)
+
+
+class _RelayProcess:
+    """One `docker exec` that runs `relay`. Its lock is held while it carries a connection."""
+
+    def __init__(self, command: tuple[str, ...]) -> None:
+        self.command = command
+        self.lock = threading.Lock()
+        self._resources = ExitStack()
+        self._errors = self._resources.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+        # Ctrl-C must not end the process, because `run` passes the first one on through it.
+        detached: dict[str, Any] = {"start_new_session": True}
+        if sys.platform == "win32":
+            detached = {"creationflags": subprocess.CREATE_NEW_PROCESS_GROUP}
+        try:
+            self._process = subprocess.Popen(
+                command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self._errors, **detached
+            )
+        except OSError as error:
+            self._resources.close()
+            raise ExecError(f"cannot run docker: {error.strerror}") from None
+        self._resources.enter_context(self._process)
+        assert self._process.stdin and self._process.stdout  # noqa: S101, PT018
+        self._input_fd = self._process.stdout.fileno()
+        self._output_fd = self._process.stdin.fileno()
+        atexit.register(self.close)
+
+    def connect(self) -> bool:
+        """Return whether the socket accepted a connection.
+
+        Raises:
+            ExecError: The process has ended.
+        """
+        with suppress(OSError):  # The process has ended, and its output says why.
+            os.write(self._output_fd, relay.CONNECT)
+        answer = os.read(self._input_fd, 1)
+        if answer in (relay.CONNECTED, relay.REFUSED):
+            return answer == relay.CONNECTED
+        if answer:  # Docker writes some errors to standard output.
+            answer += os.read(self._input_fd, 4096)
+        self._errors.seek(0)
+        reason = " ".join((answer + self._errors.read()).decode(errors="replace").split())
+        self.close()
+        raise ExecError(reason or "docker exec ended without a message")
+
+    def forward(self, connection: socket.socket) -> None:
+        try:
+            relay.forward(connection, self._input_fd, self._output_fd, lambda: _idle.append(self))
+        except (EOFError, OSError):
+            self.close()  # The lock stays held, so nobody uses this process again.
+            with suppress(ValueError):
+                _idle.remove(self)
+        else:
+            self.lock.release()
+
+    def close(self) -> None:
+        atexit.unregister(self.close)
+        self._process.kill()
+        self._resources.close()
+
+
+_idle: list[_RelayProcess] = []
+"""The relays whose connection is closed or closing."""
+
+
+def _carry(command: tuple[str, ...], connection: socket.socket, connected: Future[None]) -> None:
+    """Connect through a relay, report the result to `connected`, and forward until the connection ends."""
+    with connection:
+        try:
+            process = _connect(command)
+        except (ExecError, OSError) as error:
+            connected.set_exception(error)
+        else:
+            connected.set_result(None)
+            process.forward(connection)
+
+
+def _connect(command: tuple[str, ...]) -> _RelayProcess:
+    """Return a locked relay that is connected to the socket."""
+    while process := _take_idle(command):
+        with suppress(ExecError):  # The container may have restarted since the last connection.
+            is_connected = process.connect()
+            break
+    else:
+        process = _RelayProcess(command)
+        process.lock.acquire()
+        is_connected = process.connect()
+    if not is_connected:
+        process.lock.release()
+        _idle.append(process)
+        raise NotListeningError("the load balancer in it is not listening")
+    return process
+
+
+def _take_idle(command: tuple[str, ...]) -> _RelayProcess | None:
+    for process in [process for process in _idle if process.command == command]:
+        with suppress(ValueError):  # Another thread has taken it.
+            _idle.remove(process)
+            if process.lock.acquire(timeout=REUSE_TIMEOUT_SECONDS):
+                return process
+    return None

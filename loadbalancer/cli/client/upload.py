@@ -1,0 +1,438 @@
+"""Uploads an image or a folder to the load balancer, for `up` and `deploy`.
+
+Images are read with the `docker` CLI, which knows the user's contexts, builders and credentials.
+"""
+
+import asyncio
+import hashlib
+import json
+import os
+import shlex
+import subprocess
+import tarfile
+import tempfile
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import IO, Any, TypeVar
+
+import click
+from rich.filesize import decimal
+
+from loadbalancer.artifacts import file_selection
+from loadbalancer.artifacts.disk import read_blocks
+from loadbalancer.artifacts.image import UNNAMED_IMAGE_REPOSITORY, ImageUpload, read_saved_image
+from loadbalancer.artifacts.manifest import ManifestEntry, encode_manifest
+from loadbalancer.artifacts.uploads import Blob, compute_blob
+from loadbalancer.cli.client import admin_client
+from loadbalancer.cli.client.admin_client import CommandError, UploadRejectedError
+from loadbalancer.cli.client.resumable_transfer import (
+    MAX_UPLOAD_ATTEMPTS,
+    ResumableTransfer,
+    print_progress,
+    retry_if_corrupted,
+)
+from loadbalancer.cli.output.deploy_progress import DeploymentJson
+from loadbalancer.cli.shared_options import ArtifactOptions as ArtifactOptions
+from loadbalancer.cli.shared_options import ImageBuild
+from loadbalancer.config.validators import check_image
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import BadRequestError
+from loadbalancer.util.clock_and_random import new_token
+from loadbalancer.util.printable import make_printable
+
+STDERR_FD = 2
+
+DISK_TEMP_FOLDER = "/var/tmp"  # noqa: S108 (for `tempfile`)
+"""The preferred directory for large temporary files. `/tmp` is avoided because it is often held in memory."""
+
+T = TypeVar("T")
+
+DeployFields = dict[str, str]
+"""Fields for the body of `POST /lb/deploy` that identify the uploaded image or folder, or its Git commit."""
+
+
+class Artifact:
+    """An image or folder that has been uploaded for a deployment. Creating an instance performs the upload.
+
+    Args:
+        send: Uploads the image or folder, and returns the deployment request fields that identify it.
+        on_deployed: A callback that the caller runs after the deployment has succeeded.
+    """
+
+    def __init__(
+        self, send: Callable[[], DeployFields], on_deployed: Callable[[], None] = lambda: None
+    ) -> None:
+        self._send = send
+        self.on_deployed = on_deployed
+        self.fields = send()
+
+    def deploy(self, start: Callable[[DeployFields], T]) -> T:
+        """Call `start` with the deployment request fields that identify this artifact, and return the result.
+
+        If the load balancer no longer has the artifact, upload it again and retry. That happens after a
+        restart, which deletes uploads that have not been deployed.
+        """
+        for _ in range(MAX_UPLOAD_ATTEMPTS - 1):
+            try:
+                return start(self.fields)
+            except CommandError as error:
+                if error.code not in (ErrorCode.FOLDER_NOT_FOUND, ErrorCode.IMAGE_NOT_FOUND):
+                    raise
+            print_progress("sending again: the load balancer no longer has the upload")
+            self.fields = self._send()
+        return start(self.fields)
+
+
+def upload_artifact(url: str, token: str | None, options: ArtifactOptions) -> Artifact | None:
+    """Upload the image or folder that `--push`, `--build` or `--folder` selects. Return None if none of these
+    options is set.
+
+    Raises:
+        CommandError: The image or folder cannot be built, read or uploaded.
+    """
+    if options.folder is not None:
+        return _upload_folder(url, token, options.folder, options)
+    if options.build is not None:
+        build = ImageBuild(options.build, options.dockerfile, options.target, options.build_args)
+        return _upload_image(url, token, options.image, build)
+    return _upload_image(url, token, options.image, None) if options.push else None
+
+
+def describe_commit(
+    url: str, token: str | None, options: ArtifactOptions, commit: str | None
+) -> DeployFields:
+    """Return `{"commit": HASH}` for a deployment request. The hash is `commit`, or else the Git commit of the
+    `--folder` or `--build` directory.
+
+    Return an empty dict if there is no commit, or if the load balancer is too old to record one.
+    """
+    if commit is None and (source := options.folder or options.build):
+        commit = file_selection.find_commit(source)
+    # A release that does not record commits would reject the field. It does not report `current` either.
+    if commit is None or "current" not in admin_client.call(url, "GET", "/lb/versions", token):
+        return {}
+    return {"commit": commit}
+
+
+def print_selected_files(folder: Path, options: ArtifactOptions) -> None:
+    """Print the paths that `deploy --folder` would upload. May raise `CommandError`."""
+    entries = _select_files(folder, options)
+    for entry in entries:
+        print(make_printable(entry.path) + ("/" if entry.kind == "folder" else ""))
+    count, size = sum(entry.is_file for entry in entries), sum(entry.size for entry in entries)
+    print_progress(f"{count:,} files, {decimal(size)}; nothing was uploaded")
+
+
+def start_deployment(url: str, token: str | None, request: dict[str, Any]) -> DeploymentJson:
+    """Send a deployment request, and return the deployment's initial state. Retries after a connection
+    failure do not start a second deployment.
+    """
+
+    async def post_request() -> DeploymentJson:
+        async with admin_client.AdminConnection(url, token) as connection:
+            return dict(await ResumableTransfer(connection).post("/lb/deploy", request))
+
+    return asyncio.run(post_request())
+
+
+def _upload_image(url: str, token: str | None, name: str | None, build: ImageBuild | None) -> Artifact:
+    """Upload an image from the local Docker Engine, or raise `CommandError`.
+
+    The image is built and uploaded without the tag `name`, which is applied only after the deployment
+    succeeds. A deployment that is refused or rolled back therefore leaves the tag unchanged, even if the CLI
+    and the load balancer share a Docker Engine.
+
+    Args:
+        url: The URL of the load balancer or of a service.
+        token: The admin token, or None.
+        name: The image's name or ID, or None to let the load balancer name the built image.
+        build: How to build the image, or None to upload an existing image.
+    """
+    platform = _check_upload_support(url, token, "/lb/images")["platform"]
+    if name is not None:
+        try:
+            check_image(name)
+        except ValueError as error:
+            raise CommandError(f"image {error}", code=ErrorCode.INVALID_PARAMETER) from None
+    image_id = build_image(url, build, platform) if build else _get_image_id(str(name))
+    if name and ("@" in name or image_id.removeprefix("sha256:").startswith(name.removeprefix("sha256:"))):
+        name = None  # An id or digest cannot be used as a tag.
+    image, files = _read_image(image_id, platform, name)
+
+    def send() -> DeployFields:
+        fields = _run_transfer(url, token, lambda transfer: _transfer_image(transfer, image, files))
+        return {**fields, "image": name} if name else fields
+
+    def move_tag() -> None:
+        if name is None:
+            return
+        named = image.model_copy(update={"name": name})
+        try:  # The server has all the layers by now, so this only names the image.
+            _run_transfer(url, token, lambda transfer: _transfer_image(transfer, named, files), is_quiet=True)
+        except CommandError as error:
+            click.echo(f"warning: the image is deployed, but not tagged {name}: {error}", err=True)
+        if build:
+            with suppress(CommandError):  # The local image may have been pruned during the deployment.
+                _run_docker("tag", image_id, name)
+
+    return Artifact(send, move_tag)
+
+
+def send_image(url: str, token: str | None, image_id: str, platform: str) -> DeployFields:
+    """Upload the layers of a local image that the server lacks. The server names the image."""
+    image, files = _read_image(image_id, platform, None)
+    return _run_transfer(url, token, lambda transfer: _transfer_image(transfer, image, files))
+
+
+def _read_image(image_id: str, platform: str, name: str | None) -> tuple[ImageUpload, dict[str, IO[bytes]]]:
+    print_progress(f"reading {name or 'the image'}")
+    archive = click.get_current_context().with_resource(_open_temp_file())
+    _save_image(image_id, platform, archive)
+    try:
+        return read_saved_image(tarfile.TarFile(fileobj=archive), None)
+    except (LookupError, ValueError, tarfile.TarError) as error:
+        raise CommandError(
+            f"docker save produced an incomplete image ({error}); build it again",
+            code=ErrorCode.INVALID_IMAGE,
+        ) from None
+
+
+def compute_image_digest(image_id: str) -> str:
+    """Return a hash of what a local image runs. Its ID will not do, because an attestation makes that differ
+    even between builds that come wholly from the cache.
+    """
+    (image,) = json.loads(_run_docker("image", "inspect", "--", image_id))
+    # The legacy builder records the ID of the parent image, which has no effect on a container.
+    config = {name: value for name, value in image["Config"].items() if value and name != "Image"}
+    return hashlib.sha256(json.dumps([image["RootFS"], config], sort_keys=True).encode()).hexdigest()
+
+
+def build_image(url: str, build: ImageBuild, platform: str) -> str:
+    """Build an image with `docker build`, and return the image ID.
+
+    The ID is looked up through a temporary, unique tag, so it cannot belong to an earlier build. `--iidfile`
+    is not used, because some builders write an ID there that the Docker Engine does not know.
+    """
+    folder = build.context
+    with suppress(BadRequestError):  # A build needs no Git, and `.dockerignore` may exclude the submodule.
+        for submodule in file_selection.find_missing_submodules(folder):
+            click.echo(f"warning: {file_selection.describe_missing_submodule(submodule)}", err=True)
+    # One name for each project keeps the latest build, and with it the legacy builder's cache.
+    project = hashlib.sha256(os.fsencode(f"{url} {folder}")).hexdigest()[:12]
+    latest_name = f"{UNNAMED_IMAGE_REPOSITORY}:{project}"
+    unique_name = f"{latest_name}.{new_token(8)}"
+    options = ["--platform", platform, "--tag", unique_name]
+    options += ["--file", str(build.dockerfile)] if build.dockerfile else []
+    options += ["--target", build.target] if build.target else []
+    options += [f"--build-arg={argument}" for argument in build.args]
+    if "--load" in _run_docker("build", "--help"):  # The legacy builder has no such option, and always loads.
+        options.append("--load")
+    _run_docker("build", *options, str(folder), stdout=STDERR_FD, stderr=None)
+    image_id = _get_image_id(unique_name)
+    _run_docker("tag", image_id, latest_name)
+    _run_docker("rmi", unique_name)
+    return image_id
+
+
+def _get_image_id(name: str) -> str:
+    return _run_docker("image", "inspect", "--format", "{{.Id}}", "--", name)
+
+
+def _save_image(image_id: str, platform: str, archive: IO[bytes]) -> None:
+    """Write an image to the empty file `archive` with `docker save`.
+
+    Only the variant for `platform` is saved, unless Docker is too old to select one or the image has no such
+    variant.
+    """
+    try:
+        _run_docker("save", image_id, "--platform", platform, stdout=archive)
+    except CommandError:
+        # Docker before version 28 has no such option. If the image lacks the platform, the server decides.
+        archive.seek(0)
+        archive.truncate()
+        _run_docker("save", image_id, stdout=archive)
+    archive.seek(0)
+
+
+def _upload_folder(url: str, token: str | None, folder: Path, options: ArtifactOptions) -> Artifact:
+    """Upload the files of a folder, or raise `CommandError`."""
+    _check_upload_support(url, token, "/lb/folders")
+    entries = _select_files(folder, options)  # Once, so that a later attempt never sends later edits.
+
+    def send() -> DeployFields:
+        with _translate_folder_errors():
+            return send_folder(url, token, folder, entries)
+
+    return Artifact(send)
+
+
+def send_folder(url: str, token: str | None, folder: Path, entries: Sequence[ManifestEntry]) -> DeployFields:
+    """Upload those of a folder's `entries` that the server lacks, and have it create a version folder.
+
+    Raises:
+        BadRequestError: A file cannot be read.
+        CommandError: The upload failed.
+    """
+    return _run_transfer(url, token, lambda transfer: _transfer_folder(transfer, folder, entries))
+
+
+def _select_files(folder: Path, options: ArtifactOptions) -> list[ManifestEntry]:
+    with _translate_folder_errors():
+        return select_files(folder, options.include, options.exclude, "--exclude {}")
+
+
+def select_files(
+    folder: Path, include: Sequence[str], exclude: Sequence[str], exclusion: str = "{} to folder.exclude"
+) -> list[ManifestEntry]:
+    """Return the files of a folder to upload, and print warnings about them.
+
+    Args:
+        exclusion: Says how the user excludes the path that takes the place of `{}`.
+
+    Raises:
+        BadRequestError: The folder cannot be uploaded completely.
+    """
+    selection = file_selection.select_files(folder, include, exclude)
+    if selection.missing_submodules:
+        raise BadRequestError(
+            "\n".join(
+                f"{file_selection.describe_missing_submodule(path)}; to deploy without it, add "
+                f"{exclusion.format(shlex.quote(f'/{path}'))}"
+                for path in selection.missing_submodules
+            ),
+            code=ErrorCode.SUBMODULE_MISSING,
+        )
+    for warning in selection.warnings:
+        click.echo(f"warning: {warning}", err=True)
+    return selection.entries
+
+
+@contextmanager
+def _translate_folder_errors() -> Iterator[None]:
+    try:
+        yield
+    except BadRequestError as error:
+        raise CommandError(f"--folder: {error}", code=error.code) from None
+
+
+def _check_upload_support(url: str, token: str | None, path: str) -> Any:
+    """Return the `message` of a GET request to the upload endpoint `path`, or raise `CommandError` if the
+    load balancer is too old to have it.
+
+    Calling this first avoids building or reading files for an upload that cannot succeed.
+    """
+    try:
+        return admin_client.call(url, "GET", path, token)
+    except admin_client.EndpointNotFoundError as error:
+        # Releases without error codes include the unknown path in the message.
+        if error.code is ErrorCode.NOT_FOUND or (
+            error.code is ErrorCode.COMMAND_FAILED and path in str(error)
+        ):
+            raise CommandError(
+                "the load balancer is too old to accept images or folders; upgrade it",
+                code=ErrorCode.UNSUPPORTED_BY_SERVER,
+            ) from None
+        raise
+
+
+def _run_transfer(
+    url: str,
+    token: str | None,
+    send: Callable[[ResumableTransfer], Awaitable[DeployFields]],
+    *,
+    is_quiet: bool = False,
+) -> DeployFields:
+    async def run() -> DeployFields:
+        async with admin_client.AdminConnection(url, token) as connection:
+            transfer = ResumableTransfer(connection)
+            fields = await retry_if_corrupted(lambda: send(transfer))
+        if not is_quiet:
+            print_progress(f"upload complete; {decimal(transfer.bytes_sent)} transferred")
+        return fields
+
+    return asyncio.run(run())
+
+
+async def _transfer_image(
+    transfer: ResumableTransfer, image: ImageUpload, files: dict[str, IO[bytes]]
+) -> DeployFields:
+    await transfer.upload({image.config: files[image.config.digest]})
+    for _ in range(MAX_UPLOAD_ATTEMPTS):
+        result = await transfer.post("/lb/images", image.model_dump())
+        if not (missing := result["missing"]):
+            if image.name is None:  # The request that only adds a name would repeat the warnings.
+                for warning in result.get("warnings", ()):
+                    click.echo(f"warning: {warning}", err=True)
+            return {"image": result["image"], "image_id": result["image_id"]}
+        await transfer.upload(
+            {layer: files[layer.digest] for layer in image.layers if layer.digest in missing},
+            f"sending {len(missing)} of {len(image.layers)} layers",
+        )
+    raise CommandError(
+        "the load balancer is still missing layers that were uploaded; check its log",
+        code=ErrorCode.UPLOAD_CORRUPTED,
+    )
+
+
+async def _transfer_folder(
+    transfer: ResumableTransfer, folder: Path, entries: Sequence[ManifestEntry]
+) -> DeployFields:
+    payload = {"listing": (await _upload_blob(transfer, encode_manifest(entries))).model_dump()}
+    result = await transfer.post("/lb/folders", payload)
+    if missing := result["missing"]:
+        title = f"sending {len(missing):,} of {sum(entry.is_file for entry in entries):,} files"
+        pack = await _upload_blob(
+            transfer, file_selection.build_content_archive(folder, entries, missing), title
+        )
+        result = await transfer.post("/lb/folders", {**payload, "pack": pack.model_dump()})
+    if result["missing"]:
+        raise UploadRejectedError("the load balancer deleted files during the upload; deploy again")
+    return {"folder": result["folder"]}
+
+
+async def _upload_blob(transfer: ResumableTransfer, contents: Iterable[bytes], title: str = "") -> Blob:
+    with _open_temp_file() as file:
+        size = sum(map(file.write, contents))
+        file.seek(0)
+        blob = compute_blob(read_blocks(file, size))
+        await transfer.upload({blob: file}, title)
+    return blob
+
+
+@contextmanager
+def _open_temp_file() -> Iterator[IO[bytes]]:
+    """Yield an anonymous temporary file, which is deleted however the command exits."""
+    folder = (
+        DISK_TEMP_FOLDER
+        if "TMPDIR" not in os.environ and os.access(DISK_TEMP_FOLDER, os.W_OK)
+        else tempfile.gettempdir()
+    )
+    try:
+        with tempfile.TemporaryFile(dir=folder) as file:
+            yield file
+    except OSError as error:
+        raise CommandError(
+            f"cannot write to {folder} on this machine: {error.strerror}; set TMPDIR to another directory",
+            code=ErrorCode.STORAGE_ERROR,
+        ) from None
+
+
+def _run_docker(
+    *args: str, stdout: int | IO[bytes] = subprocess.PIPE, stderr: int | None = subprocess.PIPE
+) -> str:
+    argv = ["docker", *args]
+    try:
+        result = subprocess.run(argv, stdout=stdout, stderr=stderr, text=True, errors="replace")
+    except OSError as error:
+        raise CommandError(
+            f"cannot run docker, which is needed to build or upload an image: {error.strerror}",
+            code=ErrorCode.COMMAND_NOT_FOUND,
+        ) from None
+    if result.returncode:
+        reason = " ".join((result.stderr or "see its output above").split())
+        raise CommandError(
+            f"docker {args[0]} failed on this machine, and nothing was uploaded: {reason}",
+            code=ErrorCode.DOCKER_ERROR,
+        )
+    return (result.stdout or "").strip()

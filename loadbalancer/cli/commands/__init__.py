@@ -1,0 +1,23 @@
+"""The Click commands and their options.
+
+The modules, in reading order:
+
+- `root`: the command group, with `serve`, `unit` and `help`.
+- `serve_options`: the options of `serve`, and their help by topic.
+- `repeated_options`: reports an option that names two targets.
+- `aliases`: command aliases and "did you mean" suggestions.
+- `operator`: collects the commands of the following modules in one group.
+- `replicas`: the commands `rep`, `add`, `rm`, `scale` and `restart`.
+- `deploy`: the commands `deploy`, `rollback` and `versions`.
+- `config`: the commands `apply` and `forget`.
+- `project`: the commands `up`, `down` and `env`.
+- `hot_restart`: the command `hot-restart`.
+- `destroy`: the command `destroy`.
+- `inspect`: the commands `status`, `services`, `certificates` and `logs`.
+- `traffic`: the commands `get`, `client`, `pause` and `resume`.
+- `ring`: the command `ring`.
+- `jobs`: the commands `run` and `jobs`.
+- `cron`: the command `cron`.
+- `connection_options`: the options that select a load balancer and a service.
+- `process_targets`: resolves arguments of the form `SERVICE.TYPE`.
+"""

@@ -1,0 +1,60 @@
+"""The command `cron`, which lists and starts scheduled jobs."""
+
+import json
+import sys
+from typing import Any
+from urllib.parse import quote
+
+import click
+
+from loadbalancer.cli.client import admin_client
+from loadbalancer.cli.commands.connection_options import add_service_options
+from loadbalancer.cli.output import job_output
+
+
+@click.group(short_help="List and start scheduled jobs.")
+def cron() -> None:
+    """Inspect and start the jobs of the [cron.NAME] tables."""
+
+
+@cron.command("list")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+@add_service_options
+def list_cron_jobs(as_json: bool, url: str, token: str | None) -> None:
+    """List the jobs with their last results and next times, in UTC."""
+    from loadbalancer.cli.output import terminal
+
+    message = admin_client.call(url, "GET", "/lb/cron", token)
+    if as_json:
+        print(json.dumps(message))
+    elif not message["jobs"]:
+        print("the current version has no cron jobs", file=sys.stderr)
+    else:
+        headings = ("name", "schedule", "last run", "result", "next run", "problem")
+        terminal.print_table("cron jobs", headings, [*map(_format_row, message["jobs"])])
+
+
+def _format_row(job: dict[str, Any]) -> tuple[str, ...]:
+    last, problem = job["last_run"] or {}, job["problem"]
+    further = f" and {problem['count'] - 1} more" if problem and problem["count"] > 1 else ""
+    return (
+        job["name"],
+        f"{job['schedule']} ({job['timezone']})",
+        last.get("time", ""),
+        last.get("status", ""),
+        job["next_time"] or "",
+        f"{problem['time']}{further}: {problem['reason']}" if problem else "",
+    )
+
+
+@cron.command("run")
+@click.argument("name")
+@click.option("--detach", "-d", is_flag=True, help="Do not wait, and print the ID for `jobs`.")
+@add_service_options
+def run_cron_job(name: str, detach: bool, url: str, token: str | None) -> None:
+    """Start the job NAME now, and show its output. The exit status is 1 if it fails."""
+    id = admin_client.call(url, "POST", f"/lb/cron/{quote(name, safe='')}/run", token)["id"]
+    if detach:
+        print(id)
+    elif (job := job_output.follow_job(url, token, id, wait=True))["state"] != "succeeded":
+        raise admin_client.CommandError(f"the cron job {name} {job['reason']}")

@@ -1,0 +1,349 @@
+"""The commands that manage versions: `deploy`, `rollback` and `versions`."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from loadbalancer.cli.client import admin_client
+from loadbalancer.cli.commands.connection_options import add_service_options
+from loadbalancer.cli.output import job_output
+from loadbalancer.cli.shared_options import ArtifactOptions
+from loadbalancer.config.defaults import (
+    DEFAULT_BAKE_SECONDS,
+    DEFAULT_BATCH_SIZE,
+    DEFAULT_CANARY_PERCENT,
+)
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.fleet.model.names import cli_hint, explain_held_controls
+
+if TYPE_CHECKING:
+    from loadbalancer.cli.output import deploy_progress
+
+FOLDER_TYPE = click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path)
+
+
+@click.command(short_help="Roll out a new version with zero downtime.")
+@click.argument("image", required=False)
+@click.option("--image", "named", metavar="IMAGE", help="Image of the replicas; default: unchanged.")
+@click.option(
+    "--push", is_flag=True, help="Upload IMAGE from the local Docker Engine first, without a registry."
+)
+@click.option(
+    "--build", type=FOLDER_TYPE, metavar="FOLDER", help="Build an image from FOLDER and upload it first."
+)
+@click.option(
+    "--dockerfile",
+    type=click.Path(exists=True, dir_okay=False, resolve_path=True, path_type=Path),
+    metavar="FILE",
+    help="Dockerfile of --build; default: the one in FOLDER.",
+)
+@click.option("--target", metavar="STAGE", help="Stage of the Dockerfile to build.")
+@click.option(
+    "--build-arg", multiple=True, metavar="NAME=VALUE", help="Build argument of --build. Repeatable."
+)
+@click.option(
+    "--folder",
+    type=FOLDER_TYPE,
+    metavar="FOLDER",
+    help="Upload the files in FOLDER first, except those that Git ignores. For process replicas.",
+)
+@click.option(
+    "--include",
+    multiple=True,
+    metavar="GLOB",
+    help="Upload these paths of --folder although they are ignored, such as dist. Repeatable.",
+)
+@click.option(
+    "--exclude",
+    multiple=True,
+    metavar="PATTERN",
+    help="Leave out the files of --folder that match this .gitignore pattern. Repeatable.",
+)
+@click.option("--dry-run", is_flag=True, help="Only list the files that --folder would upload.")
+@click.option(
+    "--commit",
+    metavar="HASH",
+    help="Git commit to record with the version; default: that of the --build or --folder directory.",
+)
+@click.option("--command", metavar="COMMAND", help="Command of the replicas; default: unchanged.")
+@click.option(
+    "--env",
+    "-e",
+    multiple=True,
+    metavar="NAME=VALUE",
+    help="Set an environment variable. NAME alone copies the value from this shell, or removes the variable "
+    "if it is unset. Repeatable.",
+)
+@click.option(
+    "--env-file",
+    multiple=True,
+    metavar="FILE",
+    help="Set the environment variables in this local file, which has the syntax of Compose's env_file. "
+    "--env takes precedence. Repeatable.",
+)
+@click.option(
+    "--before",
+    metavar="COMMAND",
+    help="Pre-deploy command, such as a migration, that runs once in the new version. If it fails, no "
+    "replica is replaced.",
+)
+@click.option(
+    "--before-timeout",
+    type=click.FloatRange(0, min_open=True),
+    metavar="SECONDS",
+    help="Timeout of each build, release and --before command; default: the value passed to serve.",
+)
+@click.option(
+    "--start-timeout",
+    type=click.FloatRange(0, min_open=True),
+    metavar="SECONDS",
+    help="Time that a new replica has to pass its first heartbeat; default: unchanged.",
+)
+@click.option(
+    "--batch",
+    type=click.IntRange(1, 1000),
+    help=f"Number of replicas to replace at a time.  [default: {DEFAULT_BATCH_SIZE}]",
+)
+@click.option(
+    "--canary",
+    type=click.IntRange(1, 100),
+    metavar="PERCENT",
+    help="Percentage of replicas to replace first as canaries, at least one replica.  [default: "
+    f"{DEFAULT_CANARY_PERCENT}]",
+)
+@click.option(
+    "--bake",
+    type=click.FloatRange(0),
+    metavar="SECONDS",
+    help=f"Time to monitor the canaries before the rollout continues.  [default: {DEFAULT_BAKE_SECONDS:g}]",
+)
+@click.option("--wait", is_flag=True, help="Wait for a deployment in progress to finish, instead of failing.")
+@click.option("--status", is_flag=True, help="Only show the state of the latest deployment.")
+@add_service_options
+def deploy(
+    image: str | None,
+    named: str | None,
+    push: bool,
+    build: Path | None,
+    dockerfile: Path | None,
+    target: str | None,
+    build_arg: tuple[str, ...],
+    folder: Path | None,
+    include: tuple[str, ...],
+    exclude: tuple[str, ...],
+    dry_run: bool,
+    commit: str | None,
+    env: tuple[str, ...],
+    env_file: tuple[str, ...],
+    wait: bool,
+    status: bool,
+    url: str,
+    token: str | None,
+    **rest: Any,
+) -> int:
+    """Roll out a new version to all replicas without dropping requests.
+
+    Without options, this performs a rolling restart and resolves the image tag again. If the deployment is
+    rolled back, the exit status is 1 and the reason is printed to standard error. The previous version then
+    serves already, so do not run `rollback` as well.
+    """
+    from loadbalancer.cli.output import deploy_progress
+
+    if image and named and image != named:
+        raise click.UsageError(f"two images were specified: {image} and {named}; pass only one")
+    changes = {"image": named or image, "env": _read_env_files(env_file) | _parse_env_options(env), **rest}
+    provided = {name: value for name, value in changes.items() if value not in (None, {})}
+    source = ArtifactOptions(
+        named or image, push, build, folder, include, exclude, dry_run, dockerfile, target, build_arg
+    )
+    if status:
+        if provided or wait or commit or source != ArtifactOptions():
+            raise click.UsageError("--status cannot be combined with deployment options")
+        print(deploy_progress.describe_deployment(admin_client.call(url, "GET", "/lb/deploy", token)))
+        return 0
+    source.validate()
+    artifact = None
+    if source.has_upload or commit is not None:
+        from loadbalancer.cli.client import upload
+
+        if folder and dry_run:
+            upload.print_selected_files(folder, source)
+            return 0
+        provided |= upload.describe_commit(url, token, source, commit)
+        artifact = upload.upload_artifact(url, token, source)
+
+    def request() -> deploy_progress.DeploymentJson:
+        if artifact:
+            return artifact.deploy(lambda fields: upload.start_deployment(url, token, provided | fields))
+        state: deploy_progress.DeploymentJson = admin_client.call_across_restart(
+            url, "POST", "/lb/deploy", token, provided
+        )
+        return state
+
+    if wait:
+        initial = deploy_progress.start_when_idle(
+            request,
+            lambda: admin_client.call(url, "GET", "/lb/deploy", token),
+            admin_client.CommandError,
+            admin_client.OperationInProgressError,
+        )
+    else:
+        initial = request()
+    wait_for_deployment(initial, url, token, "done")
+    if artifact:
+        artifact.on_deployed()
+    return 0
+
+
+@click.command(short_help="Roll back to an earlier version.")
+@click.argument("version", type=click.IntRange(1), required=False)
+@add_service_options
+def rollback(version: int | None, url: str, token: str | None) -> int:
+    """Roll back to VERSION, or to the previous version, during or after a deployment."""
+    from loadbalancer.cli.output import deploy_progress
+
+    path = "/lb/deploy" if version is None else f"/lb/deploy?version={version}"
+    initial = admin_client.call_across_restart(url, "DELETE", path, token)
+    # Rolling back further than the latest deployment starts a new deployment, which ends as "done".
+    wait_for_deployment(
+        initial, url, token, "rolled-back" if deploy_progress.is_rolling_or_rolled_back(initial) else "done"
+    )
+    history: dict[str, Any] = {}
+    with suppress(admin_client.CommandError):  # The rollback has succeeded regardless.
+        history = admin_client.call(url, "GET", "/lb/versions", token)
+    print(deploy_progress.describe_rollback(initial, history.get("versions", ())), flush=True)
+    if url.startswith(admin_client.CONTAINER_SCHEME):
+        print(
+            "the rollback covers the web service and its workers; it does not restore other Compose "
+            "services, mounted files or data",
+            file=sys.stderr,
+        )
+    print(deploy_progress.describe_unversioned_keys(history.get("unversioned_keys", ())), file=sys.stderr)
+    drift = {admin_client.parse_service_name(url): history.get("drift", ())}
+    print_drift(drift, is_project=bool(history.get("project")))
+    if held := history.get("held_controls"):
+        print("; ".join(explain_held_controls(held)), file=sys.stderr)
+    return 0
+
+
+def print_drift(drift: dict[str, list[str]], *, is_project: bool = False) -> None:
+    """Report on standard error the fields in which each service differs from its configuration."""
+    from loadbalancer.cli.output import deploy_progress
+
+    for service, fields in drift.items():
+        for line in deploy_progress.describe_drift(service, fields, is_project=is_project):
+            print(line, file=sys.stderr)
+
+
+@click.command(short_help="List the versions and their changes.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+@add_service_options
+def versions(as_json: bool, url: str, token: str | None) -> None:
+    """List the versions that are running or available for `rollback`, newest first."""
+    from rich.console import Console
+
+    from loadbalancer.cli.output import status_render, terminal
+
+    message = admin_client.call(url, "GET", "/lb/versions", token)
+    if as_json:
+        print(json.dumps(message))
+        return
+    if sys.stdout.isatty():
+        Console().print(*map(status_render.render_version, message["versions"]))
+        return
+    rows: list[tuple[str, ...]] = [
+        (
+            str(version["version"]),
+            version["image"] or "",
+            version["command"],
+            str(version["replicas"]),
+            version["since"] or "",
+            "current" if version["current"] else "rejected" if version.get("rejected") else "",
+            ", ".join(version.get("changes", ())),
+        )
+        for version in message["versions"]
+    ]
+    terminal.print_tsv(rows)
+
+
+def _read_env_files(paths: tuple[str, ...]) -> dict[str, str | None]:
+    """Return the variables of `--env-file`, and print warnings about values that may surprise."""
+    if not paths:
+        return {}
+    from loadbalancer.config.replica_options import ReplicaOptions
+
+    warnings: list[str] = []
+    try:
+        assignments = ReplicaOptions.model_validate({"env_file": paths}).read_environment(
+            os.environ, warnings
+        )
+    except ValueError as error:
+        raise click.UsageError(f"--env-file: {error}") from None
+    for warning in warnings:
+        print(f"warning: {warning}", file=sys.stderr)
+    return _parse_env_options(assignments)
+
+
+def _parse_env_options(env: tuple[str, ...]) -> dict[str, str | None]:
+    table: dict[str, str | None] = {}
+    for assignment in env:
+        name, equals, value = assignment.partition("=")
+        if not name:
+            raise click.UsageError("--env: expected NAME=VALUE or NAME")
+        table[name] = value if equals else os.environ.get(name)
+    return table
+
+
+class DetachedError(admin_client.CommandError):
+    """The user interrupted the command, but the deployment continues."""
+
+    code = ErrorCode.DEPLOYMENT_IN_PROGRESS
+
+
+def wait_for_deployment(
+    initial: deploy_progress.DeploymentJson,
+    url: str,
+    token: str | None,
+    expected_state: str,
+    printer: job_output.PreDeployPrinter | None = None,
+) -> int:
+    """Show the progress of a deployment until it finishes. Return 0 if it ends in `expected_state`, and raise
+    `CommandError` otherwise.
+    """
+    from loadbalancer.cli.output import deploy_progress
+
+    def poll() -> Any:
+        try:
+            return admin_client.call(url, "GET", f"/lb/deploy?id={initial['id']}", token)
+        except admin_client.EndpointNotFoundError as error:
+            if error.code is not ErrorCode.UNKNOWN_DEPLOYMENT:
+                raise
+            return {**initial, "state": "failed", "reason": deploy_progress.RESTARTED_MESSAGE}
+
+    def print_jobs(ids: Sequence[str]) -> None:
+        if not is_rollback:  # A rollback may reuse the record of the deployment that ran them.
+            job_printer.print_jobs(ids)
+
+    is_rollback = initial.get("cause") == "manual"
+    job_printer = printer or job_output.PreDeployPrinter(url, token)
+    try:
+        final = deploy_progress.follow_deployment(initial, poll, admin_client.CommandError, print_jobs)
+    except KeyboardInterrupt:
+        status_command = cli_hint("deploy --status", admin_client.parse_service_name(url))
+        raise DetachedError(f"the deployment continues; to check on it, run: {status_command}") from None
+    if final["state"] != expected_state:
+        if output := deploy_progress.format_pre_deploy_output(final):
+            print(output, file=sys.stderr)
+        raise admin_client.CommandError(
+            deploy_progress.describe_failure(final, is_rollback=is_rollback), code=ErrorCode.DEPLOYMENT_FAILED
+        )
+    print(deploy_progress.describe_deployment(final))
+    return 0

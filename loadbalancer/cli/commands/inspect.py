@@ -1,0 +1,179 @@
+"""The commands that inspect a load balancer: `status`, `services`, `certificates` and `logs`."""
+
+from __future__ import annotations
+
+import os
+import sys
+from contextlib import suppress
+from datetime import datetime
+from typing import Any
+from urllib.parse import urlencode
+
+import click
+
+from loadbalancer.cli.client import admin_client
+from loadbalancer.cli.commands.connection_options import add_load_balancer_options, add_service_options
+from loadbalancer.cli.commands.process_targets import find_process_target
+
+
+@click.command(short_help="Show health, problems and suggested fixes.")
+@click.option(
+    "--once", is_flag=True, help="Print the status once; the default if the output is not a terminal."
+)
+@click.option("--json", "as_json", is_flag=True, help="Print the status once, as a JSON object.")
+@add_service_options
+def status(once: bool, as_json: bool, url: str, token: str | None) -> None:
+    """Show health, problems and suggested fixes, with a live view of services or replicas until Ctrl-C."""
+    from loadbalancer.cli.output import status as live_status
+
+    def poll() -> dict[str, Any]:
+        report = _fetch_status(url, token)
+        if report is not None and not report["services"]:
+            return {
+                "fleet": {"desired": 0, "replicas": []},
+                "deployment": None,
+                "scaling": None,
+                "status": report,
+            }
+        state = {
+            "fleet": admin_client.call(url, "GET", "/lb/replicas", token),
+            "deployment": admin_client.call(url, "GET", "/lb/deploy", token),
+            "scaling": admin_client.call(url, "GET", "/lb/scaling", token),
+            "status": report,
+        }
+        is_overview = state["status"] and len(state["status"]["services"]) > 1 and not is_service_named
+        if as_json or (sys.stdout.isatty() and not is_overview):  # The other outputs do not show it.
+            with suppress(admin_client.EndpointNotFoundError):
+                state["usage"] = admin_client.call(url, "GET", "/lb/usage", token)["replicas"]
+        return state
+
+    is_service_named = bool(admin_client.parse_service_name(url))
+    if once or as_json or not sys.stdout.isatty():
+        live_status.show_once(poll, as_json=as_json, is_service_named=is_service_named)
+    else:
+        live_status.show_live(poll, admin_client.CommandError, is_service_named=is_service_named)
+
+
+def _fetch_status(url: str, token: str | None) -> Any:
+    """Return the status report from `/lb/status`, or None if the load balancer is an older release without
+    that endpoint.
+    """
+    try:
+        return admin_client.call(url, "GET", "/lb/status", token)
+    except admin_client.EndpointNotFoundError:
+        return None
+
+
+@click.command(short_help="List the services and their routes.")
+@add_load_balancer_options
+def services(url: str, token: str | None) -> None:
+    """List the services with their routes and replica counts."""
+    from rich.console import Console
+
+    from loadbalancer.cli.output import status_render, terminal
+
+    message = admin_client.call(url, "GET", "/lb/services", token)
+    if retired := ", ".join(message.get("retired", ())):
+        print(
+            "removed services with saved versions (to delete them, run `loadbalancer forget NAME`): "
+            f"{retired}",
+            file=sys.stderr,
+        )
+    if sys.stdout.isatty() and (report := _fetch_status(url, token)):
+        Console().print(status_render.render_services(report))
+        return
+    rows: list[tuple[str, ...]] = [
+        (
+            service["service"],
+            "none yet" if service.get("waiting") else ", ".join(service["host"]) or "every host",
+            ", ".join(service["path"]) or "/",
+            f"{service['up']} of {service['N']}",
+            service["trouble"] or "",
+        )
+        for service in message["services"]
+    ]
+    terminal.print_table("services", ("service", "hosts", "paths", "up", "trouble"), rows)
+
+
+@click.command()
+@click.option("--retry", is_flag=True, help="Reload the certificate files and retry failed orders first.")
+@add_load_balancer_options
+def certificates(retry: bool, url: str, token: str | None) -> int:
+    """List the certificates and their expiry dates. Exits with status 1 if any needs attention."""
+    from rich.console import Console
+
+    from loadbalancer.cli.output import status_render, terminal
+
+    method, path = ("POST", "/lb/certificates/retry") if retry else ("GET", "/lb/certificates")
+    states = admin_client.call(url, method, path, token)["certificates"]
+    console = Console()
+    for certificate in states:
+        console.print(terminal.make_text(status_render.describe_certificate(certificate)), soft_wrap=True)
+        if certificate["trouble"]:
+            console.print(
+                terminal.make_labeled_grid(("why:", certificate["trouble"]), ("fix:", certificate["remedy"]))
+            )
+    if not states:
+        print("no certificates are configured; run `loadbalancer help https` to see the HTTPS options")
+    return int(any(certificate["trouble"] for certificate in states))
+
+
+@click.command()
+@click.argument("hostname", required=False, metavar="[HOSTNAME|SERVICE.TYPE]")
+@click.option("--follow", "-f", is_flag=True, help="Keep streaming new lines.")
+@click.option(
+    "--tail",
+    "-n",
+    type=click.IntRange(0, 1000),
+    help="Number of recent lines per replica; default: 100, or all with --since or --version.",
+)
+@click.option(
+    "--since", metavar="AGE|TIME", help="Start at an age such as 2h, or a time such as 2026-01-31T03:00."
+)
+@click.option("--version", type=click.IntRange(1), metavar="N", help="Show only the output of this version.")
+@click.option("--timestamps", "-t", is_flag=True, help="Show the time of each line, in UTC.")
+@click.option("--heartbeats", is_flag=True, help="Include lines about heartbeats.")
+@add_service_options
+def logs(
+    hostname: str | None,
+    follow: bool,
+    tail: int | None,
+    since: str | None,
+    version: int | None,
+    timestamps: bool,
+    heartbeats: bool,
+    url: str,
+    token: str | None,
+) -> None:
+    """Show the output of a replica, a process type or all, including earlier instances and jobs."""
+    query: dict[str, object] = {}
+    if tail is not None or (since is None and version is None):
+        query["tail"] = 100 if tail is None else tail
+    query["follow"] = "true" if follow else "false"
+    if since is not None:
+        query["since"] = _add_local_offset(since)
+    if version is not None:
+        query["version"] = version
+    if timestamps:
+        query["timestamps"] = "true"
+    if heartbeats:
+        query["heartbeats"] = "true"
+    if hostname and (target := find_process_target(hostname, url, token)):
+        url, hostname, query["process"] = target.url, None, target.process
+    path = f"/lb/logs?{urlencode({**query, 'hostname': hostname} if hostname else query)}"
+
+    def write(chunk: bytes) -> None:
+        sys.stdout.buffer.write(chunk)
+        sys.stdout.buffer.flush()
+
+    try:
+        admin_client.stream(url, path, token, write)
+    except BrokenPipeError:  # The reader, such as `head`, closed the pipe.
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
+def _add_local_offset(since: str) -> str:
+    """Give a time without an offset this machine's time zone. The load balancer checks any other text."""
+    with suppress(ValueError, OverflowError, OSError):
+        return datetime.fromisoformat(since).astimezone().isoformat()
+    return since

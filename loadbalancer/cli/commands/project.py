@@ -1,0 +1,211 @@
+"""The commands that work on a project's directory: `up` and `down`, and `env`."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote, urlencode
+
+import click
+from click.core import ParameterSource
+
+from loadbalancer.cli.client import admin_client
+from loadbalancer.cli.commands.connection_options import add_connection_options, add_service_options
+from loadbalancer.cli.compose.connection import COMPOSE_FILES, read_remembered_projects
+from loadbalancer.cli.compose.image import IMAGE_OPTION
+from loadbalancer.cli.output.change_progress import format_change
+from loadbalancer.util.printable import make_printable
+
+_COMPOSE_PARAMETERS = ("files", "env_files", "profiles", "workers", "lb_image")
+_SERVER_PARAMETERS = ("file", "url", "token")
+
+
+def _add_project_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    options: list[Callable[[Any], Any]] = [
+        click.argument("names", nargs=-1, metavar="[SERVICE]..."),
+        click.option(
+            "--config",
+            "file",
+            type=click.Path(dir_okay=False, path_type=Path),
+            default="lb.toml",
+            show_default=True,
+            help="The project's file.",
+        ),
+        click.option(
+            "--project-name",
+            "-p",
+            metavar="NAME",
+            help="Name of the project; default: that of the file's directory.",
+        ),
+        click.option("--file", "-f", "files", metavar="FILE", multiple=True, help="Compose: a Compose file."),
+        click.option(
+            "--env-file",
+            "env_files",
+            metavar="FILE",
+            multiple=True,
+            help="Compose: a file with the variables that the Compose files refer to.",
+        ),
+        click.option(
+            "--profile", "profiles", metavar="NAME", multiple=True, help="Compose: a profile to enable."
+        ),
+        IMAGE_OPTION,
+        add_connection_options,
+    ]
+    for option in reversed(options):
+        command = option(command)
+    return command
+
+
+def _is_compose_project() -> bool:
+    """Return whether the command concerns a Compose project rather than an lb.toml.
+
+    Raises:
+        click.UsageError: An option belongs to the other kind of project.
+    """
+    context = click.get_current_context()
+    sources = {name: context.get_parameter_source(name) for name in context.params}
+    has_compose_file = os.environ.get("COMPOSE_FILE") or any(map(os.path.exists, COMPOSE_FILES))
+    is_compose = bool(context.params["files"]) or (
+        sources["file"] is ParameterSource.DEFAULT
+        and not context.params["file"].exists()
+        and bool(has_compose_file or read_remembered_projects())
+    )
+    if is_compose and sources["url"] is ParameterSource.ENVIRONMENT:
+        raise click.UsageError("LB_URL does not apply to a Compose project; unset it, and use DOCKER_HOST")
+    foreign = _SERVER_PARAMETERS if is_compose else _COMPOSE_PARAMETERS
+    for parameter in context.command.params:
+        if parameter.name in foreign and sources[parameter.name] is ParameterSource.COMMANDLINE:
+            problem = (
+                "does not apply to a Compose project, which runs on the engine that DOCKER_HOST selects"
+                if is_compose
+                else "applies only to a Compose project; name its file with --file"
+            )
+            raise click.UsageError(f"{parameter.opts[0]} {problem}")
+    return is_compose
+
+
+@click.command(short_help="Make the server match a project's directory.")
+@click.option("--dry-run", is_flag=True, help="Only print the plan. Nothing is built, pulled or uploaded.")
+@click.option(
+    "--worker",
+    "workers",
+    metavar="SERVICE",
+    multiple=True,
+    help="Compose: a service to deploy and roll back together with the web service.",
+)
+@_add_project_options
+def up(
+    names: tuple[str, ...],
+    file: Path,
+    project_name: str | None,
+    dry_run: bool,
+    workers: tuple[str, ...],
+    lb_image: str | None,
+    url: str,
+    token: str | None,
+    **compose_options: tuple[str, ...],
+) -> None:
+    """Deploy the services in lb.toml, or the named ones, with their code and their variables.
+
+    Paths are relative to the file, on this machine. Only changed content is uploaded, and other services of
+    the server are left alone. The exit status is 0 if everything serves as the directory describes it.
+
+    Without an lb.toml, or with --file, deploy a Compose project. A load balancer takes the place of the web
+    service SERVICE. The services and options are remembered for the next time.
+    """
+    if _is_compose_project():
+        from loadbalancer.cli.compose.choices import ComposeOptions
+        from loadbalancer.cli.compose.deployment import ComposeDeployment
+
+        given = ComposeOptions(project_name=project_name, **compose_options)
+        project = ComposeDeployment(given, names, workers, lb_image)
+        if dry_run:
+            project.print_plan()
+        else:
+            project.run()
+        return
+
+    from loadbalancer.cli.project.deployment import ProjectDeployment
+    from loadbalancer.cli.project.file import choose_project_name, read_services
+
+    services, all_names = read_services(file, names)
+    for warning in (warning for service in services for warning in service.warnings):
+        print(f"warning: {warning}", file=sys.stderr)
+    deployment = ProjectDeployment(choose_project_name(file, project_name), services, all_names, url, token)
+    deployment.print_plan(builds=not dry_run)
+    if not dry_run:
+        deployment.run()
+
+
+@click.command(short_help="Remove a project's services.")
+@_add_project_options
+def down(
+    names: tuple[str, ...],
+    file: Path,
+    project_name: str | None,
+    lb_image: str | None,
+    url: str,
+    token: str | None,
+    **compose_options: tuple[str, ...],
+) -> None:
+    """Remove the services in lb.toml, or the named services of the project, from the server.
+
+    Their versions and volumes stay, so `up` brings them back. `forget` deletes the versions.
+
+    In a Compose project, remove all containers, or those of the named web services, and their versions. The
+    volumes stay.
+    """
+    if _is_compose_project():
+        from loadbalancer.cli.compose.choices import ComposeOptions
+        from loadbalancer.cli.compose.removal import take_down
+
+        take_down(ComposeOptions(project_name=project_name, **compose_options), names, lb_image)
+        return
+
+    from loadbalancer.cli.project.deployment import call_project, print_dropped
+    from loadbalancer.cli.project.file import choose_project_name, read_tables
+
+    project = choose_project_name(file, project_name)
+    names = names or tuple(read_tables(file))
+    query = urlencode({"services": ",".join(names)})
+    removed = call_project(url, "DELETE", f"/lb/projects/{quote(project, safe='')}?{query}", token)
+    listed = admin_client.call(url, "GET", "/lb/services", token)
+    changed = {change.partition(":")[0] for change in removed["changes"]}
+    for change in removed["changes"]:
+        print(format_change(change))
+    failures = removed["failures"]
+    for name in (name for name in names if name not in changed):
+        if name in listed["retired"]:
+            print(f"{name}: already removed")
+        else:
+            failures.append(f"{name}: the server has no such service")
+    if not click.get_current_context().params["names"]:
+        print_dropped(row["service"] for row in listed["services"] if row["project"] == project)
+    if failures:
+        raise admin_client.CommandError("\n".join(failures))
+
+
+@click.command(short_help="List the variables and where each came from.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+@add_service_options
+def env(as_json: bool, url: str, token: str | None) -> None:
+    """List the names of the running version's environment variables, and their sources. No value is shown."""
+    from loadbalancer.cli.output import terminal
+
+    message = admin_client.call(url, "GET", "/lb/env", token)
+    if as_json:
+        print(json.dumps(message))
+        return
+    rows = [(entry["name"], entry["source"], entry["process"] or "") for entry in message["variables"]]
+    if not sys.stdout.isatty():
+        terminal.print_tsv(rows)
+        return
+    width = max((len(name) for name, _, _ in rows), default=0)
+    for name, source, process in rows:
+        print(make_printable(f"{name:{width}}  from {source}{process and f', only for {process}'}"))
+    if not rows:
+        print("the running version has no variables of its own")

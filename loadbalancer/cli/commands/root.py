@@ -1,0 +1,267 @@
+"""The top-level command group and `serve`. `operator` collects most other commands.
+
+A usage error exits with status 2 and a one-line message. A failed command exits with status 1 and the load
+balancer's error message.
+
+The client commands also run on laptops, and should start quickly. The modules that define commands
+therefore import at the top only what `--help` needs. Each command imports the rest when it runs.
+"""
+
+from __future__ import annotations
+
+import getpass
+import os
+import re
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+from click.shell_completion import get_completion_class
+
+from loadbalancer import __version__
+from loadbalancer.cli.commands import aliases
+from loadbalancer.cli.commands.repeated_options import check_repeated_options
+from loadbalancer.cli.commands.serve_options import HELP_TOPICS, ServeOptionsCommand
+
+if TYPE_CHECKING:
+    from loadbalancer.cli.early_bind import PreboundPort
+
+COMMAND_GROUPS = {
+    "Run": ("serve", "unit"),
+    "Inspect": ("status", "logs", "services", "versions"),
+    "Change": ("up", "deploy", "rollback", "restart", "scale", "apply", "run"),
+}
+"""The most common commands, by their heading in `--help`. The other commands are listed without descriptions,
+so that the help fits on one screen.
+"""
+
+
+def run(early_port: PreboundPort | None) -> None:
+    """Run the command line and exit with its status.
+
+    Args:
+        early_port: The listening port for `serve`, which may have been bound before the configuration was
+            loaded. None if the command line does not start with `serve`.
+    """
+    try:
+        status = commands(prog_name="loadbalancer", standalone_mode=False, obj=early_port)
+    except click.exceptions.NoArgsIsHelpError as error:
+        print(error.format_message(), file=sys.stderr)
+        status = 2
+    except click.UsageError as error:
+        name = error.ctx.command_path if error.ctx else "loadbalancer"
+        print(f"{name}: {_format_usage_error(error)}", file=sys.stderr)
+        status = 2
+    except click.ClickException as error:
+        print(error.format_message(), file=sys.stderr)
+        status = error.exit_code
+    except (click.Abort, KeyboardInterrupt):
+        status = 130
+    sys.exit(status)
+
+
+def _format_usage_error(error: click.UsageError) -> str:
+    """Format a usage error as one line."""
+    if isinstance(error, click.NoSuchOption) and error.ctx is not None:
+        hint = aliases.suggest_option(error.option_name, error.ctx.command)
+        return f"unknown option {error.option_name}: {hint}" if hint else error.format_message()
+    line = " ".join(error.format_message().split())
+    return re.sub(
+        "a valid float( range)?", "a number", re.sub("a valid integer( range)?", "a whole number", line)
+    )
+
+
+def _print_version() -> None:
+    """Print the version to stdout as one machine-readable line. On stderr, explain whether the build is
+    compiled.
+    """
+    from loadbalancer.cli.build_info import describe_build, detect_build
+
+    click.echo(f"loadbalancer, version {__version__} ({detect_build()})")
+    click.echo(describe_build(), err=True)
+
+
+def _handle_version_flag(ctx: click.Context, _option: click.Parameter, is_set: bool) -> None:
+    if is_set and not ctx.resilient_parsing:
+        _print_version()
+        ctx.exit()
+
+
+class _LazyGroup(click.Group):
+    """A Click command group that imports `operator` only when one of them is needed.
+
+    `serve` does not need that module, and clients wait while `serve` starts.
+    """
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        """Return the command with the given name or alias, or None."""
+        name = aliases.COMMAND_ALIASES.get(cmd_name, cmd_name)
+        return super().get_command(ctx, name) or self._load_operator_commands().get_command(ctx, name)
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parse the command line, allowing options before the command name. An unknown command raises a usage
+        error with a suggestion.
+        """
+        args = aliases.move_command_first(args, lambda name: self.get_command(ctx, name))
+        index = aliases.find_first_positional(args, self)
+        if index is not None and not ctx.resilient_parsing and self.get_command(ctx, args[index]) is None:
+            hint = aliases.suggest_command(args[index], self.list_commands(ctx))
+            raise click.UsageError(f"unknown command '{args[index]}': {hint}", ctx)
+        return super().parse_args(ctx, args)
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Look up the subcommand, and check its arguments for single-value options that were given more than
+        once.
+        """
+        name, command, arguments = super().resolve_command(ctx, args)
+        if command is not None and not ctx.resilient_parsing:
+            check_repeated_options(click.Context(command, ctx, name), arguments)
+        return name, command, arguments
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the command list of `--help`: the `COMMAND_GROUPS` with descriptions, and then the names of
+        the other commands.
+        """
+        by_name = {
+            name: command for name in self.list_commands(ctx) if (command := self.get_command(ctx, name))
+        }
+        formatter.write_paragraph()
+        for title, names in COMMAND_GROUPS.items():
+            for name in names:
+                short_help = by_name.pop(name).get_short_help_str()
+                formatter.write(f"{title if name == names[0] else '':8}{name:10}{short_help}\n")
+        formatter.write(click.wrap_text(", ".join(by_name), formatter.width, "Others  ", " " * 8) + "\n")
+
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        return sorted([*super().list_commands(ctx), *self._load_operator_commands().list_commands(ctx)])
+
+    @staticmethod
+    def _load_operator_commands() -> click.Group:
+        from loadbalancer.cli.commands.operator import operator_commands
+
+        return operator_commands
+
+
+@click.group(
+    cls=_LazyGroup,
+    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110},
+    epilog="Use --url, --token and --service to select a load balancer and a service. Run `loadbalancer help "
+    "COMMAND` for details, and `loadbalancer status` to troubleshoot.",
+)
+@click.option(
+    "--version",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_handle_version_flag,
+    help="Show the version and exit.",
+)
+def commands() -> None:
+    """An HTTP load balancer that starts, monitors and replaces its own replicas."""
+
+
+@click.command(cls=ServeOptionsCommand, short_help="Run the load balancer and its replicas.")
+@click.pass_obj
+def serve(early: PreboundPort | None, /, config: Path | None, **options: Any) -> int:
+    """Run the load balancer."""
+    if sys.platform == "win32":
+        raise click.ClickException("loadbalancer serve: Windows is not supported; use WSL or Docker")
+    from loadbalancer.cli.early_bind import PreboundPort
+    from loadbalancer.config.loader.last_good import load_with_fallback
+    from loadbalancer.config.loader.sources import SettingsError
+    from loadbalancer.net.listeners import ListenError
+
+    early = early or PreboundPort()
+    warnings: list[str] = []
+    try:
+        configuration = load_with_fallback(options, config, os.environ, warnings)
+    except SettingsError as error:
+        raise click.UsageError(str(error)) from None
+    try:
+        settings = configuration.settings
+        with early.open((settings.host, settings.port, settings.workers)) as port:
+            from loadbalancer.app import run
+
+            return run(configuration, port, warnings)
+    except ListenError as error:
+        raise click.ClickException(f"loadbalancer serve: {error}") from None
+
+
+commands.add_command(serve)
+
+
+@commands.command(cls=ServeOptionsCommand, short_help="Print a systemd unit that starts it at boot.")
+def unit(config: Path | None, **options: Any) -> None:
+    """Print a systemd unit that runs `serve` with these options, as this user and in this directory."""
+    from loadbalancer.cli.output.systemd import SystemdUnit
+    from loadbalancer.config.loader.sources import SettingsError, load_configuration
+
+    try:
+        configuration = load_configuration(options, config, os.environ)
+    except SettingsError as error:
+        raise click.UsageError(str(error)) from None
+    provided = {"config": config, **options}
+    systemd_unit = SystemdUnit(
+        configuration, provided, os.environ, sys.executable, getpass.getuser(), os.getcwd()
+    )
+    print(systemd_unit.render())
+    for note in (*(warning.message for warning in configuration.warnings), *systemd_unit.list_warnings()):
+        print(f"loadbalancer unit: {note}", file=sys.stderr)
+
+
+@commands.command()
+@click.argument("name")
+def password(name: str) -> None:
+    """Prompt for the password of user NAME, and print the entry for --basic-auth.
+
+    Without a terminal, the password is read from the first line of standard input.
+    """
+    from loadbalancer.config import htpasswd
+
+    try:
+        htpasswd.check_user_name(name)
+        if sys.stdin.isatty():
+            secret = click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True).encode()
+        else:
+            secret = sys.stdin.buffer.readline().rstrip(b"\r\n")
+        print(htpasswd.make_htpasswd_line(name, secret))
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
+
+
+@commands.command("help", context_settings={"ignore_unknown_options": True})
+@click.argument("subject", required=False)
+@click.pass_context
+def show_help(ctx: click.Context, subject: str | None) -> None:
+    """Show help for a command, a `serve` option, a topic, or `all` options."""
+    root = ctx.find_root()
+    if subject is None:
+        print(root.get_help())
+    elif help_text := serve.explain(ctx, subject):
+        print(help_text)
+    elif command := commands.get_command(root, subject):
+        print(click.Context(command, root, command.name).get_help())
+    else:
+        raise click.UsageError(
+            f"no help for '{subject}'; expected a command, an option of serve, or one of "
+            f"{', '.join(HELP_TOPICS)}"
+        )
+
+
+@commands.command()
+def version() -> None:
+    """Print the version of this program. For the versions of a service, use `versions`."""
+    _print_version()
+
+
+@commands.command()
+@click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
+def completion(shell: str) -> None:
+    """Print a shell completion script. Usage: eval "$(loadbalancer completion bash)"."""
+    completion_class = get_completion_class(shell)
+    if completion_class is None:
+        raise click.UsageError(f"completion is not available for {shell}")
+    print(completion_class(commands, {}, "loadbalancer", "_LOADBALANCER_COMPLETE").source())

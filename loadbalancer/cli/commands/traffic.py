@@ -1,0 +1,62 @@
+"""The commands that send requests or hold them back: `get`, `client`, `pause` and `resume`."""
+
+from __future__ import annotations
+
+import sys
+
+import click
+
+from loadbalancer import bundled
+from loadbalancer.cli.client import admin_client
+from loadbalancer.cli.commands.connection_options import add_load_balancer_options, add_service_options
+from loadbalancer.cli.shared_options import env_option_kwargs
+from loadbalancer.config.defaults import (
+    DEFAULT_HOST,
+    DEFAULT_PORT,
+)
+
+
+@click.command()
+@click.argument("path")
+@add_load_balancer_options
+def get(path: str, url: str, token: str | None) -> int:
+    """Send a GET request for PATH and print the response body."""
+    response = admin_client.fetch(url, path, token)
+    sys.stdout.buffer.write(response.body)
+    if sys.stdout.isatty() and not response.body.endswith(b"\n"):
+        print()
+    if response.status >= 400:
+        raise admin_client.CommandError(f"GET {path} returned {response.status}")
+    return 0
+
+
+@click.command()
+@click.argument("service", type=click.Choice(["bookings", "likes", "ratings"]))
+@click.option(
+    "--url",
+    default=f"http://{DEFAULT_HOST}:{DEFAULT_PORT}",
+    show_default=True,
+    **env_option_kwargs("URL", "URL of the load balancer."),
+)
+def client(service: str, url: str) -> None:
+    """Start an interactive client for a sample SERVICE."""
+    sys.argv = ["loadbalancer", "analysis", "client", service, "--url", url]
+    bundled.main()
+
+
+@click.command()
+@click.option("--seconds", type=float, help="Duration of the pause in seconds.  [default: 30]")
+@click.option("--maintenance", is_flag=True, help="Respond with 503 and maintenance.html until `resume`.")
+@add_service_options
+def pause(seconds: float | None, maintenance: bool, url: str, token: str | None) -> None:
+    """Queue all requests instead of forwarding them to the replicas."""
+    provided = {"seconds": seconds, "maintenance": maintenance or None}
+    body = {name: value for name, value in provided.items() if value is not None}
+    print(admin_client.call(url, "POST", "/lb/pause", token, body))
+
+
+@click.command()
+@add_service_options
+def resume(url: str, token: str | None) -> None:
+    """End a pause or maintenance mode."""
+    print(admin_client.call(url, "POST", "/lb/resume", token))

@@ -1,0 +1,13 @@
+"""Formats and prints what the commands show.
+
+The modules, in reading order:
+
+- `systemd`: generates a systemd unit.
+- `change_progress`: follows the changes that `apply` and `up` have started.
+- `job_output`: prints the output of jobs as it arrives.
+- `deploy_progress`: shows the progress of a deployment.
+- `status`: prints the status, once or live.
+- `status_render`: renders the status for a terminal.
+- `terminal`: tables and text for 80-column terminals.
+- `ring_chart`: draws the hash ring as an SVG chart.
+"""

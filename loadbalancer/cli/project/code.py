@@ -1,0 +1,273 @@
+"""The code of a project's service: a folder to upload, or an image to build and upload."""
+
+import glob
+import hashlib
+import json
+import os
+import re
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Annotated, Any, TypeVar
+
+from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError
+
+from loadbalancer.artifacts import file_selection
+from loadbalancer.artifacts.dockerignore import is_in_build_context
+from loadbalancer.artifacts.manifest import ManifestEntry, encode_manifest
+from loadbalancer.cli.client import upload
+from loadbalancer.cli.shared_options import ImageBuild
+from loadbalancer.config.option_types import split_lines
+from loadbalancer.config.static_options import StaticOptions, split_mount
+
+Resolve = Callable[[object], Path]
+"""Returns the absolute form of a path in the project's file."""
+
+_UNKNOWN_DIGEST = "0"
+"""Stands for an image that has not been built, and equals no real digest."""
+
+_Patterns = Annotated[tuple[str, ...], BeforeValidator(split_lines)]
+
+_Table = TypeVar("_Table", bound=BaseModel)
+
+
+class BuildTable(BaseModel):
+    """The table form of `build`. An error message says that a key must be its `title`."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    context: str = Field(".", title="a path", description="directory to build the image from")
+    dockerfile: str | None = Field(
+        None, title="a path", description="Dockerfile, relative to the context; default: Dockerfile"
+    )
+    target: str | None = Field(
+        None, title="the name of a stage", description="stage to build; default: the last one"
+    )
+    args: dict[str, str] = Field(
+        {}, title='a table of strings, such as { VERSION = "3" }', description="table of build arguments"
+    )
+
+
+class FolderTable(BaseModel):
+    """The table form of `folder`, with titles as in `BuildTable`."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    path: str = Field(".", title="a path", description="directory to upload")
+    include: _Patterns = Field(
+        (),
+        title="a pattern or a list of patterns",
+        description="glob of ignored paths to upload too, with everything in them; it must match something",
+    )
+    exclude: _Patterns = Field(
+        (),
+        title="a pattern or a list of patterns",
+        description=".gitignore pattern of paths to leave out, even if they are included",
+    )
+
+
+class Code(ABC):
+    """The code of one service.
+
+    Args:
+        key: The key of the file that names the code.
+        directory: The directory whose Git commit the version records.
+    """
+
+    def __init__(self, key: str, directory: Path, digest: str) -> None:
+        self.key = key
+        self.directory = directory
+        self.digest = digest
+        self._uploaded: dict[str, str | None] = {}
+
+    def describe(self) -> dict[str, str | None]:
+        """Return the fields of the server's `UploadedCode`."""
+        return {"digest": self.digest, **self._uploaded}
+
+    def upload(self, url: str, token: str | None) -> None:
+        """Send the service at `url` whatever it lacks of the code."""
+        self._uploaded = {**self._send(url, token), "commit": file_selection.find_commit(self.directory)}
+
+    @abstractmethod
+    def _send(self, url: str, token: str | None) -> dict[str, str]: ...
+
+
+class FolderCode(Code):
+    """The files for process replicas, or static files."""
+
+    def __init__(
+        self, key: str, directory: Path, entries: Sequence[ManifestEntry], build_command: object
+    ) -> None:
+        # The build command runs once in each folder, so another one needs a new folder.
+        digest = hashlib.sha256(json.dumps(build_command, default=str).encode())
+        # The owner's umask differs between a laptop and CI, and does not make other code.
+        digest.update(b"".join(encode_manifest(replace(entry, private=False) for entry in entries)))
+        super().__init__(key, directory, digest.hexdigest())
+        self._entries = entries
+
+    def _send(self, url: str, token: str | None) -> dict[str, str]:
+        return upload.send_folder(url, token, self.directory, self._entries)
+
+
+class ImageCode(Code):
+    """An image that this machine builds. Its digest is known only after `build`."""
+
+    def __init__(self, build: ImageBuild) -> None:
+        super().__init__("build", build.context, _UNKNOWN_DIGEST)
+        self._build = build
+        self._image_id = ""
+        self._platform = ""
+
+    def build(self, url: str, platform: str) -> None:
+        self._image_id = upload.build_image(url, self._build, platform)
+        self._platform = platform
+        self.digest = upload.compute_image_digest(self._image_id)
+
+    def _send(self, url: str, token: str | None) -> dict[str, str]:
+        return {"image": upload.send_image(url, token, self._image_id, self._platform)["image"]}
+
+
+def find_code_key(options: Mapping[str, Any]) -> str:
+    """Return the key that names a service's code on this machine, or "" if the service uploads none."""
+    keys = ("build", "folder") if "image" in options else ("build", "folder", "static", "procfile")
+    return next((key for key in keys if key in options), "")
+
+
+def read_code(
+    key: str, options: dict[str, Any], resolve: Resolve, file: Path, secrets: Sequence[Path]
+) -> Code:
+    """Return the code that `key` names, and remove what only this machine needs from `options`.
+
+    Args:
+        file: The project's file. It is left out of a folder, so that editing it alone makes no new code.
+        secrets: The files that must never be uploaded.
+
+    Raises:
+        ValueError: The code is missing, or a secret would be part of it.
+    """
+    if key in ("build", "folder") and (others := options.keys() & {"build", "folder", "image"} - {key}):
+        raise ValueError(f"conflicts with {min(others)}; keep only one")
+    if key == "build":
+        return _read_build(options.pop("build"), resolve, secrets)
+    withheld = [Path(os.path.abspath(file)), *secrets]
+    if key == "folder":
+        return _read_folder(options, resolve, withheld)
+    if not options.keys().isdisjoint(("command", "process", "cron", "procfile", "build_command")):
+        raise ValueError(
+            'names a path in the code, but the service has none; add folder = "." or build = "."'
+        )
+    return _read_static_directories(options, resolve, withheld)
+
+
+def _read_build(value: object, resolve: Resolve, secrets: Sequence[Path]) -> ImageCode:
+    table = _validate(BuildTable, {"context": value} if isinstance(value, str) else value)
+    context = _check_directory(resolve(table.context))
+    dockerfile = context / (table.dockerfile or "Dockerfile")  # Compose looks for it there too.
+    if not dockerfile.is_file():
+        raise ValueError(f"there is no file {dockerfile}")
+    for name in _list_names_in(context, secrets):
+        if is_in_build_context(context, dockerfile, name):
+            raise ValueError(
+                f"the image could contain the secrets in {name}; add that line to {context}/.dockerignore"
+            )
+    args = tuple(f"{name}={value}" for name, value in table.args.items())
+    return ImageCode(ImageBuild(context, dockerfile, table.target, args))
+
+
+def _read_folder(options: dict[str, Any], resolve: Resolve, withheld: Sequence[Path]) -> FolderCode:
+    value = options.pop("folder")
+    table = _validate(FolderTable, {"path": value} if isinstance(value, str) else value)
+    folder = _check_directory(resolve(table.path))
+    include = [*table.include]
+    mounts = {}
+    for prefix, directory in _list_mounts(options):
+        # As with `apply`, a directory is looked up in the folder. It may also be spelled relative to the
+        # file, as all other paths are.
+        path = Path(os.path.abspath(folder / directory))
+        if not path.exists() and resolve(directory).exists():
+            path = resolve(directory)
+        if not path.is_relative_to(folder):
+            raise ValueError(f"does not contain the static directory {path}; choose a folder that does")
+        mounts[prefix] = path.relative_to(folder).as_posix()
+        if "build_command" in options:
+            continue  # The server makes the files.
+        if not path.is_dir():
+            raise ValueError(f"has no directory {path} for static; create it, or set build-command")
+        if path != folder:
+            include.append(glob.escape(mounts[prefix]))  # Git often ignores a build's output.
+    _set_mounts(options, mounts)
+    entries = _select_files(folder, include, table.exclude, withheld)
+    return FolderCode("folder", folder, entries, options.get("build_command"))
+
+
+def _read_static_directories(
+    options: dict[str, Any], resolve: Resolve, withheld: Sequence[Path]
+) -> FolderCode:
+    """Return a folder that has nothing but the service's static directories."""
+    directories = {prefix: _check_directory(resolve(path)) for prefix, path in _list_mounts(options)}
+    if not directories:
+        raise ValueError("names no directory")
+    project = resolve(".")
+    root = Path(os.path.commonpath([project, *directories.values()]))
+    entries = {}
+    for directory in directories.values():
+        # What Git ignores in the project's own directory is private. Further down, it is a build's output.
+        include = [] if project.is_relative_to(directory) else ["."]
+        for entry in _select_files(directory, include, (), withheld):
+            path = (directory / entry.path).relative_to(root).as_posix()
+            entries[path] = replace(entry, path=path)
+    _set_mounts(options, {prefix: path.relative_to(root).as_posix() for prefix, path in directories.items()})
+    return FolderCode("static", root, [entries[path] for path in sorted(entries)], None)
+
+
+def _validate(model: type[_Table], value: object) -> _Table:
+    if not isinstance(value, dict) or value.keys() - model.model_fields.keys():
+        raise ValueError(f"must be a path, or a table with the keys {', '.join(model.model_fields)}")
+    try:
+        return model.model_validate(value)
+    except ValidationError as error:
+        key = str(error.errors()[0]["loc"][0])
+        raise ValueError(f"{key} must be {model.model_fields[key].title}") from None
+
+
+def _check_directory(path: Path) -> Path:
+    if not path.is_dir():
+        raise ValueError(f"there is no directory {path}")
+    return path
+
+
+def _list_mounts(options: Mapping[str, Any]) -> list[tuple[str, str]]:
+    return [*map(split_mount, StaticOptions.model_validate({"static": options.get("static", ())}).static)]
+
+
+def _set_mounts(options: dict[str, Any], mounts: Mapping[str, str]) -> None:
+    if mounts:
+        options["static"] = [f"{prefix or '/'}={directory}" for prefix, directory in mounts.items()]
+
+
+def _list_names_in(directory: Path, paths: Iterable[Path]) -> list[str]:
+    """Return the relative names of the `paths` in `directory`, and of the files that they link to."""
+    top = directory.resolve()
+    spellings = {
+        spelling for path in paths for spelling in (path.parent.resolve() / path.name, path.resolve())
+    }
+    return sorted(path.relative_to(top).as_posix() for path in spellings if path.is_relative_to(top))
+
+
+def _select_files(
+    directory: Path, include: Sequence[str], exclude: Sequence[str], withheld: Sequence[Path]
+) -> list[ManifestEntry]:
+    """Return the files to upload, without the `withheld` ones under any of their names."""
+    # Excluding the names keeps the scan from warning about these files, or rejecting them as links.
+    patterns = ["/" + re.sub(r"([\\*?\[\] ])", r"\\\1", name) for name in _list_names_in(directory, withheld)]
+    entries = upload.select_files(directory, include, [*exclude, *patterns])
+    # A file has further names through a linked directory, a hard link, or a file system that ignores case.
+    for path in filter(os.path.isfile, withheld):
+        size = path.stat().st_size
+        entries = [
+            entry
+            for entry in entries
+            if not (entry.is_file and entry.size == size and path.samefile(directory / entry.path))
+        ]
+    return entries
