@@ -206,11 +206,11 @@ class SimulatedBalancerProcess:
             demand=lambda: RequestDemand(metrics.in_flight, self.answered),
             wall_clock=lambda: EPOCH + loop.time(),
         )
-        backend.lock = fleet.replica_set.lock
+        backend.lock = fleet._replica_set.lock
         announcer = MemberListAnnouncer(
-            self._announce_members, fleet.replica_set.list_peers, int((EPOCH + loop.time()) * 1000), rng
+            self._announce_members, fleet.list_peers, int((EPOCH + loop.time()) * 1000), rng
         )
-        fleet.replica_set.on_change.append(announcer.notify_changed)
+        fleet._replica_set.on_change.append(announcer.notify_changed)
         announcer.start()
         return fleet, announcer
 
@@ -243,7 +243,7 @@ class SimulatedBalancerProcess:
         """Reconfigure the fleet, as `loadbalancer apply` does."""
         async with self._applying:
             try:
-                await self.fleet.configure(replace(self.fleet.replica_set.options, service=service))
+                await self.fleet.configure(replace(self.fleet.options, service=service))
             except LoadBalancerError as error:
                 self._log(f"cannot apply the options: {error}")
 

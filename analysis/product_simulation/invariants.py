@@ -26,7 +26,7 @@ def require(condition: object, message: str) -> None:
 
 def list_replicas(run: SimulatedBalancerProcess) -> list[Replica]:
     """Return the replicas of a simulated load balancer, sorted by their number on the hash ring."""
-    return run.fleet.replica_set.sorted_replicas()
+    return run.fleet._replica_set.sorted_replicas()
 
 
 def check_invariants(run: SimulatedBalancerProcess, capacity: int) -> None:
@@ -63,7 +63,7 @@ def check_invariants(run: SimulatedBalancerProcess, capacity: int) -> None:
             upstream.in_flight == sent,
             f"removed upstream {upstream.hostname} counts {upstream.in_flight} requests but has {sent}",
         )
-    state = run.fleet.deployer.describe()
+    state = run.fleet.describe_deployment()
     if state.state not in FINAL_STATES:
         require(state.to.version > 0, "a deployment has no version")
 
@@ -112,7 +112,7 @@ def describe_unsettled(run: SimulatedBalancerProcess, engine: SimulatedEngine, e
     deployment failed, the same version.
     """
     replicas = list_replicas(run)
-    state = run.fleet.deployer.describe()
+    state = run.fleet.describe_deployment()
     if state.state not in FINAL_STATES:
         return f"deployment {state.id} is {state.state}"
     for replica in replicas:

@@ -289,7 +289,7 @@ class ProductWorld:
         request = DeploymentRequest(
             env={"RELEASE": str(self._deployments)}, batch=int(batch), canary=int(canary), bake=bake
         )
-        self._submit_operation(0, self._run.fleet.deployer.deploy(request))
+        self._submit_operation(0, self._run.fleet.deploy(request))
 
     async def _do_bad_version(self, batch: float, canary: float, bake: float) -> None:
         newest = max((container.version.number for container in self._engine.containers.values()), default=1)
@@ -314,16 +314,16 @@ class ProductWorld:
         self._submit_operation(0, self._run.apply(service))
 
     async def _do_rollback(self) -> None:
-        self._submit_operation(0, self._run.fleet.deployer.roll_back())
+        self._submit_operation(0, self._run.fleet.roll_back())
 
     async def _do_pause(self, seconds: float) -> None:
         if self._schedule.is_harmless and self._clients.is_busy:
             # A request waits only as long as the first pause that it meets, so a second one could fail it.
             return
-        self._submit_operation(0, self._run.fleet.pause_controller.pause(seconds))
+        self._submit_operation(0, self._run.fleet.pause(seconds))
 
     async def _do_resume(self) -> None:
-        self._run.context.run(self._run.fleet.pause_controller.resume, "a user asked for it")
+        self._run.context.run(self._run.fleet._pause_controller.resume, "a user asked for it")
 
     async def _do_kill(self, seconds: float) -> None:
         await self._kill()

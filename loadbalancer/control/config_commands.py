@@ -263,7 +263,7 @@ class ConfigCommands:
                     result.failures.append(f"{name}: {projects.describe_reserved_routes(entry)}")
             elif status.stage is ChangeStage.RUNNING and change is not None:
                 result.running[name] = change.id
-                deployment = controllers[name].fleet.store.desired.follow("", change.deployment)
+                deployment = controllers[name].fleet.desired.follow("", change.deployment)
                 # Clients expect a listed deployment to end as done, which a rollback need not.
                 if deployment is not None and not deployment.is_manual_rollback:
                     result.deploying.append(name)
@@ -287,7 +287,7 @@ class ConfigCommands:
         """Describe the first relative path that would make a service use a new directory of the server."""
         spec = service.settings.service_spec()
         controller = self._manager.controllers.get(service.name)
-        running = controller.fleet.deployer.version.spec if controller else ServiceSpec()
+        running = controller.fleet.version.spec if controller else ServiceSpec()
         if spec.folder:
             key = "folder"
             paths = [service.settings.folder] if spec.folder != running.folder else []
@@ -322,7 +322,7 @@ class ConfigCommands:
         controller = self._manager.controllers.get(service.name)
         if code is None or controller is None:
             return service
-        code = projects.find_deployed_code(controller.fleet.store.desired, code.digest) or code
+        code = projects.find_deployed_code(controller.fleet.desired, code.digest) or code
         return replace(service, settings=service.settings.model_copy(update={"code": code}))
 
     async def _plan(
@@ -351,7 +351,7 @@ class ConfigCommands:
             if controller is None or not controller.has_version:
                 result.changes.append(f"{name}: comes")
                 continue
-            desired = controller.fleet.store.desired
+            desired = controller.fleet.desired
             drift = await controller.fleet.history.find_drift(desired.baseline[1], spec, keeps_variables=True)
             # An uploaded image is named after its contents, so it changes together with the code.
             fields = [field for field in drift if not (spec.code and field in ("image", MOVED_TAG))]
@@ -377,7 +377,7 @@ class ConfigCommands:
 
 async def _find_redeployed(fleet: Fleet, spec: ServiceSpec) -> int | None:
     """Return the result of `projects.find_redeployed`. The image is looked up only if it can matter."""
-    desired = fleet.store.desired
+    desired = fleet.desired
     image_id = None
     if spec.container_template is not None:
         image_id = spec.container_template.image_id

@@ -61,13 +61,13 @@ def _list_needed(controller: ServiceController) -> set[str]:
 
 def _observe(name: str, controller: ServiceController) -> DependencyState:
     fleet = controller.fleet
-    if fleet.replica_set.phase is FleetPhase.CLOSING:
+    if fleet.phase is FleetPhase.CLOSING:
         return DependencyState(name, is_healthy=False, failure="it is stopping")
     if not controller.has_version:
-        is_waiting = controller.failure is not None and not fleet.deployer.is_running
+        is_waiting = controller.failure is not None and not fleet.is_deploying
         failure = strip_log_tail(str(controller.failure)) if is_waiting else ""
         return DependencyState(name, is_healthy=False, failure=failure)
-    members = fleet.replica_set.all_members()
+    members = fleet.all_members
     healthy_types = {replica.identity.process for replica in members if _is_healthy(replica)}
     lacking = [replica for replica in members if replica.identity.process not in healthy_types]
     failed = [replica for replica in lacking if replica.down_count or replica.serving_instance]
@@ -81,8 +81,8 @@ def _observe(name: str, controller: ServiceController) -> DependencyState:
 
 def _is_changing(controller: ServiceController) -> bool:
     fleet = controller.fleet
-    if fleet.deployer.is_running:
-        deployment = fleet.store.desired.running
+    if fleet.is_deploying:
+        deployment = fleet.desired.running
         return deployment is None or deployment.stage is not DeploymentStage.BAKING
     # One `apply` changes all services at once, and this one may not have had its turn yet.
     is_outdated = controller.wanted is not None and controller.wanted.options != controller.active.options

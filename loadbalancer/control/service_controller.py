@@ -27,7 +27,6 @@ from loadbalancer.fleet.model.dependencies import ListDependencies
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.replica_set import FleetPhase
 from loadbalancer.fleet.model.shared_secret import FleetToken
-from loadbalancer.fleet.pause import ResumeCause
 from loadbalancer.fleet.state.changes import ChangeStage, ConfigChange
 from loadbalancer.status.traffic_sampler import TrafficSampler
 from loadbalancer.telemetry.event_stream import EventStream
@@ -181,17 +180,17 @@ class ServiceController:
     @property
     def is_open(self) -> bool:
         """Whether the service has started."""
-        return self.fleet.replica_set.phase is FleetPhase.OPEN
+        return self.fleet.phase is FleetPhase.OPEN
 
     @property
     def has_version(self) -> bool:
         """Whether the service has started and is not waiting for its first version."""
-        return self.is_open and bool(self.fleet.store.desired.current)
+        return self.is_open and bool(self.fleet.desired.current)
 
     @property
     def runs_sample(self) -> bool:
         """Whether the service runs the default program, because nobody has configured or deployed one."""
-        return is_sample(self.fleet.deployer.version.spec)
+        return is_sample(self.fleet.version.spec)
 
     @property
     def lacks_sample_image(self) -> bool:
@@ -215,7 +214,7 @@ class ServiceController:
         if not self.is_open:
             # The error cannot be stored, because the saved state itself may be what has failed.
             return ServiceProgress(error=str(self.failure or ""))
-        desired = self.fleet.store.desired
+        desired = self.fleet.desired
         change = desired.change if desired.change and desired.change.fingerprint == fingerprint else None
         is_undone = change is not None and change.stage is not ChangeStage.DONE
         is_serving, replica_error = self._observe_replicas()
@@ -228,7 +227,7 @@ class ServiceController:
         )
 
     def _list_held_controls(self) -> tuple[Controls, ...]:
-        desired = self.fleet.store.desired
+        desired = self.fleet.desired
         if not desired.controls.by_version:
             return ()
         # A replaced version still gets the requests that the new one answers with 404 (skew protection).
@@ -238,17 +237,16 @@ class ServiceController:
 
     def _observe_replicas(self) -> tuple[bool, str]:
         """Return whether the service is serving, and the reason if it is not and waiting would not help."""
-        replica_set = self.fleet.replica_set
         snapshot = self.fleet.snapshot
         # Workers take no requests, so only a service that was just added waits for them.
-        workers = replica_set.workers if self.active.is_new else ()
+        workers = self.fleet.workers if self.active.is_new else ()
         starting = [worker for worker in workers if worker.is_member and worker.serving_instance is None]
         if starting:
             return False, next((str(worker.failure) for worker in starting if worker.failure), "")
         if snapshot.upstreams or snapshot.busy or not self.fleet.size:
             return self.has_version, ""
-        if all(replica.failure or replica.serving_instance for replica in replica_set.members()):
-            return False, replica_set.problem or "no replica is accepting requests"
+        if all(replica.failure or replica.serving_instance for replica in self.fleet.web_members):
+            return False, self.fleet.replica_problem or "no replica is accepting requests"
         return False, ""
 
     @property
@@ -300,7 +298,7 @@ class ServiceController:
             self.record_result(error, should_retry=is_unattended or isinstance(error, EngineUnavailableError))
         else:
             self.record_result(None)
-            if self.fleet.replica_set.options is options:
+            if self.fleet.options is options:
                 return entry
         # A service that waits for its first version keeps the new settings, because `deploy` builds on them.
         if self.has_version or not self.is_open:
@@ -330,7 +328,7 @@ class ServiceController:
         """Make the proxy use this fleet's routing snapshots for the service's requests."""
         self._registered.switch.select(self.fleet.publisher)
         if self.is_open and not self.fleet.size:  # Replace a previous fleet's last snapshot.
-            self.fleet.replica_set.publish()
+            self.fleet.publish()
 
     @asynccontextmanager
     async def _hold_controls(self, versions: Collection[int]) -> AsyncIterator[None]:
@@ -363,13 +361,9 @@ class ServiceController:
             raise failure
 
     def prepare_stop(self) -> None:
-        """Close the event and log streams, stop the commands of `run` and resume paused requests. All would
-        otherwise keep connections open during a graceful shutdown.
-        """
+        """End whatever would keep client connections open during a graceful shutdown."""
         self.events.close()
-        self.fleet.log_reader.close()
-        self.fleet.jobs.cancel_runs()
-        self.fleet.pause_controller.resume("the load balancer stops", ResumeCause.SHUTDOWN)
+        self.fleet.release_clients()
 
     async def close(self, *, keep: bool = False, lost_leadership: bool = False) -> None:
         """Close the fleet and stop sending member lists. This also works if the service never started. See
@@ -393,17 +387,15 @@ class ServiceController:
         self._announcer_options = path, timeout
         await self._announcer_stack.aclose()
         if path:
-            replica_set = self.fleet.replica_set
             client = MemberListClient(path, self._token, timeout)
             self._announcer_stack.push_async_callback(client.close)
             # Starting at the time in ms keeps versions increasing across restarts, because a change takes
             # longer than 1 ms.
             announcer = MemberListAnnouncer(
-                client.send, replica_set.list_peers, int(wall_time() * 1000), self._context.rng
+                client.send, self.fleet.list_peers, int(wall_time() * 1000), self._context.rng
             )
-            replica_set.on_change.append(announcer.notify_changed)
+            self._announcer_stack.enter_context(self.fleet.watch(announcer.notify_changed))
             announcer.start()
-            self._announcer_stack.callback(replica_set.on_change.remove, announcer.notify_changed)
             self._announcer_stack.push_async_callback(announcer.close)
 
 

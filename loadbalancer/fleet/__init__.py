@@ -11,7 +11,8 @@ The modules, in reading order:
 
 - `model`: the types that the fleet and the backends share.
 - `state`: the desired state and its persistence.
-- `fleet`: wires the parts together and runs the control loop.
+- `fleet`: the commands that other packages call. It wires the parts together and runs the control loop.
+- `view`: the queries that other packages call.
 - `startup`: loads the saved state, or creates the first one.
 - `replica_count`: applies the configured replica count.
 - `replica_manager`: membership changes (`/add`, `/rm`, scaling) and restarts.

@@ -6,11 +6,8 @@ the desired state, so none of them is kept if the load balancer is killed midway
 
 import asyncio
 import random
-from collections.abc import Callable, Collection, Coroutine, Sequence
+from collections.abc import Callable, Collection, Sequence
 from itertools import count, islice
-from typing import Any
-
-import structlog
 
 from loadbalancer.config.service_spec import WEB, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
@@ -34,18 +31,13 @@ from loadbalancer.fleet.reconcile.reconciler import Reconciler
 from loadbalancer.fleet.state import adoption
 from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.fleet.state.store import StateStore
-from loadbalancer.log_codes import LogCode
 from loadbalancer.util.clock_and_random import WallClock
 from loadbalancer.util.tasks import BackgroundTasks
 from loadbalancer.util.time_slicing import yield_if_needed
-from loadbalancer.util.waiting import wait_shielded
-
-log = structlog.get_logger(__name__)
 
 
 class ReplicaManager:
-    """Adds, removes and restarts the replicas of a fleet. A change that a user requested runs to completion
-    even if the calling task is cancelled.
+    """Adds, removes and restarts the replicas of a fleet.
 
     Args:
         backend: Validates hostnames.
@@ -73,95 +65,102 @@ class ReplicaManager:
         self._wall_clock = wall_clock
         self._prefix = replica_set.name or "Server"
         self._hostname_generator = HostnameGenerator(rng, lambda: int(wall_clock() * 1000), self._prefix)
-        self._changes = BackgroundTasks(LoadBalancerError)
-        self._reservations = BackgroundTasks(Exception)  # `_changes` logs their errors.
+        self._reservations = BackgroundTasks(Exception)  # `add` raises their errors.
         self.scale_lock = asyncio.Lock()
         """Serializes `scale` and changes of the configured count, because replicas that are being added do
         not count towards the size yet.
         """
         self._on_manual_resize = on_manual_resize
 
-    # User commands, which return once the change has taken effect
+    # User commands. `Fleet` documents them, and runs each in a task that outlives the caller.
 
-    async def add(self, n: int, hostnames: Sequence[str] = ()) -> list[str]:
-        """Add `n` replicas, which enter the rotation together, and return the hostnames of all members.
+    async def add(self, n: int, hostnames: Sequence[str]) -> None:
+        """Start `n` replicas, and make them members once all are ready. If one fails, none is kept."""
+        self.check_scalable(WEB)
+        joining: list[Replica] = []
+        try:
+            # `/rm` reaches the lock from a task of the store. Without a task here, `/add` would overtake it.
+            await self._reservations.start(self._reserve(n, hostnames, joining), f"reserve {n}")
+            # The lock is free while the reconciler starts the instances.
+            await self._wait_for_all(joining, _has_ready_instance)
+            # The store takes the lock again. The reconciler then puts the new members into rotation.
+            await self._store.update(lambda desired: self._admit(desired, joining))
+            await self._wait_for_all(joining, lambda replica: replica.serving_instance is not None)
+        except BaseException as error:
+            await self._undo_add(joining)
+            if isinstance(error, LoadBalancerError):
+                await self.wait_until_removed(joining)
+            raise
 
-        Args:
-            n: The number of new replicas, at least 1.
-            hostnames: Names for the first new replicas. The rest get generated names.
-
-        Raises:
-            BadRequestError: A name is in use, or the capacity is too low. Nothing has changed.
-            BackendError: A replica failed to start. The other new replicas have been removed.
-            ShuttingDownError: The load balancer is shutting down.
+    async def _reserve(self, n: int, hostnames: Sequence[str], joining: list[Replica]) -> None:
+        """Create `n` replicas with free names and ring numbers. Each is appended to `joining` at once, so
+        that the caller can remove it even if this call is interrupted.
         """
-        check_own_replicas(self._deployer.version, "adding replicas")
-        await self._run_change(lambda: self._add(n, hostnames), f"add {n}")
-        return await self.members()
+        async with self._replica_set.lock.update():
+            self._replica_set.check_open()
+            for identity in self._assign_numbers(self._choose_hostnames(n, hostnames)):
+                self._replica_set.check_open()
+                replica = self._create_replica(identity, self._web_version, MembershipState.JOINING)
+                joining.append(replica)
+                self._replica_set.add(replica, "starting")
+                await yield_if_needed()
 
-    async def remove(self, n: int, hostnames: Sequence[str] = ()) -> list[str]:
-        """Remove `n` replicas, wait until they have stopped, and return the hostnames of the remaining
-        members.
+    async def _wait_for_all(self, joining: Sequence[Replica], condition: Callable[[Replica], bool]) -> None:
+        """Wait until every replica meets `condition` or has been removed. Raise the first failure."""
+        await self._replica_set.wait_until(
+            lambda: (
+                any(replica.down_count for replica in joining)
+                or all(condition(replica) or not replica.should_run for replica in joining)
+            )
+        )
+        self._replica_set.check_open()
+        for replica in joining:
+            if replica.down_count and replica.failure is not None:
+                raise replica.failure
 
-        Args:
-            n: The number of replicas to remove, at least 1.
-            hostnames: Replicas to remove. If fewer than `n` are named, the rest are chosen automatically:
-                first replicas that are not serving, then the newest ones.
+    def _admit(self, desired: DesiredFleet, joining: Sequence[Replica]) -> DesiredFleet:
+        self._replica_set.check_open()
+        self._on_manual_resize()
+        return desired.add_members({replica.identity: replica.target for replica in joining})
 
-        Raises:
-            BadRequestError: A name is unknown, or there are fewer than `n` replicas. Nothing has changed.
-            BackendError: A replica left the fleet but could not be stopped.
-            ShuttingDownError: The load balancer is shutting down.
-        """
-        check_own_replicas(self._deployer.version, "removing replicas")
-        await self._run_change(lambda: self._remove(n, hostnames), f"remove {n}")
-        return await self.members()
+    async def _undo_add(self, joining: Sequence[Replica]) -> None:
+        async with self._replica_set.lock.write():
+            for replica in joining:
+                if replica.membership is MembershipState.JOINING:
+                    self._replica_set.drain(replica)
+        await self._store.update(
+            lambda desired: desired.remove_members({new.hostname for new in joining if new.is_member})
+        )
 
-    async def restart(self, hostname: str) -> None:
-        """Replace a replica's instance with a new one of the same version, and wait until the new instance
-        serves.
+    async def remove(self, n: int, hostnames: Sequence[str]) -> None:
+        """Take `n` members out of the desired state, and wait until the reconciler has stopped them."""
+        leaving: list[Replica] = []
 
-        Raises:
-            BadRequestError: The replica is unknown or is already starting.
-            ConflictError: The replica is already being replaced, or a deployment is in progress.
-            BackendError: The new instance was not ready in time. The old instance keeps serving.
-            ShuttingDownError: The load balancer is shutting down, or the replica was removed.
-        """
-        await self._run_change(lambda: self._restart(hostname), f"restart {hostname}")
+        # The store calls this under the lock, so two concurrent removals cannot choose the same replica.
+        def leave(desired: DesiredFleet) -> DesiredFleet:
+            self._replica_set.check_not_closing()
+            leaving.extend(self._choose_for_removal(n, hostnames))
+            self._on_manual_resize()
+            return desired.remove_members({replica.hostname for replica in leaving})
+
+        await self._store.update(leave)
+        await self._confirm_removal(leaving)
+
+    async def _confirm_removal(self, leaving: Sequence[Replica]) -> None:
+        failures = await self.wait_until_removed(leaving)
+        if failures:
+            raise BackendError(failures[0], code=ErrorCode.REPLICA_STOP_FAILED)
 
     async def scale(self, process: str, n: int) -> None:
-        """Set the replica count of a process type, and wait until the new replicas are up and the surplus
-        ones have stopped. Errors are raised as in `add` and `remove`, but workers that fail to start are kept
-        and retried.
-        """
-        self._replica_set.check_open()
-        if process == WEB:
-            self._check_has_version()
-        self.check_process(process)
         if process != WEB:
-            await self._run_change(lambda: self._scale_workers(process, n), f"scale {process}")
-        else:
-            check_own_replicas(self._deployer.version, "scaling")
-            await self._run_change(lambda: self._scale_web(n), f"scale {WEB}")
-
-    def check_process(self, process: str) -> None:
-        """Raise `BadRequestError` unless the service runs a process type of that name."""
-        if process not in (known := self._deployer.process_versions):
-            raise BadRequestError(
-                f"the service has no process type '{process}'; available types: {', '.join(known) or 'none'}",
-                code=ErrorCode.UNKNOWN_PROCESS_TYPE,
-            )
-
-    def _check_has_version(self) -> None:
-        if not self._store.desired.current:
-            raise ConflictError(
-                "the service has no version yet; deploy one first", code=ErrorCode.SERVICE_NOT_STARTED
-            )
-
-    async def _scale_web(self, n: int) -> None:
+            await self._scale_workers(process, n)
+            return
         async with self.scale_lock:
-            if delta := n - self._replica_set.size:
-                await (self._add(delta, ()) if delta > 0 else self._remove(-delta, ()))
+            size = self._replica_set.size
+            if n > size:
+                await self.add(n - size, ())
+            elif n < size:
+                await self.remove(size - n, ())
 
     async def _scale_workers(self, process: str, n: int) -> None:
         replica_set = self._replica_set
@@ -181,102 +180,26 @@ class ReplicaManager:
         for worker in added:
             if worker.failure is not None:
                 raise worker.failure
-        for failure in await self._wait_until_removed([worker for worker in before if not worker.should_run]):
-            raise BackendError(failure, code=ErrorCode.REPLICA_STOP_FAILED)
+        await self._confirm_removal([worker for worker in before if not worker.should_run])
 
-    async def members(self) -> list[str]:
-        """Return the members' hostnames, sorted by ring number."""
-        async with self._replica_set.lock.read():
-            return [replica.hostname for replica in self._replica_set.members()]
-
-    async def _run_change(self, change: Callable[[], Coroutine[Any, Any, None]], name: str) -> None:
-        """Run an add, remove or restart operation in a task that continues even if the caller is cancelled.
-        Log and raise any error.
-        """
-
-        async def run_and_log() -> None:
-            try:
-                await change()
-            except BackendError as error:
-                log.warning("change failed", code=LogCode.CHANGE_FAILED, reason=str(error))
-                raise
-            except LoadBalancerError as error:
-                log.info("change rejected", code=LogCode.CHANGE_REJECTED, reason=str(error))
-                raise
-
-        await wait_shielded(self._changes.start(run_and_log(), name))
-
-    async def _add(self, n: int, hostnames: Sequence[str]) -> None:
-        replica_set = self._replica_set
-        new_replicas: list[Replica] = []
-        replica_set.check_open()
-        self._check_has_version()
-        self.check_process(WEB)
-
-        async def wait_for_all(condition: Callable[[Replica], object]) -> None:
-            await replica_set.wait_until(
-                lambda: (
-                    any(new.down_count for new in new_replicas)
-                    or all(condition(new) or not new.should_run for new in new_replicas)
-                )
+    def check_scalable(self, process: str) -> None:
+        """Raise an error unless the fleet is open and has a version that runs this process type."""
+        self._replica_set.check_open()
+        if process == WEB and not self._store.desired.current:
+            raise ConflictError(
+                "the service has no version yet; deploy one first", code=ErrorCode.SERVICE_NOT_STARTED
             )
-            replica_set.check_open()
-            for replica in new_replicas:
-                if replica.down_count and replica.failure is not None:
-                    raise replica.failure
+        self.check_process(process)
 
-        async def reserve() -> None:
-            async with replica_set.lock.update():
-                replica_set.check_open()
-                for identity in self._assign_numbers(self._choose_hostnames(n, hostnames)):
-                    replica_set.check_open()
-                    new_replicas.append(
-                        self._create_replica(identity, self._web_version, MembershipState.JOINING)
-                    )
-                    replica_set.add(new_replicas[-1], "starting")
-                    await yield_if_needed()
-
-        def join(desired: DesiredFleet) -> DesiredFleet:
-            replica_set.check_open()
-            self._on_manual_resize()
-            return desired.add_members({new.identity: new.target for new in new_replicas})
-
-        try:
-            # `/rm` reaches the lock from a task of the store. Without a task here, `/add` would overtake it.
-            await self._reservations.start(reserve(), f"reserve {n}")
-            await wait_for_all(
-                lambda replica: any(instance.phase is InstancePhase.READY for instance in replica.instances)
+    def check_process(self, process: str) -> None:
+        """Raise `BadRequestError` unless the service runs a process type of that name."""
+        if process not in (known := self._deployer.process_versions):
+            raise BadRequestError(
+                f"the service has no process type '{process}'; available types: {', '.join(known) or 'none'}",
+                code=ErrorCode.UNKNOWN_PROCESS_TYPE,
             )
-            await self._store.update(join)
-            await wait_for_all(lambda replica: replica.serving_instance)
-        except BaseException as error:
-            async with replica_set.lock.write():
-                for replica in new_replicas:
-                    if replica.membership is MembershipState.JOINING:
-                        replica_set.drain(replica)
-            await self._store.update(
-                lambda desired: desired.remove_members(
-                    {new.hostname for new in new_replicas if new.is_member}
-                )
-            )
-            if isinstance(error, LoadBalancerError):
-                await self._wait_until_removed(new_replicas)
-            raise
 
-    async def _remove(self, n: int, hostnames: Sequence[str]) -> None:
-        leaving: list[Replica] = []
-
-        def leave(desired: DesiredFleet) -> DesiredFleet:
-            self._replica_set.check_not_closing()
-            leaving.extend(self._choose_for_removal(n, hostnames))
-            self._on_manual_resize()
-            return desired.remove_members({replica.hostname for replica in leaving})
-
-        await self._store.update(leave)
-        for failure in await self._wait_until_removed(leaving):
-            raise BackendError(failure, code=ErrorCode.REPLICA_STOP_FAILED)
-
-    async def _restart(self, hostname: str) -> None:
+    async def restart(self, hostname: str) -> None:
         async with self._replica_set.lock.write():
             replica = self._get_restartable(hostname)
             replica.request_restart()
@@ -574,14 +497,7 @@ class ReplicaManager:
             workers = [*self._replica_set.workers]
             for worker in workers:
                 self._replica_set.drain(worker)
-        await self._wait_until_removed(workers)
-
-    async def close(self, *, lost_leadership: bool) -> list[str]:
-        """Wait until all add, remove and restart operations have finished and, unless leadership was lost,
-        all replicas are removed. Return an error message for each replica that cannot be stopped.
-        """
-        await self._changes.join()
-        return [] if lost_leadership else await self._wait_until_removed([*self._replica_set.all_replicas])
+        await self.wait_until_removed(workers)
 
     def _create_replica(
         self,
@@ -597,7 +513,7 @@ class ReplicaManager:
             self._wall_clock,
         )
 
-    async def _wait_until_removed(self, leaving: Sequence[Replica]) -> list[str]:
+    async def wait_until_removed(self, leaving: Sequence[Replica]) -> list[str]:
         """Wait until the replicas are removed. Return an error message for each that cannot be stopped."""
         await self._replica_set.wait_until(
             lambda: all(
@@ -609,3 +525,7 @@ class ReplicaManager:
             f"{replica.hostname} has left the fleet but could not be stopped: {replica.stop_problem}"
             for replica in remaining
         ]
+
+
+def _has_ready_instance(replica: Replica) -> bool:
+    return any(instance.phase is InstancePhase.READY for instance in replica.instances)

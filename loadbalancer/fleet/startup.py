@@ -9,11 +9,12 @@ from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.deploy.preparation import VersionPreparation
 from loadbalancer.fleet.jobs import JobRunner
 from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.fleet.model.exit_reasons import NOT_STARTED_REASON, strip_log_tail
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.names import cli_hint
 from loadbalancer.fleet.model.options import FleetOptions
-from loadbalancer.fleet.model.reason_codes import Reason
-from loadbalancer.fleet.model.replica_set import ReplicaSet
+from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
+from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet
 from loadbalancer.fleet.replica_count import check_capacity, compute_replica_count
 from loadbalancer.fleet.state import adoption, reconfiguration
 from loadbalancer.fleet.state.changes import ChangeStage
@@ -60,6 +61,30 @@ class FleetStartup:
         """The instances that the previous load balancer process left behind, or None until the backend is
         open.
         """
+        self._problem: str = NOT_STARTED_REASON
+        self._explained_deployment = 0
+        """The ID of the last deployment whose failure `_problem` supersedes."""
+
+    def record_failure(self, error: LoadBalancerError) -> None:
+        """Record why the fleet could not open."""
+        self._problem = strip_log_tail(str(error))
+
+    def record_missing_version(self, failure: LoadBalancerError, desired: DesiredFleet) -> None:
+        """Record why the service waits for its first version."""
+        self._problem = Reason(Reason.from_source(failure).summary, ReasonCode.AWAITING_DEPLOYMENT)
+        self._explained_deployment = desired.latest.id if desired.latest else 0
+
+    def describe_problem(self, desired: DesiredFleet) -> str:
+        """Return why the fleet has not opened, or has no version yet."""
+        latest = desired.latest
+        if self._replica_set.phase is FleetPhase.OPENING or latest is None:
+            return self._problem
+        if latest is desired.in_progress and not latest.has_failed:
+            return NOT_STARTED_REASON
+        if latest.id <= self._explained_deployment or not latest.has_failed:
+            return self._problem
+        failure = Reason.from_source(latest.reason or "")
+        return failure.wrap("its first deployment has failed: ", code=ReasonCode.AWAITING_DEPLOYMENT)
 
     async def load_state(
         self, serving: Collection[str], new_options: FleetOptions, *, fresh: bool

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -13,8 +13,8 @@ from loadbalancer.admin.auth.csrf import is_mutating
 from loadbalancer.backends.docker.leader_lock import LockHolder
 from loadbalancer.control.control_plane import ControlPlane
 from loadbalancer.control.process_context import BalancerProcessContext
-from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.model.instance import InstancePhase
+from loadbalancer.fleet.view import FleetView
 from loadbalancer.hot_restart.messages import Released
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.snapshot_publisher import SnapshotPublisher
@@ -48,17 +48,17 @@ class ControlSession:
 OpenSession = Callable[[Released], AbstractAsyncContextManager[ControlSession]]
 
 
-def find_activity(fleet: Fleet) -> str:
+def find_activity(fleet: FleetView) -> str:
     """Return what a fleet is doing that another load balancer could not continue, or "" if nothing."""
-    if fleet.deployer.is_running:
-        return f"deployment {fleet.deployer.describe().id} is running"
-    for job in fleet.jobs.unadoptable:
-        return f"the job {job.id} is running, and cannot be adopted"
+    if fleet.is_deploying:
+        return f"deployment {fleet.describe_deployment().id} is running"
+    if job_ids := fleet.unadoptable_job_ids:
+        return f"the job {job_ids[0]} is running, and cannot be adopted"
     if fleet.remaining_pause_seconds:
         return "requests are paused"
-    if fleet.store.problem:
-        return f"the state is not saved: {fleet.store.problem}"
-    for replica in fleet.replica_set.all_replicas:
+    if fleet.storage_problem:
+        return f"the state is not saved: {fleet.storage_problem}"
+    for replica in fleet.all_replicas:
         if any(instance.phase is InstancePhase.STOPPING for instance in replica.instances):
             return f"an instance of {replica.hostname} is stopping"
     return ""
@@ -195,14 +195,14 @@ class ControlSwitch:
         self._is_holding = False
         self._changed.interrupt()
 
-    def _list_fleets(self) -> dict[str, Fleet]:
+    def _list_fleets(self) -> Mapping[str, FleetView]:
         control_plane = self.session.get_control_plane() if self.session else None
         return control_plane.fleets if control_plane else {}
 
     def _list_serving(self) -> list[str]:
         addresses = self._context.registry.list_upstream_addresses()  # A standby knows no more than these.
         for fleet in self._list_fleets().values():
-            instances = (replica.serving_instance for replica in fleet.replica_set.all_replicas)
+            instances = (replica.serving_instance for replica in fleet.all_replicas)
             addresses.update(instance.address for instance in instances if instance is not None)
         return sorted(addresses)
 

@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import structlog
 
-from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.model.reason_codes import Reason
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_load import ReportedLoad
+from loadbalancer.fleet.view import FleetView
 from loadbalancer.log_codes import LogCode
 from loadbalancer.status.diagnosis import (
     CRASH_WINDOW_SECONDS,
@@ -58,7 +58,7 @@ class StatusMonitor:
         counters: Provides the recent failed requests.
     """
 
-    def __init__(self, fleet: Fleet, rates: RateTracker, counters: Counters) -> None:
+    def __init__(self, fleet: FleetView, rates: RateTracker, counters: Counters) -> None:
         self._fleet = fleet
         self._rates = rates
         self._counters = counters
@@ -81,7 +81,7 @@ class StatusMonitor:
         """The event loop time at which the current problem began, or None if there is none."""
         self._logged_states: set[ServiceStatus] = set()
         """The statuses that were logged since the service was last healthy."""
-        fleet.replica_set.observers.append(self)
+        fleet.add_observer(self)
 
     def on_replica_event(self, event: str, replica: Replica, reason: str | None = None) -> None:
         """Update a replica's crash history when the replica set reports an event for it. Consecutive failed
@@ -116,7 +116,7 @@ class StatusMonitor:
         """Diagnose the service, and log a problem or a recovery once it has lasted for `STABLE_CHECK_COUNT`
         checks.
         """
-        fingerprint = self._fleet.replica_set.changed, self._counters.failure_count
+        fingerprint = self._fleet.revision, self._counters.failure_count
         if (
             fingerprint == self._healthy_fingerprint and self._skipped_checks < STABLE_CHECK_COUNT
         ):  # This is the common case, and skipping it matters with hundreds of services.
@@ -159,11 +159,11 @@ class StatusMonitor:
 
     def _collect_inputs(self) -> DiagnosisInputs:
         fleet, snapshot = self._fleet, self._fleet.snapshot
-        members, spec = fleet.replica_set.members(), fleet.deployer.version.spec
-        workers = [worker for worker in fleet.replica_set.workers if worker.is_member]
+        members, spec = fleet.web_members, fleet.version.spec
+        workers = [worker for worker in fleet.workers if worker.is_member]
         wait_reasons = {
             ServiceStatus.MAINTENANCE: snapshot.maintenance,
-            ServiceStatus.ASLEEP: fleet.publisher.asleep and not any(one.is_in_gap for one in members),
+            ServiceStatus.ASLEEP: fleet.is_asleep and not any(one.is_in_gap for one in members),
             ServiceStatus.PAUSED: snapshot.paused,
             ServiceStatus.BUSY: snapshot.busy,
         }
@@ -172,10 +172,8 @@ class StatusMonitor:
             desired=len(members),
             up=len(snapshot.upstreams),
             wait_reason=next((state for state, applies in wait_reasons.items() if applies), None),
-            blocker=problem if (problem := fleet.problem) and problem != fleet.replica_set.problem else "",
-            blocker_output=""
-            if fleet.deployer.version.number
-            else Reason.from_source(fleet.version_problem).output,
+            blocker=problem if (problem := fleet.problem) and problem != fleet.replica_problem else "",
+            blocker_output="" if fleet.version.number else Reason.from_source(fleet.version_problem).output,
             replica_problems=[
                 self._build_problem(replica, reason)
                 for replica in members
@@ -183,7 +181,7 @@ class StatusMonitor:
             ],
             traffic=self._rates.get_traffic(),
             last_failure=self._find_last_failure(),
-            can_roll_back=fleet.store.desired.rollback_target is not None and not self._is_rolling_back,
+            can_roll_back=fleet.desired.rollback_target is not None and not self._is_rolling_back,
             worker_problems=[
                 ReplicaProblem(
                     worker.hostname, reason, worker.is_recovering, len(self._list_recent_crashes(worker))
@@ -199,7 +197,7 @@ class StatusMonitor:
 
     @property
     def _is_rolling_back(self) -> bool:
-        running = self._fleet.store.desired.running
+        running = self._fleet.desired.running
         return running is not None and (running.is_manual_rollback or not running.is_rolling_forward)
 
     def _build_problem(self, replica: Replica, reason: str) -> ReplicaProblem:

@@ -5,7 +5,7 @@ charts.
 import asyncio
 from collections.abc import Callable, Iterable
 
-from loadbalancer.fleet.fleet import Fleet
+from loadbalancer.fleet.view import FleetView
 from loadbalancer.status.monitor import StatusMonitor
 from loadbalancer.telemetry.counters import Counters
 from loadbalancer.telemetry.metrics import ServiceMetrics
@@ -54,7 +54,7 @@ class TrafficSampler:
     """
 
     def __init__(
-        self, fleet: Fleet, metrics: ServiceMetrics, clock: Callable[[], float] | None = None
+        self, fleet: FleetView, metrics: ServiceMetrics, clock: Callable[[], float] | None = None
     ) -> None:
         self.fleet = fleet
         self._metrics = metrics
@@ -143,7 +143,7 @@ class TrafficSampler:
         ]
 
     def _get_pause_remaining(self) -> float:
-        return round(self.fleet.pause_controller.remaining_seconds, 1)
+        return round(self.fleet.remaining_pause_seconds, 1)
 
 
 def _encode_sample(sample: RateSample) -> list[float | None]:

@@ -48,7 +48,7 @@ def add_cron_routes(app: Quart) -> None:
     @document_response(CronResponse)
     async def list_cron_jobs() -> Response:
         """List the cron jobs with their last results and next times."""
-        return success_response(CronJobList(current_service().fleet.cron.describe()))
+        return success_response(CronJobList(current_service().fleet.describe_cron()))
 
     @app.post("/lb/cron/<name>/run")
     @document_response(CronRunResponse, 202)
@@ -57,5 +57,5 @@ def add_cron_routes(app: Quart) -> None:
     @document_response(FailureResponse, 409)
     async def run_cron_job(name: str) -> Response:
         """Start a cron job now, unless it is running."""
-        job = await current_service().fleet.cron.run_now(name)
+        job = await current_service().fleet.run_cron_job(name)
         return success_response(StartedJob(job.id), 202)

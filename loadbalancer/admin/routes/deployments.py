@@ -272,9 +272,9 @@ def add_deployment_routes(app: Quart) -> None:
         parsed = parse_deploy_request(await request.body)
         fleet, key = current_service().fleet, await _read_key()
         if isinstance(parsed, int):
-            state = await fleet.deployer.roll_back(parsed, key)
+            state = await fleet.roll_back(parsed, key)
         else:
-            state = await fleet.deployer.deploy(parsed, key)
+            state = await fleet.deploy(parsed, key)
         return success_response(state.as_dict(), 202)
 
     @app.get("/lb/deploy")
@@ -286,14 +286,14 @@ def add_deployment_routes(app: Quart) -> None:
         query = parse_query(DeploymentQuery, {"int_parsing": "id must be a deployment number, not {value}"})
         fleet, key = current_service().fleet, _hash_key(query.key)
         if query.id is None and not key:
-            return success_response(fleet.deployer.describe().as_dict())
-        fleet.replica_set.check_open()
-        if (record := fleet.store.desired.follow(key, query.id)) is None:
+            return success_response(fleet.describe_deployment().as_dict())
+        fleet.check_open()
+        if (record := fleet.desired.follow(key, query.id)) is None:
             raise UnknownDeploymentError(
                 "no such deployment is recorded; to see which version is running, run `loadbalancer versions`"
             )
         return success_response(
-            {**fleet.deployer.describe(record).as_dict(), "outcome": record.get_outcome(key)}
+            {**fleet.describe_deployment(record).as_dict(), "outcome": record.get_outcome(key)}
         )
 
     @app.delete("/lb/deploy")
@@ -306,7 +306,7 @@ def add_deployment_routes(app: Quart) -> None:
         """Start a rollback, during or after a deployment. Responds without waiting for it to finish."""
         parsed = parse_query(RollbackQuery, _QUERY_ERROR_MESSAGES)
         key = await _read_key()
-        state = await current_service().fleet.deployer.roll_back(parsed.version, key)
+        state = await current_service().fleet.roll_back(parsed.version, key)
         return success_response(state.as_dict(), 202)
 
     @app.get("/lb/versions")
@@ -318,11 +318,11 @@ def add_deployment_routes(app: Quart) -> None:
         return success_response(
             {
                 "versions": [asdict(version) for version in fleet.history.list_versions()],
-                "current": fleet.store.desired.current or None,
-                "rollback_target": fleet.store.desired.rollback_target,
+                "current": fleet.desired.current or None,
+                "rollback_target": fleet.desired.rollback_target,
                 "drift": drift,
                 "project": current_service().project or None,
-                "held_controls": fleet.store.desired.list_held_controls(),
+                "held_controls": fleet.desired.list_held_controls(),
                 "unversioned_keys": list_unversioned_keys(current_service().service),
             }
         )

@@ -161,7 +161,7 @@ def add_job_routes(app: Quart, identify_client: Callable[[], str]) -> None:
     async def stop_job(id: str) -> Response:
         """Stop a job. Responds once it has exited."""
         fleet = current_service().fleet
-        if (job := fleet.jobs.find(id)) is not None:
+        if (job := fleet.find_job(id)) is not None:
             job.cancel()
             await job.wait()
         if (state := await fleet.job_history.find(id)) is None:
@@ -218,7 +218,7 @@ def _add_run_routes(app: Quart, identify_client: Callable[[], str]) -> None:
         parsed, session = await _parse_body(_ControlRequest), find_session(id)
         session.acknowledge(parsed.received)
         is_interactive = session.attachment is not None and session.attachment.is_interactive
-        if session.streams is not None and (is_interactive or current_service().fleet.jobs.can_attach):
+        if session.streams is not None and (is_interactive or current_service().fleet.can_attach):
             if parsed.terminal:
                 await session.streams.resize(TerminalSize(**dict(parsed.terminal)))
             if parsed.interrupt:
@@ -255,7 +255,7 @@ async def _wait_until_started(job: Job) -> None:
 
 
 def _find_job(id: str) -> Job:
-    if (job := current_service().fleet.jobs.find(id)) is None:
+    if (job := current_service().fleet.find_job(id)) is None:
         raise _make_unknown_job_error(id)
     return job
 

@@ -14,11 +14,11 @@ from loadbalancer.admin.common.response_schemas import FailureResponse
 from loadbalancer.admin.common.service_context import current_service
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError, UnknownReplicaError
-from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.logs.chunks import OutputFilter, OutputKind
 from loadbalancer.fleet.model.external import check_own_replicas
 from loadbalancer.fleet.model.instance import Lines
 from loadbalancer.fleet.model.output_feed import NANOSECONDS_PER_SECOND
+from loadbalancer.fleet.view import FleetView
 from loadbalancer.util.clock_and_random import wall_time
 
 MAX_TAIL_LINES = 1000
@@ -72,7 +72,7 @@ def add_log_routes(app: Quart) -> None:
         """Get the output of the replicas and jobs, past and present. Each line starts with the hostname."""
         query = parse_query(LogsQuery, _ERROR_MESSAGES)
         fleet = current_service().fleet
-        check_own_replicas(fleet.deployer.version, "reading logs")
+        check_own_replicas(fleet.version, "reading logs")
         output = fleet.log_reader
         selection = OutputFilter(
             query.hostname,
@@ -96,7 +96,7 @@ def add_log_routes(app: Quart) -> None:
         )
 
 
-async def _is_replica_or_job(fleet: Fleet, hostname: str) -> bool:
+async def _is_replica_or_job(fleet: FleetView, hostname: str) -> bool:
     """Return whether `hostname` is known. A job that has printed nothing has only a record."""
     if await fleet.log_reader.is_known(OutputFilter(hostname=hostname)):
         return True

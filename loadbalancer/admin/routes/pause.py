@@ -84,9 +84,9 @@ def add_pause_routes(app: Quart) -> None:
         """Queue requests instead of forwarding them, for a limited time or until `/lb/resume`."""
         seconds = parse_pause_request(await request.body)
         if seconds is None:
-            await current_service().fleet.pause_controller.start_maintenance()
+            await current_service().fleet.start_maintenance()
             return success_response("maintenance mode is on: requests get 503 until resume")
-        await current_service().fleet.pause_controller.pause(seconds)
+        await current_service().fleet.pause(seconds)
         return success_response(f"requests are paused for {seconds:g} s")
 
     @app.post("/lb/resume")
@@ -94,6 +94,5 @@ def add_pause_routes(app: Quart) -> None:
     @document_response(FailureResponse, 403)
     async def resume() -> Response:
         """End a pause or maintenance mode."""
-        controller = current_service().fleet.pause_controller
-        was_paused = controller.resume("as asked for") or await controller.stop_maintenance()
+        was_paused = await current_service().fleet.resume()
         return success_response("requests resumed" if was_paused else "requests were not paused")

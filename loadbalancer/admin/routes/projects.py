@@ -113,9 +113,7 @@ def add_project_routes(app: Quart, commands: ProjectCommands) -> None:
         """List the names of the current version's variables, and where each came from."""
         service = current_service()
         fleet = service.fleet
-        listed = list_variables(
-            fleet.store.desired.current_version, fleet.configured_spec, service.env_sources
-        )
+        listed = list_variables(fleet.desired.current_version, fleet.configured_spec, service.env_sources)
         return success_response({"variables": [asdict(variable) for variable in listed]})
 
 

@@ -66,7 +66,7 @@ def add_owner_hint(error: UnknownReplicaError, services: Mapping[str, ManagedSer
     for name, managed in services.items():
         if managed is current_service():
             continue
-        if any(replica.hostname == error.hostname for replica in managed.fleet.replica_set.all_members()):
+        if any(replica.hostname == error.hostname for replica in managed.fleet.all_members):
             return BadRequestError(
                 f"{error}: it belongs to the service '{name}' (--service {name})",
                 code=ErrorCode.REPLICA_IN_OTHER_SERVICE,
@@ -134,7 +134,7 @@ def add_service_routes(
 
 async def _describe_service(managed: ManagedService) -> dict[str, object]:
     service, fleet = managed.service, managed.fleet
-    version = fleet.deployer.version
+    version = fleet.version
     return {
         "service": service.name,
         "host": list(service.hosts),

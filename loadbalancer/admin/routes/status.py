@@ -19,9 +19,9 @@ from loadbalancer.admin.common.service_context import (
 from loadbalancer.admin.routes.services import has_service_prefix
 from loadbalancer.config.service_spec import WEB
 from loadbalancer.config.services import ConfigWarning, ServiceSettings
-from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.model.drift_advice import advise_on_drift
 from loadbalancer.fleet.resource_usage import ResourceUsage
+from loadbalancer.fleet.view import FleetView
 from loadbalancer.status import summary
 from loadbalancer.status.cron_problems import list_cron_problems
 from loadbalancer.status.diagnosis import Diagnosis
@@ -97,7 +97,7 @@ def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None
     @document_response(UsageResponse)
     async def usage() -> Response:
         """Measure the memory and CPU of each replica and worker."""
-        return success_response(UsageReport(await current_service().fleet.resources.get_usage()))
+        return success_response(UsageReport(await current_service().fleet.measure_usage()))
 
     @app.get("/lb/status")
     @document_response(StatusResponse)
@@ -135,9 +135,9 @@ def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None
         )
 
 
-async def _add_drift(row: ServiceSummary, fleet: Fleet) -> ServiceSummary:
+async def _add_drift(row: ServiceSummary, fleet: FleetView) -> ServiceSummary:
     drift = await fleet.find_drift(TAG_CACHE_SECONDS)
-    drift += await fleet.history.find_folder_drift(fleet.store.desired.current_version, FOLDER_CACHE_SECONDS)
+    drift += await fleet.history.find_folder_drift(fleet.desired.current_version, FOLDER_CACHE_SECONDS)
     advice = advise_on_drift(fleet.name, drift, is_project=bool(row.project))
     return replace(row, drift=tuple(drift), drift_advice=tuple(advice))
 
@@ -147,7 +147,7 @@ def _get_replica_traffic() -> dict[str, TrafficStats]:
         return {}
     return {
         replica.hostname: current.sampler.rates.get_replica_traffic(replica.hostname)
-        for replica in current.fleet.replica_set.replicas
+        for replica in current.fleet.web_replicas
     }
 
 
@@ -169,35 +169,35 @@ def _find_warnings(inputs: StatusInputs, rows: Sequence[ServiceSummary]) -> Iter
     for (service, sampler), row in zip(inputs.services, rows, strict=True):
         exposed = [
             (replica.hostname, instance.exposed_addresses)
-            for replica in sampler.fleet.replica_set.replicas
+            for replica in sampler.fleet.web_replicas
             for instance in replica.instances
             if instance.exposed_addresses
         ]
-        if problem := sampler.fleet.store.problem:
+        if problem := sampler.fleet.storage_problem:
             hint = (
                 "free some space or restore access; until then, deployments wait and a restart loses changes"
             )
             yield StatusProblem(
                 Severity.WARN, "the state is not saved", problem, hint, services=(service.name,)
             )
-        if failed := sampler.fleet.store.desired.failed_rollback:
+        if failed := sampler.fleet.desired.failed_rollback:
             yield summary.describe_failed_rollback(service.name, sampler.fleet.name, failed)
-        if held := sampler.fleet.store.desired.list_held_controls():
+        if held := sampler.fleet.desired.list_held_controls():
             yield summary.describe_held_controls(service.name, sampler.fleet.name, held)
-        if reverted := summary.find_reverted_rollback(sampler.fleet.store.desired):
+        if reverted := summary.find_reverted_rollback(sampler.fleet.desired):
             yield summary.describe_reverted_rollback(service.name, sampler.fleet.name, reverted)
         yield from list_cron_problems(service.name, sampler.fleet.name, row.cron)
         if exposed:
             yield summary.describe_exposure(service.name, exposed)
 
 
-def _classify_web(service: ServiceSettings, fleet: Fleet) -> ServedBy:
-    version = fleet.deployer.version
+def _classify_web(service: ServiceSettings, fleet: FleetView) -> ServedBy:
+    version = fleet.version
     if version.spec.upstream:
         return ServedBy.UPSTREAM
     if not version.number:
         return ServedBy.REPLICAS if service.settings.web else ServedBy.NOTHING
-    if fleet.size or WEB in fleet.deployer.process_versions:
+    if fleet.size or WEB in fleet.process_types:
         return ServedBy.REPLICAS
     return ServedBy.STATIC if version.spec.static else ServedBy.NOTHING
 
@@ -219,16 +219,16 @@ def _summarize_service(
         level=summary.get_severity(state),
         N=fleet.size,
         up=fleet.count_by_state()["up"],
-        version=fleet.deployer.version.number,
+        version=fleet.version.number,
         traffic=sampler.rates.get_traffic(),
         certificate=certificate,
         has_web=served_by is not ServedBy.NOTHING,
         served_by=served_by,
-        cron=tuple(fleet.cron.describe()),
-        commit=fleet.deployer.version.commit,
-        project=fleet.replica_set.options.project or None,
+        cron=tuple(fleet.describe_cron()),
+        commit=fleet.version.commit,
+        project=fleet.options.project or None,
         workers=tuple(process for process in fleet.describe_processes() if process.name != WEB)
-        if fleet.replica_set.workers or fleet.deployer.version.spec.processes
+        if fleet.workers or fleet.version.spec.processes
         else (),
         front=summary.summarize_middleware(
             service, sampler.rejections, maintenance=fleet.snapshot.maintenance

@@ -104,7 +104,7 @@ def add_upload_routes(app: Quart) -> None:
             ImageUpload, parse_json_object(await request.body, example='{"config": …, "layers": […]}')
         )
         fleet = _get_open_fleet()
-        images_in_use = {version.spec.image for version in fleet.store.desired.versions}
+        images_in_use = {version.spec.image for version in fleet.desired.versions}
         return success_response(
             vars(await fleet.image_loader().import_upload(image, _get_upload_store(), images_in_use))
         )
@@ -127,7 +127,7 @@ def add_upload_routes(app: Quart) -> None:
             FolderUpload, parse_json_object(await request.body, example='{"listing": …}')
         )
         fleet = _get_open_fleet()
-        is_idle = fleet.deployer.version.spec.is_static_only
+        is_idle = fleet.version.spec.is_static_only
         return success_response(
             vars(await fleet.folders().import_upload(folder, _get_upload_store(), is_idle=is_idle))
         )
@@ -139,12 +139,12 @@ def _get_upload_store() -> UploadStore:
 
 def _get_open_fleet() -> Fleet:
     fleet = current_service().fleet
-    fleet.replica_set.check_open()
+    fleet.check_open()
     return fleet
 
 
 def _get_deployable_fleet() -> Fleet:
     """Like `_get_open_fleet`, but spare `deploy` an upload that it could not use. `up` can use any."""
     fleet = _get_open_fleet()
-    check_own_replicas(fleet.deployer.version, "uploading")
+    check_own_replicas(fleet.version, "uploading")
     return fleet

@@ -249,7 +249,7 @@ class ConfigChangeMachine:
     def finish(self, then: str = "") -> None:
         """End the deployments, one service after the other."""
         for name in [*self.seen]:
-            if name in self.seen and self.world.controllers[name].fleet.deployer.is_running:
+            if name in self.seen and self.world.controllers[name].fleet.is_deploying:
                 self._run(self._end_deployment(name))
                 for balancer in self.models:
                     balancer.services[name].finish()
@@ -300,7 +300,7 @@ class ConfigChangeMachine:
         exposed: list[object] = []
 
         def check() -> None:
-            desired = fleet.store.desired
+            desired = fleet.desired
             if desired.running is not None and name in self.world.controllers:
                 settings = self.world.controllers[name].service.settings
                 held = desired.controls.get_held(desired.running.target)
@@ -322,10 +322,10 @@ class ConfigChangeMachine:
             self.network.up.discard(C)
         for _ in range(100):
             await advance_time(0.5)
-            if not fleet.deployer.is_running:
+            if not fleet.is_deploying:
                 self.network.up.add(C)
                 return
-        raise AssertionError(f"the deployment never ends: {fleet.deployer.describe()}")
+        raise AssertionError(f"the deployment never ends: {fleet.describe_deployment()}")
 
     def _check_repetition(self, how: str) -> None:
         """Apply the unchanged file in some way. Unless it retries a failure, nobody can tell."""
@@ -414,7 +414,7 @@ class ConfigChangeMachine:
     def _is_at_rest(self, name: str) -> bool:
         controller = self.world.controllers[name]
         fleet = controller.fleet
-        deployment = fleet.store.desired.in_progress
+        deployment = fleet.desired.in_progress
         if controller.is_leaving or len(fleet.snapshot.upstreams) != 1 or fleet.snapshot.fallbacks:
             return False
         if controller.wanted and controller.change is None:
@@ -450,7 +450,7 @@ class ConfigChangeMachine:
             spec,
             change["stage"],
             [(version.image, sorted(version.private)) for version in retained],
-            sorted(self.world.controllers[name].fleet.store.desired.list_held_controls()),
+            sorted(self.world.controllers[name].fleet.desired.list_held_controls()),
         )
 
     @staticmethod

@@ -253,7 +253,7 @@ class ControlPlaneRig:
         """Let time pass until no deployment runs, and replicas have come and gone."""
         async with asyncio.timeout(900):
             await advance_time(2)
-            while any(controller.fleet.deployer.is_running for controller in self.controllers.values()):
+            while any(controller.fleet.is_deploying for controller in self.controllers.values()):
                 await advance_time(1)
             await advance_time(4)
 

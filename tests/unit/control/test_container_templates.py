@@ -46,7 +46,7 @@ async def test_rollback_restores_each_types_template(world: ControlPlaneRig, how
     if how:
         await world.restart(how, backend="docker")
         await world.settle()
-    assert world.controllers["web"].fleet.store.desired.retained_images >= {*map(image_id, (1, 2, 3, 4))}
+    assert world.controllers["web"].fleet.desired.retained_images >= {*map(image_id, (1, 2, 3, 4))}
     await world.call("DELETE", "/web/deploy")
     await world.settle()
     assert get_images(world) == {"web-1": image_id(1), "web-celery-1": image_id(2)}

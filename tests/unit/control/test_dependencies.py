@@ -69,7 +69,7 @@ async def test_apply_reports_a_dependency_that_keeps_failing(world: ControlPlane
     result = await world.apply(service_table("blog") + SHOP + database())
     assert [failure for failure in result["failures"] if "shop" in str(failure) and "db" in str(failure)]
     assert not world.engines["shop"].containers
-    failure = world.controllers["shop"].fleet.replica_set.replicas[0].failure
+    failure = world.controllers["shop"].fleet.web_replicas[0].failure
     assert failure is not None
     assert failure.code is ErrorCode.DEPENDENCY_UNAVAILABLE
     world.unhealthy.clear()

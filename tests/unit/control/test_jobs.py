@@ -145,7 +145,7 @@ async def test_silent_client_ends_its_command(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"))
     response = world.send("POST", "/lb/run", {"command": ["9999"]}, [])
     await advance_time(LEASE_SECONDS - 5)
-    [job] = world.controllers["shop"].fleet.jobs.jobs
+    [job] = world.controllers["shop"].fleet._jobs.jobs
     await world.call("POST", f"/shop/run/{job.id}/control", {})
     await advance_time(LEASE_SECONDS - 5)
     assert await list_states(world) == ["running"]

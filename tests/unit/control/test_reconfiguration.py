@@ -84,10 +84,10 @@ def capture_state(world: ControlPlaneRig) -> dict[str, Any]:
     state = {
         "services": services.services,
         "routes": [services.find(host, path) is not None for host, path in product(HOSTS, (b"/", b"/api"))],
-        "fleet": keeper.fleet.replica_set.options,
+        "fleet": keeper.fleet.options,
         "health check": keeper._prober._config,
         "container": world.lb.backends["shop"].container("shop-1").version.spec,
-        "scaling": getattr(keeper.fleet.autoscaler._policy, "options", None),
+        "scaling": getattr(keeper.fleet._autoscaler._policy, "options", None),
         "rotation": (type(snapshot.policy).__name__, snapshot.limit, snapshot.upstreams[0].weight),
     }
     # Each scenario has its own configuration file.

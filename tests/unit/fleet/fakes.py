@@ -160,12 +160,12 @@ def make_fleet(
         rng=random.Random(seed),
         demand=demand,
     )
-    backend.lock = fleet.replica_set.lock
+    backend.lock = fleet._replica_set.lock
     return fleet, recorder
 
 
 async def configure(fleet: Fleet, **options: Any) -> None:
-    await fleet.configure(replace(fleet.replica_set.options, **options))
+    await fleet.configure(replace(fleet.options, **options))
 
 
 async def wait_until(condition: Callable[[], bool], within: float) -> float:
@@ -209,6 +209,6 @@ def upstream_names(fleet: Fleet) -> list[str]:
 
 def list_missing_fields(fleet: Fleet) -> list[str]:
     """Return the fields of the latest configuration change that the current version lacks."""
-    desired = fleet.store.desired
+    desired = fleet.desired
     assert desired.change is not None
     return desired.change.list_missing_fields(desired.current_version)

@@ -56,7 +56,7 @@ async def test_replica_count_follows_load() -> None:
         await wait_until(lambda: len(upstream_names(fleet)) == 1, within=125)
         directions = [after > before for before, after, _ in recorder.scalings]
         assert directions == sorted(directions, reverse=True)
-        state = fleet.autoscaler.describe()
+        state = fleet.describe_scaling()
         assert (state.wanted, state.had, state.concurrency) == (1, 1, 2)
         assert state.reason_code == ScalingCause.LOW_LOAD
         assert recorder.scalings[-1][1:] == (1, state.reason)
@@ -151,16 +151,16 @@ async def test_request_wakes_sleeping_service() -> None:
     async with running_fleet(backend, replicas=2, scaling=SCALE_TO_ZERO, demand=load) as (fleet, recorder):
         await wait_until(lambda: not upstream_names(fleet), within=21)
         await wait_until(lambda: not backend.engine.running, within=2)
-        assert fleet.publisher.asleep
+        assert fleet.is_asleep
         assert fleet.publisher.expects_upstream
-        assert fleet.autoscaler.describe().state == "asleep"
+        assert fleet.describe_scaling().state == "asleep"
         await wait_until(lambda: read_desired_state(backend).members == (), within=2)
         await advance_time(1.05)
         load.in_flight = 1
         fleet.publisher.request_waits()
         # The start takes 0.2 s, and a heartbeat is sent every 0.05 s.
         assert await wait_until(lambda: bool(upstream_names(fleet)), within=0.3) >= 0.2
-        assert not fleet.publisher.asleep
+        assert not fleet.is_asleep
         assert [scaling[:2] for scaling in recorder.scalings] == [(2, 0), (0, 1)]
 
 
@@ -173,8 +173,8 @@ async def test_retries_failed_wake_up() -> None:
         load.in_flight = 1
         fleet.publisher.request_waits()
         await advance_time(1)
-        assert fleet.publisher.asleep
-        assert fleet.autoscaler.describe().state == "waking"
+        assert fleet.is_asleep
+        assert fleet.describe_scaling().state == "waking"
         backend.engine.refuse = lambda identity: None
         await wait_until(lambda: bool(upstream_names(fleet)), within=5)
 
@@ -200,11 +200,11 @@ async def test_removal_sleeps_and_deployment_wakes() -> None:
     load, backend = FakeDemand(), FakeBackend()
     async with running_fleet(backend, replicas=1, scaling=SCALE_TO_ZERO, demand=load) as (fleet, recorder):
         await fleet.remove(1)
-        assert fleet.publisher.asleep
-        await fleet.deployer.deploy(DeploymentRequest(bake=0.5, env={"A": "1"}))
-        await wait_until(lambda: fleet.deployer.describe().state == "done", within=20)
+        assert fleet.is_asleep
+        await fleet.deploy(DeploymentRequest(bake=0.5, env={"A": "1"}))
+        await wait_until(lambda: fleet.describe_deployment().state == "done", within=20)
         assert recorder.scalings[0][:2] == (0, 1)
-        assert fleet.deployer.version.number == 2
+        assert fleet.version.number == 2
 
 
 @scenario
@@ -212,10 +212,10 @@ async def test_sleep_survives_restart() -> None:
     load, backend = FakeDemand(), FakeBackend()
     fleet, _ = make_fleet(backend, replicas=1, scaling=SCALE_TO_ZERO, demand=load)
     await fleet.open()
-    await fleet.deployer.deploy(DeploymentRequest(bake=0.5, env={"A": "1"}))
-    await wait_until(lambda: fleet.deployer.describe().state == "done", within=20)
+    await fleet.deploy(DeploymentRequest(bake=0.5, env={"A": "1"}))
+    await wait_until(lambda: fleet.describe_deployment().state == "done", within=20)
     await wait_until(lambda: not backend.engine.running, within=60)
-    slept = fleet.deployer.version
+    slept = fleet.version
     await fleet.close(keep=True)
     assert read_desired_state(backend).members == ()
     async with running_fleet(backend, replicas=1, scaling=SCALE_TO_ZERO, demand=load) as (second, _):
@@ -238,8 +238,8 @@ async def test_changed_options_wake_service() -> None:
         await wait_until(lambda: not backend.engine.running, within=22)
         backend.engine.never_ready = lambda container: container.version.image == "bad"
         await configure(fleet, service=ServiceSpec(image="bad"))
-        await wait_until(lambda: fleet.deployer.describe().state == "rolled-back", within=60)
-        assert fleet.deployer.version.image != "bad"
+        await wait_until(lambda: fleet.describe_deployment().state == "rolled-back", within=60)
+        assert fleet.version.image != "bad"
         assert list_missing_fields(fleet) == ["image"]
 
 
@@ -258,7 +258,7 @@ async def test_pause_does_not_scale() -> None:
     load = FakeDemand(3)
     async with running_fleet(FakeBackend(), replicas=1, scaling=ALWAYS_ON, demand=load) as (fleet, recorder):
         await advance_time(2)
-        await fleet.pause_controller.pause(30)
+        await fleet.pause(30)
         load.in_flight = 500
         await advance_time(29)
         load.in_flight = 3
@@ -269,7 +269,7 @@ async def test_pause_does_not_scale() -> None:
 @scenario
 async def test_describes_disabled_autoscaling() -> None:
     async with running_fleet(FakeBackend(), replicas=2) as (fleet, _):
-        state = fleet.autoscaler.describe()
+        state = fleet.describe_scaling()
         assert (state.state, state.target, state.wanted, state.had) == ("off", None, 2, 2)
         await fleet.remove(2)
         assert not fleet.publisher.expects_upstream

@@ -121,7 +121,7 @@ def test_stalled_store_delays_neither_requests_nor_replacement(fault: str) -> No
                 # Without this, a failing test could not close its fleet.
                 asyncio.get_running_loop().call_later(60, backend.is_store_up.set)
                 # A strict update, as of a deployment, waits for the store without a limit.
-                strict = fleet.store.update(
+                strict = fleet._store.update(
                     lambda state: state.model_copy(update={"members": (*reversed(state.members or ()),)}),
                     strict=True,
                 )
@@ -149,7 +149,7 @@ def test_stalled_store_delays_neither_requests_nor_replacement(fault: str) -> No
 @scenario
 async def test_change_without_the_write_lock_is_rejected() -> None:
     async with running_fleet(FakeBackend()) as (fleet, _):
-        replica_set = fleet.replica_set
+        replica_set = fleet._replica_set
         replica = replica_set.get_member("Server-1")
         instance = replica.instances[0]
         changes: list[Callable[[], None]] = [

@@ -12,8 +12,8 @@ async def deploy_with_failure(fault: str, hostname: str, *, engine_outage: bool)
     """Break a replica while the first new one bakes, and return the deployment's outcome and its cause."""
     backend = FakeBackend()
     async with running_fleet(backend, replicas=3) as (fleet, journal):
-        await fleet.deployer.deploy(DeploymentRequest(bake=60.0))
-        await wait_until(lambda: fleet.deployer.describe().state == "baking", within=10)
+        await fleet.deploy(DeploymentRequest(bake=60.0))
+        await wait_until(lambda: fleet.describe_deployment().state == "baking", within=10)
         assert backend.container("Server-1").version.number == 2
         if fault == "stuck request":
             busy = BlockingRequest(fleet, backend, hostname)
@@ -25,9 +25,9 @@ async def deploy_with_failure(fault: str, hostname: str, *, engine_outage: bool)
         await advance_time(30)
         assert hostname in journal.hostnames_for("down") + journal.hostnames_for("hung")
         backend.engine.reconnect()
-        await wait_until(lambda: not fleet.deployer.is_running, within=300)
+        await wait_until(lambda: not fleet.is_deploying, within=300)
         await advance_time(60)
-        outcome = fleet.deployer.describe()
+        outcome = fleet.describe_deployment()
         versions = [container.version.number for container in backend.engine.running.values()]
         assert versions == [2 if outcome.state == "done" else 1] * 3
         assert len(fleet.snapshot.upstreams) == 3

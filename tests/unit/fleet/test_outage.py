@@ -63,10 +63,10 @@ async def test_good_deployment_ends_outage() -> None:
     fleet, _ = make_fleet(backend, start=1.0)
     await fleet.open()
     await advance_time(300)
-    await fleet.deployer.deploy(DeploymentRequest(command="mended", bake=5))
+    await fleet.deploy(DeploymentRequest(command="mended", bake=5))
     await wait_until(lambda: upstream_names(fleet) == ["Server-1"], within=1)
     await wait_until(lambda: len(fleet.snapshot.upstreams) == 3, within=10)
-    await wait_until(lambda: fleet.deployer.describe().state == "done", within=1)
+    await wait_until(lambda: fleet.describe_deployment().state == "done", within=1)
     await fleet.close()
 
 

@@ -359,7 +359,7 @@ async def test_externally_stopped_replica_drains() -> None:
         )
         replica = (await fleet.describe()).replicas[1]
         assert (replica.state, replica.reason) == ("up", "was told to end by SIGTERM")
-        assert sorted(member.state for member in fleet.replica_set.list_peers()) == [
+        assert sorted(member.state for member in fleet.list_peers()) == [
             "draining",
             "up",
             "up",

@@ -21,7 +21,7 @@ def test_successor_serves_before_old_instance_stops() -> None:
         await advance_time(5)
         before = {row.hostname: row for row in (await fleet.describe()).replicas}
         serving: list[int] = []
-        fleet.replica_set.on_change.append(lambda: serving.append(len(fleet.snapshot.upstreams)))
+        fleet._replica_set.on_change.append(lambda: serving.append(len(fleet.snapshot.upstreams)))
         await fleet.restart("Server-2")
         after = {row.hostname: row for row in (await fleet.describe()).replicas}
         assert set(serving) == {3}, "three are in rotation at every moment"
@@ -31,7 +31,7 @@ def test_successor_serves_before_old_instance_stops() -> None:
         assert Reason.from_source(after["Server-2"].reason or "").code is ReasonCode.RESTART_REQUESTED
         assert after["Server-1"] == before["Server-1"]
         assert recorder.hostnames_for("replaced") == ["Server-2"]
-        assert fleet.deployer.describe().state == "idle"
+        assert fleet.describe_deployment().state == "idle"
         await fleet.close()
         assert not backend.engine.running
 
@@ -91,7 +91,7 @@ def test_rejects_unknown_or_conflicting_restart() -> None:
         with raises_code(ConflictError, ErrorCode.REPLACEMENT_IN_PROGRESS, "Server-1"):
             await fleet.restart("Server-1")
         await first
-        await fleet.deployer.deploy(DeploymentRequest(bake=0))
+        await fleet.deploy(DeploymentRequest(bake=0))
         with raises_code(ConflictError, ErrorCode.DEPLOYMENT_IN_PROGRESS):
             await fleet.restart("Server-2")
         await fleet.close()
@@ -106,10 +106,10 @@ def test_deployment_during_restart_replaces_all() -> None:
         await advance_time(5)
         restart = asyncio.ensure_future(fleet.restart("Server-1"))
         await advance_time(0.5)
-        await fleet.deployer.deploy(DeploymentRequest(bake=0))
+        await fleet.deploy(DeploymentRequest(bake=0))
         await restart
         await advance_time(30)
-        assert fleet.deployer.describe().state == "done"
+        assert fleet.describe_deployment().state == "done"
         assert {row.version for row in (await fleet.describe()).replicas} == {2}
         await fleet.close()
 
@@ -121,14 +121,14 @@ def test_rollback_supersedes_restart() -> None:
         fleet, recorder = make_fleet(FakeBackend(start_time=1.0))
         await fleet.open()
         await advance_time(5)
-        await fleet.deployer.deploy(DeploymentRequest(bake=0))
-        await wait_until(lambda: not fleet.deployer.is_running, within=30)
+        await fleet.deploy(DeploymentRequest(bake=0))
+        await wait_until(lambda: not fleet.is_deploying, within=30)
         restart = asyncio.ensure_future(fleet.restart("Server-1"))
         await advance_time(0.5)
-        await fleet.deployer.roll_back()
+        await fleet.roll_back()
         with raises_code(ConflictError, ErrorCode.DEPLOYMENT_IN_PROGRESS):
             await restart
-        await wait_until(lambda: not fleet.deployer.is_running, within=30)
+        await wait_until(lambda: not fleet.is_deploying, within=30)
         assert {row.version for row in (await fleet.describe()).replicas} == {1}
         assert len(recorder.hostnames_for("replaced")) == 6
         await fleet.close()

@@ -36,7 +36,7 @@ async def test_slow_starter_can_be_deployed_restarted_and_added() -> None:
     await fleet.open()
     await wait_until(lambda: len(fleet.snapshot.upstreams) == 1, within=100)  # at the second try
     await fleet.restart("Server-1")
-    await fleet.deployer.deploy(QUICK_DEPLOYMENT)
+    await fleet.deploy(QUICK_DEPLOYMENT)
     await wait_for_stage(fleet, "done")
     assert len(await fleet.add(1)) == 2
     await fleet.close()
@@ -48,16 +48,16 @@ async def test_deployment_start_timeout_persists() -> None:
     backend = FakeBackend()
     async with running_fleet(backend, replicas=1, start=30.0) as (fleet, _):
         backend.engine.never_ready = make_slow_backend(100).engine.never_ready
-        await fleet.deployer.deploy(QUICK_DEPLOYMENT)
+        await fleet.deploy(QUICK_DEPLOYMENT)
         await wait_for_stage(fleet, "rolled-back")
-        reason = str(fleet.deployer.describe().reason)
+        reason = str(fleet.describe_deployment().reason)
         # The old instance stops responding too, so the failed start leaves the replica down.
-        assert fleet.deployer.describe().cause == RollbackCause.REPLICA_DOWN
+        assert fleet.describe_deployment().cause == RollbackCause.REPLICA_DOWN
         assert "30 s" in reason
         assert "--start-timeout" in reason
-        await fleet.deployer.deploy(replace(QUICK_DEPLOYMENT, start_timeout=120.0))
+        await fleet.deploy(replace(QUICK_DEPLOYMENT, start_timeout=120.0))
         await wait_for_stage(fleet, "done", within=200)
-        assert fleet.deployer.version.spec.start_timeout == 120
+        assert fleet.version.spec.start_timeout == 120
         backend.crash("Server-1")
         await advance_time(1)
         await wait_until(lambda: len(fleet.snapshot.upstreams) == 1, within=101)
@@ -68,7 +68,7 @@ async def test_abandoned_successor_gets_stop_timeout() -> None:
     backend = FakeBackend()
     async with running_fleet(backend, replicas=1, start=3.0, stop=5.0) as (fleet, _):
         backend.engine.never_ready = lambda container: container.version.number == 2
-        await fleet.deployer.deploy(QUICK_DEPLOYMENT)
+        await fleet.deploy(QUICK_DEPLOYMENT)
         await wait_for_stage(fleet, "rolled-back")
         assert [grace for _, _, grace in backend.stops] == [5.0]
 

@@ -237,10 +237,10 @@ def test_logs_internal_error_during_change() -> None:
         async with running_fleet(backend) as (fleet, _):
             with pytest.raises(BadRequestError):
                 await fleet.add(1, ["Server-1"])
-            fleet.replica_set.observers[0] = Broken()
+            fleet._replica_set.observers[0] = Broken()
             with pytest.raises(ZeroDivisionError):
                 await fleet.add(1)
-            fleet.replica_set.observers[0] = FakeEventRecorder()
+            fleet._replica_set.observers[0] = FakeEventRecorder()
 
     with capture_logs() as logs:
         run(main())

@@ -45,16 +45,16 @@ class CapacityWatcher:
 
 
 def get_stage(fleet: Fleet) -> str:
-    return fleet.deployer.describe().state
+    return fleet.describe_deployment().state
 
 
 def get_versions(fleet: Fleet) -> list[int]:
-    return [replica.version.number for replica in fleet.replica_set.sorted_replicas()]
+    return [replica.version.number for replica in fleet._replica_set.sorted_replicas()]
 
 
 async def wait_for_stage(fleet: Fleet, expected: str, within: float = 120) -> None:
-    await wait_until(lambda: not fleet.deployer.is_running, within)
-    assert get_stage(fleet) == expected, fleet.deployer.describe()
+    await wait_until(lambda: not fleet.is_deploying, within)
+    assert get_stage(fleet) == expected, fleet.describe_deployment()
 
 
 @asynccontextmanager
@@ -62,7 +62,7 @@ async def deploying_fleet(
     backend: FakeBackend, request: DeploymentRequest = QUICK_DEPLOYMENT, **options: Any
 ) -> AsyncIterator[tuple[Fleet, FakeEventRecorder]]:
     async with running_fleet(backend, **options) as (fleet, recorder):
-        await fleet.deployer.deploy(request)
+        await fleet.deploy(request)
         yield fleet, recorder
 
 
@@ -72,7 +72,7 @@ async def test_replaces_every_replica_without_losing_capacity() -> None:
     async with running_fleet(backend, replicas=4) as (fleet, recorder):
         watch = CapacityWatcher(fleet)
         before = set(backend.engine.running)
-        assert (await fleet.deployer.deploy(QUICK_DEPLOYMENT)).state == "replacing"
+        assert (await fleet.deploy(QUICK_DEPLOYMENT)).state == "replacing"
         await wait_for_stage(fleet, "done")
         assert watch.min_upstreams == 4
         assert get_versions(fleet) == [2, 2, 2, 2]
@@ -82,7 +82,7 @@ async def test_replaces_every_replica_without_losing_capacity() -> None:
         assert sorted(one.name for one in backend.engine.running.values()) == await fleet.members()
         assert [stage for stage, _ in recorder.stages] == ["replacing", "baking", "replacing", "done"]
         assert recorder.hostnames_for("down") == []
-        assert fleet.deployer.version.number == 2
+        assert fleet.version.number == 2
 
 
 @scenario
@@ -90,7 +90,7 @@ async def test_surge_is_limited_to_batch() -> None:
     backend = FakeBackend()
     async with deploying_fleet(backend, DeploymentRequest(batch=2, bake=0.5), replicas=5) as (fleet, _):
         most = 0
-        while fleet.deployer.describe().state != "done":
+        while fleet.describe_deployment().state != "done":
             most = max(most, len(backend.engine.running))
             await advance_time(0.002)
         assert most == 7
@@ -102,7 +102,7 @@ async def test_old_instance_drains_in_flight_requests() -> None:
     async with running_fleet(backend, replicas=1, drain=5.0) as (fleet, _):
         (former,) = fleet.snapshot.upstreams
         former.acquire()
-        await fleet.deployer.deploy(QUICK_DEPLOYMENT)
+        await fleet.deploy(QUICK_DEPLOYMENT)
         await wait_until(lambda: fleet.snapshot.upstreams[0] is not former, within=2)
         assert len(backend.engine.running) == 2
         await advance_time(4.5)
@@ -125,12 +125,12 @@ def test_rolls_back_version_that_never_gets_ready(fault: str) -> None:
                 backend.engine.refuse = lambda identity: "no memory left"
             else:
                 backend.engine.never_ready = lambda container: container.version.number == 2
-            await fleet.deployer.deploy(QUICK_DEPLOYMENT)
+            await fleet.deploy(QUICK_DEPLOYMENT)
             await wait_for_stage(fleet, "rolled-back")
             assert watch.min_upstreams == 3
             assert set(backend.engine.running) == before
-            reason = str(fleet.deployer.describe().reason)
-            assert fleet.deployer.describe().cause == RollbackCause.START_FAILED
+            reason = str(fleet.describe_deployment().reason)
+            assert fleet.describe_deployment().cause == RollbackCause.START_FAILED
             values = {
                 "exits at once": describe_exit(1),
                 "cannot start": "no memory left",
@@ -138,7 +138,7 @@ def test_rolls_back_version_that_never_gets_ready(fault: str) -> None:
             }
             assert values[fault] in reason
             assert recorder.stages[-1] == ("rolled-back", reason)
-            assert fleet.deployer.version.number == 1
+            assert fleet.version.number == 1
 
     run(main())
 
@@ -148,11 +148,11 @@ async def test_rolls_back_when_all_replicas_are_removed() -> None:
     backend = FakeBackend()
     async with running_fleet(backend, replicas=1, start=30.0) as (fleet, _):
         backend.engine.never_ready = lambda container: container.version.number == 2
-        await fleet.deployer.deploy(QUICK_DEPLOYMENT)
+        await fleet.deploy(QUICK_DEPLOYMENT)
         await advance_time(0.3)
         await fleet.remove(1, [])
         await wait_for_stage(fleet, "rolled-back", within=10)
-        assert fleet.deployer.describe().cause == RollbackCause.NO_REPLICAS
+        assert fleet.describe_deployment().cause == RollbackCause.NO_REPLICAS
         await fleet.add(1, ["a"])
         assert get_versions(fleet) == [1]
 
@@ -168,11 +168,11 @@ async def test_rolls_back_on_unexpected_error() -> None:
         before = set(backend.engine.running)
         backend.engine.refuse = defect
         with capture_logs() as logs:
-            await fleet.deployer.deploy(QUICK_DEPLOYMENT)
+            await fleet.deploy(QUICK_DEPLOYMENT)
             await wait_for_stage(fleet, "rolled-back", within=10)
         assert set(backend.engine.running) == before
-        reason = str(fleet.deployer.describe().reason)
-        assert fleet.deployer.describe().cause == RollbackCause.START_FAILED
+        reason = str(fleet.describe_deployment().reason)
+        assert fleet.describe_deployment().cause == RollbackCause.START_FAILED
         assert "UnicodeEncodeError" in reason
         assert sum(line["log_level"] == "error" for line in logs) <= 10, "the log does not fill up"
 
@@ -190,7 +190,7 @@ async def test_rolls_back_on_error_rate() -> None:
                 other.record_answer(200)
             await advance_time(0.01)
         await wait_for_stage(fleet, "rolled-back")
-        assert fleet.deployer.describe().cause == RollbackCause.ERROR_RATE
+        assert fleet.describe_deployment().cause == RollbackCause.ERROR_RATE
         assert get_versions(fleet) == [1, 1, 1, 1]
         assert watch.min_upstreams == 4
 
@@ -203,7 +203,7 @@ async def test_rolls_back_ejected_canary() -> None:
         for _ in range(5):
             fleet.snapshot.upstreams[0].record_answer(500)
         await wait_for_stage(fleet, "rolled-back")
-        assert fleet.deployer.describe().cause == RollbackCause.REPLICA_EJECTED
+        assert fleet.describe_deployment().cause == RollbackCause.REPLICA_EJECTED
 
 
 @scenario
@@ -215,7 +215,7 @@ async def test_rolls_back_crashed_canary() -> None:
         backend.crash("Server-1", "killed by SIGSEGV")
         await wait_until(lambda: get_stage(fleet) != "baking", within=1)
         await wait_for_stage(fleet, "rolled-back")
-        deployment = fleet.deployer.describe()
+        deployment = fleet.describe_deployment()
         assert deployment.cause == RollbackCause.REPLICA_DOWN
         assert_mentions(deployment.reason, "Server-1", "killed by SIGSEGV")
         await wait_until(lambda: len(fleet.snapshot.upstreams) == 3, within=5)
@@ -228,7 +228,7 @@ async def test_crashed_old_replica_restarts_in_old_version() -> None:
     async with deploying_fleet(backend, DeploymentRequest(bake=10), replicas=3) as (fleet, _):
         await wait_until(lambda: get_stage(fleet) == "baking", within=5)
         backend.crash("Server-3")
-        replica = fleet.replica_set.sorted_replicas()[2]
+        replica = fleet._replica_set.sorted_replicas()[2]
         await wait_until(lambda: replica.restarts == 1 and replica.is_in_rotation, within=5)
         assert get_versions(fleet) == [2, 1, 1]
         assert backend.container("Server-3").version.number == 1
@@ -242,7 +242,7 @@ async def test_deployment_fixes_crashing_fleet() -> None:
     fleet, _ = make_fleet(backend, replicas=2, start=1.0)
     await fleet.open()
     await advance_time(5)
-    await fleet.deployer.deploy(QUICK_DEPLOYMENT)
+    await fleet.deploy(QUICK_DEPLOYMENT)
     await wait_for_stage(fleet, "done")
     assert get_versions(fleet) == [2, 2]
     assert len(fleet.snapshot.upstreams) == 2
@@ -258,7 +258,7 @@ async def test_add_and_remove_work_during_deployment() -> None:
         await fleet.add(1, ["early"])
         assert backend.container("early").version.number == 1, "the canary is not proven yet"
         await fleet.remove(1, ["Server-2"])
-        await wait_until(lambda: fleet.deployer.version.number == 2, within=5)
+        await wait_until(lambda: fleet.version.number == 2, within=5)
         await fleet.add(1, ["late"])
         assert backend.container("late").version.number == 2
         await wait_for_stage(fleet, "done")
@@ -274,7 +274,7 @@ async def test_replaces_replica_of_pending_add() -> None:
         adding = asyncio.create_task(fleet.add(1, ["slow"]))
         await advance_time(0.5)
         backend.start_time = 0.1
-        await fleet.deployer.deploy(DeploymentRequest(bake=0))
+        await fleet.deploy(DeploymentRequest(bake=0))
         await adding
         await wait_for_stage(fleet, "done")
         assert get_versions(fleet) == [2, 2]
@@ -285,7 +285,7 @@ async def test_removal_stops_starting_successor() -> None:
     backend = FakeBackend()
     async with running_fleet(backend, replicas=2) as (fleet, _):
         backend.start_time = 2.0
-        await fleet.deployer.deploy(QUICK_DEPLOYMENT)
+        await fleet.deploy(QUICK_DEPLOYMENT)
         await advance_time(0.5)
         await fleet.remove(1, ["Server-1"])
         await wait_for_stage(fleet, "done")
@@ -297,21 +297,21 @@ async def test_manual_rollback_during_and_after_deployment() -> None:
     backend = FakeBackend()
     async with deploying_fleet(backend, replicas=3) as (fleet, _):
         with raises_code(ConflictError, ErrorCode.DEPLOYMENT_IN_PROGRESS, "1"):
-            await fleet.deployer.deploy(QUICK_DEPLOYMENT)
+            await fleet.deploy(QUICK_DEPLOYMENT)
         await wait_until(lambda: get_stage(fleet) == "baking", within=5)
-        assert (await fleet.deployer.roll_back()).state == "rolling-back"
+        assert (await fleet.roll_back()).state == "rolling-back"
         await wait_for_stage(fleet, "rolled-back")
         with raises_code(BadRequestError, ErrorCode.NO_PREVIOUS_VERSION):
-            await fleet.deployer.roll_back()
-        await fleet.deployer.deploy(QUICK_DEPLOYMENT)
-        assert fleet.deployer.describe().to.version == 3, "a number is never used twice"
+            await fleet.roll_back()
+        await fleet.deploy(QUICK_DEPLOYMENT)
+        assert fleet.describe_deployment().to.version == 3, "a number is never used twice"
         await wait_for_stage(fleet, "done")
         watch = CapacityWatcher(fleet)
-        await fleet.deployer.roll_back()
+        await fleet.roll_back()
         await wait_for_stage(fleet, "rolled-back")
         assert watch.min_upstreams == 3
         assert get_versions(fleet) == [1, 1, 1]
-        assert fleet.deployer.describe().cause == RollbackCause.MANUAL
+        assert fleet.describe_deployment().cause == RollbackCause.MANUAL
 
 
 @pytest.mark.slow
@@ -320,11 +320,11 @@ async def test_manual_rollback_at_any_moment() -> None:
     for moment in range(60):
         backend = FakeBackend()
         async with running_fleet(backend, replicas=1) as (fleet, _):
-            asking = asyncio.create_task(fleet.deployer.deploy(DeploymentRequest(bake=0)))
+            asking = asyncio.create_task(fleet.deploy(DeploymentRequest(bake=0)))
             for _ in range(moment):
                 await asyncio.sleep(0)
-            if fleet.store.desired.running is not None:
-                await fleet.deployer.roll_back()
+            if fleet.desired.running is not None:
+                await fleet.roll_back()
                 await asking
                 await wait_for_stage(fleet, "rolled-back")
                 assert get_versions(fleet) == [1]
@@ -341,7 +341,7 @@ async def test_manual_rollback_at_completion() -> None:
                 await advance_time(0.001)
             for _ in range(moment):
                 await asyncio.sleep(0)
-            await fleet.deployer.roll_back()
+            await fleet.roll_back()
             await wait_for_stage(fleet, "rolled-back")
 
 
@@ -350,12 +350,12 @@ async def test_rejected_deployment_changes_nothing() -> None:
     backend = FakeBackend()
     async with running_fleet(backend) as (fleet, _):
         with raises_code(BadRequestError, ErrorCode.NO_PREVIOUS_VERSION):
-            await fleet.deployer.roll_back()
+            await fleet.roll_back()
         with raises_code(BadRequestError, ErrorCode.UNSUPPORTED_BY_BACKEND):
-            await fleet.deployer.deploy(DeploymentRequest(image="x"))
+            await fleet.deploy(DeploymentRequest(image="x"))
         backend.engine.is_unreachable = True
         with pytest.raises(BackendError):
-            await fleet.deployer.deploy(QUICK_DEPLOYMENT)
+            await fleet.deploy(QUICK_DEPLOYMENT)
         backend.engine.reconnect()
         assert get_stage(fleet) == "idle"
 
@@ -365,8 +365,8 @@ async def test_merges_environment_changes() -> None:
     backend = FakeBackend()
     async with deploying_fleet(backend, DeploymentRequest(env={"A": "1", "B": "2"}, bake=0)) as (fleet, _):
         await wait_for_stage(fleet, "done")
-        await fleet.deployer.deploy(DeploymentRequest(command="serve --fast", env={"A": None, "C": "3"}))
-        spec = fleet.store.desired.get_version(3).spec
+        await fleet.deploy(DeploymentRequest(command="serve --fast", env={"A": None, "C": "3"}))
+        spec = fleet.desired.get_version(3).spec
         assert spec.env == (("B", "2"), ("C", "3"))
         assert spec.command == "serve --fast"
 
@@ -390,12 +390,12 @@ async def test_failed_rollback_can_be_retried() -> None:
     async with deploying_fleet(backend, replicas=2) as (fleet, _):
         await wait_for_stage(fleet, "done")
         backend.engine.refuse = lambda identity: "no such image"
-        await fleet.deployer.roll_back()
+        await fleet.roll_back()
         await wait_for_stage(fleet, "failed")
-        assert "no such image" in str(fleet.deployer.describe().reason)
+        assert "no such image" in str(fleet.describe_deployment().reason)
         assert len(fleet.snapshot.upstreams) == 2
         backend.engine.refuse = lambda identity: None
-        await fleet.deployer.roll_back()
+        await fleet.roll_back()
         await wait_for_stage(fleet, "rolled-back")
 
 

@@ -64,7 +64,7 @@ async def fake_output(_tail: int, _follow: bool) -> AsyncIterator[Lines]:
 
 
 def get_pre_deploy_state(fleet: Fleet) -> tuple[str, list[str]]:
-    command = fleet.deployer.describe().as_dict()["before"]
+    command = fleet.describe_deployment().as_dict()["before"]
     return command["state"], command["output"]
 
 
@@ -72,20 +72,20 @@ def get_pre_deploy_state(fleet: Fleet) -> tuple[str, list[str]]:
 async def test_runs_once_before_replacing_replicas() -> None:
     backend = PreDeployBackend()
     async with running_fleet(backend, replicas=3, service=ServiceSpec(command="serve")) as (fleet, _):
-        assert "before" not in fleet.deployer.describe().as_dict()
-        assert (await fleet.deployer.deploy(MIGRATE)).state == "replacing", "the answer does not wait for it"
+        assert "before" not in fleet.describe_deployment().as_dict()
+        assert (await fleet.deploy(MIGRATE)).state == "replacing", "the answer does not wait for it"
         assert get_pre_deploy_state(fleet)[0] == "running"
         await advance_time(9)
         assert get_pre_deploy_state(fleet) == ("running", ["applying 0002", "table is locked"])
         await fleet.add(1)
         assert get_versions(fleet) == [1] * 4
         with pytest.raises(ConflictError):
-            await fleet.deployer.deploy(MIGRATE)
+            await fleet.deploy(MIGRATE)
         await wait_for_stage(fleet, "done")
         assert backend.commands == [("manage.py migrate", {"A": "2"}, 3)]
         assert get_pre_deploy_state(fleet) == ("done", ["applying 0002", "table is locked"])
         assert {container.version.spec.command for container in backend.engine.running.values()} == {"serve"}
-        await fleet.deployer.roll_back()
+        await fleet.roll_back()
         await wait_for_stage(fleet, "rolled-back")
         assert len(backend.commands) == 1, "the way back has no migration"
 
@@ -100,9 +100,9 @@ def test_failure_replaces_nothing(seconds: float, how: str, value: str) -> None:
         backend = PreDeployBackend(seconds, how)
         async with running_fleet(backend, replicas=2) as (fleet, _):
             replicas = {*backend.engine.running}
-            await fleet.deployer.deploy(replace(MIGRATE, before_timeout=50.0))
+            await fleet.deploy(replace(MIGRATE, before_timeout=50.0))
             await wait_for_stage(fleet, "rolled-back")
-            deployment = fleet.deployer.describe()
+            deployment = fleet.describe_deployment()
             assert deployment.cause == RollbackCause.PREPARATION_FAILED
             reason = Reason.from_source(deployment.reason or "")
             assert "--before" in reason.summary
@@ -121,10 +121,10 @@ def test_stops_on_rollback_or_shutdown(end: str) -> None:
     async def main() -> None:
         backend = PreDeployBackend()
         async with running_fleet(backend, replicas=1) as (fleet, _):
-            await fleet.deployer.deploy(MIGRATE)
+            await fleet.deploy(MIGRATE)
             await advance_time(1)
             if end == "rollback":
-                await fleet.deployer.roll_back()
+                await fleet.roll_back()
                 await wait_for_stage(fleet, "rolled-back", within=1)
         assert backend.interrupted == 1
         assert len(backend.started) == 1
@@ -138,7 +138,7 @@ async def test_crash_during_command_keeps_replicas() -> None:
     fleet, _ = make_fleet(backend, replicas=2)
     await fleet.open()
     await wait_until(lambda: len(fleet.snapshot.upstreams) == 2, within=5)
-    await fleet.deployer.deploy(MIGRATE)
+    await fleet.deploy(MIGRATE)
     await advance_time(1)
     backend.kill()
     successor = PreDeployBackend()

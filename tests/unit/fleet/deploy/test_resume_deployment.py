@@ -13,8 +13,8 @@ async def test_deployment_resumes_after_shutdown() -> None:
     fleet, _ = make_fleet(backend, replicas=2)
     await fleet.open()
     await advance_time(1.0)
-    await fleet.deployer.deploy(DeploymentRequest(bake=5.0))
-    await wait_until(lambda: fleet.deployer.describe().state == "baking", within=5)
+    await fleet.deploy(DeploymentRequest(bake=5.0))
+    await wait_until(lambda: fleet.describe_deployment().state == "baking", within=5)
     await fleet.close(keep=True)
     assert len(backend.engine.running) == 2
     successor, _ = make_fleet(FakeBackend(engine=backend.engine), replicas=2)

@@ -21,7 +21,7 @@ def get_versions(snapshot: Snapshot) -> tuple[set[int], set[int]]:
 async def deploy_after_traffic(fleet: Fleet) -> None:
     for upstream in fleet.snapshot.upstreams:
         upstream.record_answer(200)
-    await fleet.deployer.deploy(DeploymentRequest(bake=0.5))
+    await fleet.deploy(DeploymentRequest(bake=0.5))
     await wait_until(lambda: get_versions(fleet.snapshot)[0] == {2}, within=WINDOW + 1)
 
 
@@ -37,7 +37,7 @@ def test_old_version_stays_reachable_for_the_window(replicas: int) -> None:
             assert all(fallbacks == {1, 2} for in_rotation, fallbacks in seen if 2 in in_rotation)
             await advance_time(WINDOW - 0.1)
             assert len(backend.engine.running) == len(fleet.snapshot.fallbacks) == replicas + 1
-            await wait_until(lambda: not fleet.deployer.is_running, within=1)
+            await wait_until(lambda: not fleet.is_deploying, within=1)
             assert (len(backend.engine.running), fleet.snapshot.fallbacks) == (replicas, ())
 
     run(check())
@@ -59,10 +59,10 @@ async def test_lingering_ends_with_the_instance_or_its_replica() -> None:
         old = backend.container("Server-1")
         await deploy_after_traffic(fleet)
         backend.engine.terminate(old, "killed by SIGKILL")
-        await wait_until(lambda: not fleet.deployer.is_running, within=2)
-        assert (fleet.deployer.describe().state, fleet.snapshot.fallbacks) == ("done", ())
+        await wait_until(lambda: not fleet.is_deploying, within=2)
+        assert (fleet.describe_deployment().state, fleet.snapshot.fallbacks) == ("done", ())
         fleet.snapshot.upstreams[0].record_answer(200)
-        await fleet.deployer.roll_back()
+        await fleet.roll_back()
         await wait_until(lambda: bool(fleet.snapshot.fallbacks), within=2)
         started_at = now()
     assert now() - started_at < 10

@@ -68,7 +68,7 @@ def test_late_health_check_does_not_abort_drain(late: HeartbeatOutcome) -> None:
             await wait_until(lambda: len(backend.engine.running) == 4, within=1)
             backend.engine.reports[former.id] = late
             async with (
-                fleet.replica_set.lock.write()
+                fleet._replica_set.lock.write()
             ):  # The fleet waits for the lock, and the heartbeat behind it.
                 await advance_time(1.5)
             await wait_until(lambda: recorder.hostnames_for("replaced") == ["Server-1"], within=0.1)

@@ -93,7 +93,7 @@ async def test_busy_replica_leaves_and_rejoins_rotation() -> None:
         slow = BlockingRequest(fleet, backend)
         await advance_time(7)
         assert upstream_names(fleet) == ["Server-2", "Server-3"]
-        shown = fleet.replica_set.describe().replicas[0]
+        shown = fleet._replica_set.describe().replicas[0]
         assert (shown.state, shown.load) == ("up", "busy")
         slow.finish()
         await wait_until(lambda: slow.upstream in fleet.snapshot.upstreams, within=2.1)

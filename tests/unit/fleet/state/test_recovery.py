@@ -52,9 +52,9 @@ async def start_fleet(
 
 
 async def deploy(fleet: Fleet, image: str, expected: str = "done") -> None:
-    await fleet.deployer.deploy(DeploymentRequest(image=image, bake=0.5))
-    await wait_until(lambda: not fleet.deployer.is_running, within=60)
-    assert fleet.deployer.describe().state == expected
+    await fleet.deploy(DeploymentRequest(image=image, bake=0.5))
+    await wait_until(lambda: not fleet.is_deploying, within=60)
+    assert fleet.describe_deployment().state == expected
 
 
 def get_images(fleet: Fleet) -> set[str]:
@@ -90,13 +90,13 @@ def test_restores_version_size_and_history(how: str) -> None:
         async with start_fleet(engine) as fleet:
             assert get_images(fleet) == {"shop:2"}
             assert await fleet.members() == ["Server-1", "Server-2", "Server-3", "a", "b"]
-            await fleet.deployer.roll_back()
-            await wait_until(lambda: not fleet.deployer.is_running, within=60)
+            await fleet.roll_back()
+            await wait_until(lambda: not fleet.is_deploying, within=60)
             assert get_images(fleet) == {"shop:1"}
             with raises_code(BadRequestError, ErrorCode.NO_PREVIOUS_VERSION):
-                await fleet.deployer.roll_back()
-            await fleet.deployer.roll_back(2)
-            await wait_until(lambda: not fleet.deployer.is_running, within=60)
+                await fleet.roll_back()
+            await fleet.roll_back(2)
+            await wait_until(lambda: not fleet.is_deploying, within=60)
             assert get_images(fleet) == {"shop:2"}
             await fleet.close()
 
@@ -111,14 +111,14 @@ def test_changed_options_deploy_on_top_of_manual_deployment() -> None:
             await fleet.close(keep=True)
         changed = CONFIGURED_SPEC.model_copy(update={"memory": 64 << 20, "env": (("A", "2"),)})
         async with start_fleet(engine, changed) as fleet:
-            assert fleet.deployer.is_running
+            assert fleet.is_deploying
             assert len(upstream_names(fleet)) == 3, "the old version serves meanwhile"
-            await wait_until(lambda: not fleet.deployer.is_running, within=60)
-            spec = fleet.deployer.version.spec
+            await wait_until(lambda: not fleet.is_deploying, within=60)
+            spec = fleet.version.spec
             assert (spec.image, spec.memory, spec.env) == ("shop:2", 64 << 20, (("A", "2"),))
             await fleet.close(keep=True)
         async with start_fleet(engine, changed) as fleet:
-            assert not fleet.deployer.is_running
+            assert not fleet.is_deploying
             await fleet.close()
 
     run(body())
@@ -131,9 +131,9 @@ def test_changed_options_of_stopped_fleet_apply_at_once() -> None:
             await fleet.close()
         async with start_fleet(engine, ServiceSpec(image="other:1")) as fleet:
             assert get_images(fleet) == {"other:1"}
-            assert not fleet.deployer.is_running
-            await fleet.deployer.roll_back()
-            await wait_until(lambda: not fleet.deployer.is_running, within=60)
+            assert not fleet.is_deploying
+            await fleet.roll_back()
+            await wait_until(lambda: not fleet.is_deploying, within=60)
             assert get_images(fleet) == {"shop:1"}
             await fleet.close()
 
@@ -167,7 +167,7 @@ def test_each_version_uses_its_own_health_check(
             await fleet.open()
             await advance_time(60)
             assert len(upstream_names(fleet)) == 3
-            assert getattr(fleet.deployer.version.spec, field) == right
+            assert getattr(fleet.version.spec, field) == right
             assert not recorder.hostnames_for("missed")
             assert not recorder.hostnames_for("down")
             await fleet.close(keep=True)
@@ -184,7 +184,7 @@ def test_failed_option_change_is_retried_at_next_start() -> None:
         engine.never_ready = lambda container: container.version.image == "bad"
         for _ in range(2):
             async with start_fleet(engine, ServiceSpec(image="bad")) as fleet:
-                await wait_until(lambda: not fleet.deployer.is_running, within=99)
+                await wait_until(lambda: not fleet.is_deploying, within=99)
                 assert get_images(fleet) == {"shop:1"}
                 await fleet.close(keep=True)
 
@@ -202,13 +202,11 @@ def test_superseding_deployment_resumes(how: str, written_by: str) -> None:
         async with start_fleet(engine) as fleet:
             await fleet.close(keep=True)
         async with start_fleet(engine, ServiceSpec(image="shop:2")) as fleet:
-            await wait_until(lambda: fleet.deployer.describe().state == "baking", within=30)
+            await wait_until(lambda: fleet.describe_deployment().state == "baking", within=30)
             await fleet.close(keep=True)
         engine.never_ready = lambda container: container.version.image == "shop:3"
         async with start_fleet(engine, ServiceSpec(image="shop:3")) as fleet:
-            await wait_until(
-                lambda: any(one.successor_version for one in fleet.replica_set.replicas), within=30
-            )
+            await wait_until(lambda: any(one.successor_version for one in fleet.web_replicas), within=30)
             assert get_images(fleet) == {"shop:1", "shop:2"}
             await advance_time(1.5)
             await stop_fleet(fleet, how, engine)
@@ -217,7 +215,7 @@ def test_superseding_deployment_resumes(how: str, written_by: str) -> None:
             fewer = tuple(one for one in written.versions if one.image != "shop:2")
             engine.saved_state = written.model_copy(update={"versions": fewer}).model_dump_json()
         async with start_fleet(engine, ServiceSpec(image="shop:4")) as fleet:
-            await wait_until(lambda: not fleet.deployer.is_running, within=60)
+            await wait_until(lambda: not fleet.is_deploying, within=60)
             assert get_images(fleet) == {"shop:4"}
             await fleet.close()
 
@@ -239,12 +237,12 @@ def test_pending_changes_merge_with_later_ones(how: str) -> None:
         for wait in (0.0, 60.0):
             async with start_fleet(engine, ServiceSpec(image="shop:2")) as fleet:
                 await advance_time(wait)
-                assert (list_missing_fields(fleet), fleet.deployer.is_running) == (["image"], not wait)
+                assert (list_missing_fields(fleet), fleet.is_deploying) == (["image"], not wait)
                 await stop_fleet(fleet, how, engine)
         fixed = ServiceSpec(image="shop:2", env=(("A", "1"),))
         async with start_fleet(engine, fixed) as fleet:
-            await wait_until(lambda: not fleet.deployer.is_running, within=60)
-            assert fleet.deployer.version.spec == fixed
+            await wait_until(lambda: not fleet.is_deploying, within=60)
+            assert fleet.version.spec == fixed
             assert list_missing_fields(fleet) == []
             await fleet.close()
 
@@ -258,8 +256,8 @@ def test_manual_rollback_of_options_survives_restart() -> None:
             await fleet.close(keep=True)
         changed = ServiceSpec(image="shop:2")
         async with start_fleet(engine, changed) as fleet:
-            await fleet.deployer.roll_back()
-            await wait_until(lambda: not fleet.deployer.is_running, within=60)
+            await fleet.roll_back()
+            await wait_until(lambda: not fleet.is_deploying, within=60)
             await fleet.close(keep=True)
         async with start_fleet(engine, changed) as fleet:
             await advance_time(60)
@@ -273,11 +271,11 @@ def test_canary_resumes_after_shutdown() -> None:
     async def body() -> None:
         engine = SimulatedEngine()
         async with start_fleet(engine) as fleet:
-            await fleet.deployer.deploy(DeploymentRequest(image="shop:2", bake=5.0))
+            await fleet.deploy(DeploymentRequest(image="shop:2", bake=5.0))
             await wait_until(lambda: "shop:2" in get_images(fleet), within=10)
             await fleet.close()
         async with start_fleet(engine) as fleet:
-            await wait_until(lambda: not fleet.deployer.is_running, within=60)
+            await wait_until(lambda: not fleet.is_deploying, within=60)
             assert get_images(fleet) == {"shop:2"}
             await fleet.close()
 
@@ -331,11 +329,11 @@ def test_option_change_deploys_once_across_crashes() -> None:
             await fleet.close(keep=True)
         for _ in range(2):
             async with start_fleet(engine, ServiceSpec(image="shop:2")) as fleet:
-                assert fleet.deployer.describe().id == 1
+                assert fleet.describe_deployment().id == 1
                 await fleet._control_loop.stop()
                 await fleet._reconciler.close()
         async with start_fleet(engine, ServiceSpec(image="shop:2")) as fleet:
-            await wait_until(lambda: not fleet.deployer.is_running, within=60)
+            await wait_until(lambda: not fleet.is_deploying, within=60)
             assert get_images(fleet) == {"shop:2"}
             await fleet.close()
 
@@ -354,10 +352,10 @@ def test_version_that_never_served_is_no_rollback_target() -> None:
         assert (len(upstream_names(fleet)), get_images(fleet)) == (3, {"shop:1"})
         await fleet.close()
         async with start_fleet(engine, ServiceSpec(image="shop:3")) as fleet:
-            await wait_until(lambda: not fleet.deployer.is_running, within=60)
+            await wait_until(lambda: not fleet.is_deploying, within=60)
             assert [version.image for version in fleet.history.list_versions()] == ["shop:3", "shop:1"]
-            await fleet.deployer.roll_back()
-            await wait_until(lambda: not fleet.deployer.is_running, within=60)
+            await fleet.roll_back()
+            await wait_until(lambda: not fleet.is_deploying, within=60)
             assert get_images(fleet) == {"shop:1"}
             await fleet.close()
 
@@ -378,11 +376,9 @@ def test_reconfiguration_keeps_requests_and_pending_add() -> None:
             await configure(fleet, service=CONFIGURED_SPEC.model_copy(update={"env": (("A", "2"),)}))
             assert fleet.snapshot.upstreams == before, "their counts go on"
             assert (await adding)[-1] == "a"
-            await wait_until(
-                lambda: not fleet.deployer.is_running and len(upstream_names(fleet)) == 4, within=60
-            )
-            assert fleet.deployer.version.spec.env == (("A", "2"),)
-            assert not any(replica.restarts for replica in fleet.replica_set.replicas)
+            await wait_until(lambda: not fleet.is_deploying and len(upstream_names(fleet)) == 4, within=60)
+            assert fleet.version.spec.env == (("A", "2"),)
+            assert not any(replica.restarts for replica in fleet.web_replicas)
             before[0].release()
             await fleet.close()
 
@@ -477,8 +473,8 @@ def test_adopted_version_is_rollback_target_without_state() -> None:
             fleet, _ = make_fleet(FakeBackend(engine=engine), service=CONFIGURED_SPEC)
             await fleet.open(addresses(former))
             await deploy(fleet, "shop:2")
-            await fleet.deployer.roll_back()
-            await wait_until(lambda: not fleet.deployer.is_running, within=60)
+            await fleet.roll_back()
+            await wait_until(lambda: not fleet.is_deploying, within=60)
             assert get_images(fleet) == {"shop:1"}
             await fleet.close()
 
@@ -569,8 +565,8 @@ def test_resumes_legacy_deployment(stage: str, present: tuple[int, ...], state: 
             backend.engine.create(identity.hostname, identity, {4: OLD, 5: NEW}[version])
         backend.engine.saved_state = convert_legacy_state([make_legacy_record(stage)], [], len(present))
         await fleet.open()
-        assert fleet.deployer.describe().state == state
-        await wait_until(lambda: not fleet.deployer.is_running, within=60)
+        assert fleet.describe_deployment().state == state
+        await wait_until(lambda: not fleet.is_deploying, within=60)
         assert len({version for _, version, _ in fleet.list_versions()}) == 1
         assert recorder.hostnames_for("down") == []
         await fleet.close()
@@ -587,7 +583,7 @@ def test_mixed_versions_without_state_converge_on_majority() -> None:
             backend.engine.create(identity.hostname, identity, version)
         with capture_logs():
             await fleet.open()
-        await wait_until(lambda: not fleet.deployer.is_running, within=60)
+        await wait_until(lambda: not fleet.is_deploying, within=60)
         assert {version for _, version, _ in fleet.list_versions()} == {5}
         await fleet.close()
 
@@ -602,9 +598,9 @@ def test_options_without_state_keep_deployable_fields() -> None:
         for _ in range(2):
             with capture_logs() as log:
                 async with start_fleet(engine, options, replicas=1) as fleet:
-                    await wait_until(lambda: not fleet.deployer.is_running, within=60)
+                    await wait_until(lambda: not fleet.is_deploying, within=60)
                     await fleet.close(keep=True)
-            spec = fleet.deployer.version.spec
+            spec = fleet.version.spec
             assert (spec.image, spec.memory, spec.env) == (
                 "shop:1",
                 64 << 20,
