@@ -12,6 +12,7 @@ balancer only changes the replicas, and the next pass finds the difference. Acti
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
+from functools import partial
 
 from loadbalancer.fleet.model.busy_detection import Liveness, classify_liveness
 from loadbalancer.fleet.model.instance import Instance, InstancePhase
@@ -288,12 +289,14 @@ def _plan_health_actions(
         copies_state: See `plan_actions`.
         has_settled: Whether the fleet also has replicas for which `Replica.is_settled` is true.
     """
+    # Nearly every pass ends here.
     if not any(instance.missed_heartbeats for replica in replicas for instance in replica.instances):
         return
     members = [replica for replica in replicas if replica.should_run]
     serving = [
         (replica, instance) for replica in members if (instance := replica.serving_instance) is not None
     ]
+    # One settled replica proves that heartbeats can pass. A single replica has no others to spare.
     all_failing = (
         len(serving) > 1 and not has_settled and all(instance.missed_heartbeats for _, instance in serving)
     )
@@ -307,39 +310,31 @@ def _plan_health_actions(
     ]
     for replica, instance in [*serving, *sidelined]:
         status = classify_liveness(instance.probe_history, timing.max_fail_count)
-        if (
-            instance.failure
-            or status is Liveness.ALIVE
-            or instance.missed_heartbeats == instance.missed_at_deferral
-        ):
+        if instance.failure or status is Liveness.ALIVE:  # `_find_failure_action` handles a known failure.
             continue
+        # A deferred instance gets one more heartbeat before the next decision, in case the cause has cleared.
+        if instance.missed_heartbeats == instance.missed_at_deferral:
+            continue
+        defer = partial(ReconcileAction, ActionKind.DEFER, replica, instance)
+        fail = partial(ReconcileAction, ActionKind.FAIL, replica, instance)
+        silence = now - instance.last_heartbeat_at
         if status is Liveness.BUSY:
-            yield instance, ReconcileAction(ActionKind.DEFER, replica, instance, BUSY_REASON)
+            # Stopping the instance would abort the request that keeps it busy.
+            yield instance, defer(BUSY_REASON)
         elif instance.phase is InstancePhase.SIDELINED:
-            yield (
-                instance,
-                ReconcileAction(ActionKind.FAIL, replica, instance, _describe_heartbeat_failure(instance)),
-            )
+            # Another instance has taken its place, so stopping it costs no capacity.
+            yield instance, fail(_describe_heartbeat_failure(instance))
         elif all_failing and has_first_replacement:
-            yield instance, ReconcileAction(ActionKind.DEFER, replica, instance, ALL_FAILING_REASON)
-        elif (
-            copies_state
-            and down
-            and now - instance.last_heartbeat_at < timing.start_timeout_for(instance.version)
-        ):
-            yield instance, ReconcileAction(ActionKind.DEFER, replica, instance, LAST_COPY_REASON)
+            # The trial has yet to show whether a new instance does any better.
+            yield instance, defer(ALL_FAILING_REASON)
+        elif copies_state and down and silence < timing.start_timeout_for(instance.version):
+            # A replacement may need this instance's data, if it recovers. A start takes no longer than this.
+            yield instance, defer(LAST_COPY_REASON)
         else:
-            has_first_replacement, down = has_first_replacement or all_failing, down + 1
-            yield (
-                instance,
-                ReconcileAction(
-                    ActionKind.FAIL,
-                    replica,
-                    instance,
-                    _describe_heartbeat_failure(instance),
-                    is_first_replacement=all_failing,
-                ),
-            )
+            # No action is carried out before the pass ends, so the remaining decisions must count this one.
+            has_first_replacement = has_first_replacement or all_failing
+            down += 1
+            yield instance, fail(_describe_heartbeat_failure(instance), is_first_replacement=all_failing)
 
 
 def _describe_heartbeat_failure(instance: Instance) -> str:
