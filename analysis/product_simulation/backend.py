@@ -15,7 +15,7 @@ from loadbalancer.fleet.health.probe import HeartbeatOutcome
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.exit_reasons import describe_exit
 from loadbalancer.fleet.model.instance import Instance
-from loadbalancer.fleet.model.lock import FifoReadWriteLock
+from loadbalancer.util.fifo_lock import FifoReadWriteLock
 
 MAX_HOSTNAME = 63
 

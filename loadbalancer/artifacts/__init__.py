@@ -18,4 +18,5 @@ The modules, in reading order:
 - `static_store`: the on-disk layout of static files and their manifests.
 - `static_checks`: finds stale precompressed files, and pages that declare their own charset.
 - `static_manager`: copies the static files of versions into the store, and removes them.
+- `procfile_reader`: reads a version's Procfile from its folder or image.
 """

@@ -24,11 +24,11 @@ from loadbalancer.control.service_controller import ServiceController, StartupCo
 from loadbalancer.control.service_settings import build_active_service
 from loadbalancer.errors import BackendError, EngineUnavailableError, NotLeaderError
 from loadbalancer.fleet.model.backend import Backend
-from loadbalancer.fleet.model.lock import FifoReadWriteLock
 from loadbalancer.fleet.state.changes import ChangeStage
 from loadbalancer.fleet.state.store import StateStore
 from loadbalancer.log_codes import LogCode
 from loadbalancer.status.summary import ServiceConfigProblem
+from loadbalancer.util.fifo_lock import FifoReadWriteLock
 from loadbalancer.util.tasks import BackgroundTasks, SupervisedTask, get_task_result
 from loadbalancer.util.time_slicing import run_in_steps, yield_if_needed
 

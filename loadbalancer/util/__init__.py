@@ -5,6 +5,7 @@ The modules, in reading order:
 - `shutdown`: signal handling and graceful shutdown deadlines.
 - `subscribers`: delivers an event to handlers that come and go.
 - `tasks`: supervised background tasks, whose failures cannot go unnoticed.
+- `fifo_lock`: a read/write lock that is granted in order of arrival.
 - `time_slicing`: limits the time that background tasks take per event loop iteration.
 - `libc`: tunes malloc, and calls functions that some builds of Python lack.
 - `gc_tuning`: schedules garbage collection to keep its pauses short.

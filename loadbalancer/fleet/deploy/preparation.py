@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection, Sequence
 
 import structlog
 
+from loadbalancer.artifacts.procfile_reader import resolve_procfile
 from loadbalancer.config.procfile import describe_postdeploy
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
@@ -22,7 +23,6 @@ from loadbalancer.fleet.model.api_views import PreDeployState
 from loadbalancer.fleet.model.backend import Backend, resolve_version
 from loadbalancer.fleet.model.dependencies import ListDependencies, wait_for_dependencies
 from loadbalancer.fleet.model.options import FleetOptions
-from loadbalancer.fleet.model.procfile_reader import resolve_procfile
 from loadbalancer.fleet.model.timing import FleetTiming
 from loadbalancer.fleet.state import config_merge
 from loadbalancer.fleet.state.desired import DesiredFleet

@@ -5,7 +5,6 @@ The modules, in reading order:
 - `options`: the fleet's options, as one immutable value.
 - `timing`: intervals, timeouts and restart backoff.
 - `backend`: the interface that a backend implements to run instances.
-- `procfile_reader`: reads a version's Procfile from its folder or image.
 - `instance`: one container or process.
 - `job_streams`: the standard streams of a command to which a client is attached.
 - `external`: rules for a version whose servers run elsewhere.
@@ -15,7 +14,6 @@ The modules, in reading order:
 - `dependencies`: waits for the services that a fleet depends on.
 - `update_order`: whether a replica's new instance may run next to its old one.
 - `process_plan`: which process types run, and which workers to add and remove.
-- `lock`: the FIFO read/write lock that guards the replica set.
 - `names`: generated hostnames, ring numbers and CLI hints.
 - `drift_advice`: what to do when a version differs from the configuration.
 - `api_views`: read-only views for the admin API.

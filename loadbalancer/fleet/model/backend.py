@@ -7,13 +7,13 @@ from typing import IO, NamedTuple, Protocol
 
 from loadbalancer.artifacts.folder_manager import FolderManager
 from loadbalancer.artifacts.image import ImageImporter
+from loadbalancer.artifacts.procfile_reader import resolve_procfile
 from loadbalancer.config.procfile import strip_procfile
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.fleet.model.external import drop_own_replicas
 from loadbalancer.fleet.model.instance import Instance
-from loadbalancer.fleet.model.procfile_reader import resolve_procfile
 from loadbalancer.fleet.model.shared_secret import FleetToken
 
 RestartReplica = Callable[[str], Awaitable[None]]

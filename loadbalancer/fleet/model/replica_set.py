@@ -19,7 +19,6 @@ from loadbalancer.fleet.model.busy_detection import ProbeHistory
 from loadbalancer.fleet.model.exit_reasons import strip_log_tail
 from loadbalancer.fleet.model.failure_rates import RequestOutcomes
 from loadbalancer.fleet.model.instance import Instance, InstancePhase
-from loadbalancer.fleet.model.lock import FifoReadWriteLock
 from loadbalancer.fleet.model.member_list_delivery import MemberListEntry
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.outlier_detection import OutlierDetector
@@ -27,6 +26,7 @@ from loadbalancer.fleet.model.replica import MembershipState, Replica, ReplicaSt
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.snapshot_publisher import SnapshotPublisher
+from loadbalancer.util.fifo_lock import FifoReadWriteLock
 
 
 class FleetPhase(Enum):

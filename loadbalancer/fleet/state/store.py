@@ -14,8 +14,8 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.backend import Backend
-from loadbalancer.fleet.model.lock import FifoReadWriteLock
 from loadbalancer.log_codes import LogCode
+from loadbalancer.util.fifo_lock import FifoReadWriteLock
 from loadbalancer.util.tasks import BackgroundTasks
 from loadbalancer.util.waiting import wait_shielded
 

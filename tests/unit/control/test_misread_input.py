@@ -6,10 +6,10 @@ from pathlib import Path
 import click
 import pytest
 
+from loadbalancer.artifacts import procfile_reader
 from loadbalancer.cli.commands.deploy import deploy
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.error_codes import ErrorCode
-from loadbalancer.fleet.model import procfile_reader
 from loadbalancer.log_codes import LogCode
 from tests.unit.assertions import assert_mentions
 from tests.unit.control.rig import ControlPlaneRig, scenario, service_table

@@ -11,11 +11,11 @@ from loadbalancer.config.settings import Settings
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.health.probe import HeartbeatMiss, HeartbeatOutcome
 from loadbalancer.fleet.model.busy_detection import ProbeHistory
-from loadbalancer.fleet.model.lock import MAX_STORE_WAIT_SECONDS
 from loadbalancer.proxy.dispatch.dispatcher import Dispatcher
 from loadbalancer.proxy.dispatch.retry_state import RetryState
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.telemetry.metrics import ServiceMetrics
+from loadbalancer.util.fifo_lock import MAX_STORE_WAIT_SECONDS
 from tests.unit.fleet.fakes import (
     FakeBackend,
     advance_time,

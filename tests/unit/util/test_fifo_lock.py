@@ -2,7 +2,7 @@ import asyncio
 
 import pytest
 
-from loadbalancer.fleet.model.lock import MAX_STORE_WAIT_SECONDS, FifoReadWriteLock
+from loadbalancer.util.fifo_lock import MAX_STORE_WAIT_SECONDS, FifoReadWriteLock
 from tests.unit.fleet.fakes import advance_time, run, scenario
 
 
