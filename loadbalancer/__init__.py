@@ -11,7 +11,8 @@ The modules, in reading order:
 - `internal_server`: Hypercorn on the private admin socket and on the standby port.
 - `snapshot_publisher`: passes routing snapshots, pauses and maintenance mode to the data plane.
 - `errors`: the exceptions that users may see.
-- `error_codes`: the stable codes of those errors.
+- `advice`: the commands and remedies that messages suggest.
+- `error_codes`: the stable codes of errors.
 - `log_codes`: the stable codes of log records.
 - `local_response`: the responses that the load balancer generates itself.
 - `bundled`: runs the `server` and `analysis` packages from an installed wheel.

@@ -20,11 +20,11 @@ from analysis.product_simulation.connections import (
 from analysis.product_simulation.engine import SimulatedEngine, SimulatedRequest
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import LoadBalancerError
+from loadbalancer.fleet.api_views import DeploymentState, ScalingState
 from loadbalancer.fleet.autoscaler import RequestDemand
 from loadbalancer.fleet.cron import CronRunView
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.member_list_announcer import MemberListAnnouncer
-from loadbalancer.fleet.model.api_views import DeploymentState, ScalingState
 from loadbalancer.fleet.model.autoscale_policy import AutoscaleOptions
 from loadbalancer.fleet.model.member_list_delivery import MemberListUpdate
 from loadbalancer.fleet.model.options import FleetOptions

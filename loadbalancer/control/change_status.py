@@ -6,10 +6,10 @@ its routes and access controls are active too.
 
 from dataclasses import dataclass
 
+from loadbalancer.advice import format_keys
 from loadbalancer.config.access_controls import Controls, hold_dropped_access, select_access
 from loadbalancer.control.desired_state import ServiceEntry
 from loadbalancer.control.failure_causes import ConfigFailureCause
-from loadbalancer.fleet.model.names import format_keys
 from loadbalancer.fleet.state.changes import ChangeStage, ConfigChange
 
 

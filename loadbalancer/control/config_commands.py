@@ -14,6 +14,7 @@ import structlog
 
 from loadbalancer.admin.routes.apply import ApplyQuery, ApplyResult, ChangeState
 from loadbalancer.admin.routes.projects import ProjectResult
+from loadbalancer.advice import MOVED_TAG
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
 from loadbalancer.config.loader.sources import EMPTY_CONFIG_MESSAGE, check_services
 from loadbalancer.config.published_directories import identify_directory, is_in_working_directory
@@ -32,7 +33,6 @@ from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.model.backend import Backend
-from loadbalancer.fleet.model.names import MOVED_TAG
 from loadbalancer.fleet.state.changes import ChangeStage
 from loadbalancer.log_codes import LogCode
 from loadbalancer.tls import manual_certificates

@@ -13,6 +13,7 @@ The modules, in reading order:
 - `state`: the desired state and its persistence.
 - `fleet`: the commands that other packages call. It wires the parts together and runs the control loop.
 - `view`: the queries that other packages call.
+- `api_views`: the immutable values that describe a fleet to the admin API.
 - `startup`: loads the saved state, or creates the first one.
 - `replica_count`: applies the configured replica count.
 - `replica_manager`: membership changes (`/add`, `/rm`, scaling) and restarts.

@@ -14,8 +14,8 @@ from typing import Protocol
 from loadbalancer.config.service_spec import CronSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError, ConflictError, LoadBalancerError
+from loadbalancer.fleet.api_views import format_timestamp
 from loadbalancer.fleet.jobs import Job, JobKind, JobRequest
-from loadbalancer.fleet.model.api_views import format_timestamp
 from loadbalancer.fleet.model.reason_codes import Reason
 from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet
 from loadbalancer.fleet.state.cron import CronPlan, CronRecord, CronState, CronStatus, plan_cron

@@ -10,8 +10,8 @@ from functools import partial
 
 import structlog
 
+from loadbalancer.fleet.api_views import DeploymentState, ScalingState
 from loadbalancer.fleet.cron import CronRunView
-from loadbalancer.fleet.model.api_views import DeploymentState, ScalingState
 from loadbalancer.fleet.model.exit_reasons import strip_log_tail
 from loadbalancer.fleet.model.reason_codes import Reason
 from loadbalancer.fleet.model.replica import Replica

@@ -24,8 +24,8 @@ from loadbalancer.config.command_line import ASSIGNMENT_PROBLEM, is_assignment
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, ConflictError, LoadBalancerError, ShuttingDownError
+from loadbalancer.fleet.api_views import format_timestamp
 from loadbalancer.fleet.model import exit_reasons
-from loadbalancer.fleet.model.api_views import format_timestamp
 from loadbalancer.fleet.model.backend import Backend, FoundJob
 from loadbalancer.fleet.model.instance import Instance, Lines, ReplicaIdentity
 from loadbalancer.fleet.model.job_streams import Attachment

@@ -14,9 +14,9 @@ from typing import Protocol
 
 import structlog
 
+from loadbalancer.advice import cli_hint
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import ConflictError
-from loadbalancer.fleet.model.names import cli_hint
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.fleet.state.store import StateStore

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable, Collection, Sequence
 
+from loadbalancer.advice import cli_hint
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, LoadBalancerError
@@ -11,7 +12,6 @@ from loadbalancer.fleet.jobs import JobRunner
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.exit_reasons import NOT_STARTED_REASON, strip_log_tail
 from loadbalancer.fleet.model.instance import Instance
-from loadbalancer.fleet.model.names import cli_hint
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet

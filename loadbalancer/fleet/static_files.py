@@ -7,13 +7,13 @@ from typing import IO
 
 import structlog
 
+from loadbalancer.advice import cli_hint
 from loadbalancer.artifacts.static_manager import StaticCache, StaticFileManager
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.backend import Backend
-from loadbalancer.fleet.model.names import cli_hint
 from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.log_codes import LogCode
 from loadbalancer.routing.static_plan import StaticPlan, StaticVersion

@@ -7,6 +7,14 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 
 from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion
+from loadbalancer.fleet.api_views import (
+    DeploymentState,
+    FleetState,
+    ProcessTypeState,
+    ScalingState,
+    describe_fleet,
+    describe_processes,
+)
 from loadbalancer.fleet.autoscaler import Autoscaler
 from loadbalancer.fleet.cron import CronJobView, CronScheduler
 from loadbalancer.fleet.deploy.deployer import Deployer
@@ -14,12 +22,6 @@ from loadbalancer.fleet.deploy.history import VersionHistory
 from loadbalancer.fleet.jobs import JobRunner
 from loadbalancer.fleet.logs.job_history import JobHistory
 from loadbalancer.fleet.logs.reader import ReplicaLogReader
-from loadbalancer.fleet.model.api_views import (
-    DeploymentState,
-    FleetState,
-    ProcessTypeState,
-    ScalingState,
-)
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.exit_reasons import strip_log_tail
 from loadbalancer.fleet.model.member_list_delivery import MemberListEntry
@@ -163,11 +165,11 @@ class FleetView:
     async def describe(self) -> FleetState:
         """Return the state of every replica, including those that are being added or removed."""
         async with self._replica_set.lock.read():
-            return self._replica_set.describe()
+            return describe_fleet(self._replica_set)
 
     def describe_processes(self) -> list[ProcessTypeState]:
         """Return the state of every process type and of its replicas, starting with `web`."""
-        return self._replica_set.describe_processes(self._deployer.process_versions)
+        return describe_processes(self._replica_set, self._deployer.process_versions)
 
     def count_workers(self) -> list[tuple[str, int, int]]:
         """Return (name, healthy workers, desired workers) for each process type other than `web`."""

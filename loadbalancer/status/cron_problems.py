@@ -2,8 +2,8 @@
 
 from collections.abc import Iterable, Iterator
 
+from loadbalancer.advice import cli_hint
 from loadbalancer.fleet.cron import CronJobView
-from loadbalancer.fleet.model.names import cli_hint
 from loadbalancer.fleet.state.cron import MAX_COUNTED_TIMES, CronStatus
 from loadbalancer.status.summary import Severity, StatusProblem
 

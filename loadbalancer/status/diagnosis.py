@@ -12,8 +12,8 @@ from enum import StrEnum
 from http import HTTPStatus
 from typing import NamedTuple
 
+from loadbalancer.advice import cli_hint
 from loadbalancer.error_codes import ErrorCode
-from loadbalancer.fleet.model.names import cli_hint
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.telemetry.counters import FailedRequest
 from loadbalancer.telemetry.rates import TrafficStats

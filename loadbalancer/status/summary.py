@@ -9,12 +9,12 @@ from difflib import get_close_matches
 from enum import StrEnum
 from typing import Self
 
+from loadbalancer.advice import cli_hint, explain_held_controls
 from loadbalancer.config.middleware_options import REJECTING_MIDDLEWARE
 from loadbalancer.config.services import ConfigWarning, ServiceSettings, format_route
+from loadbalancer.fleet.api_views import ProcessTypeState
 from loadbalancer.fleet.cron import CronJobView
 from loadbalancer.fleet.model import exit_reasons
-from loadbalancer.fleet.model.api_views import ProcessTypeState
-from loadbalancer.fleet.model.names import cli_hint, explain_held_controls
 from loadbalancer.fleet.state.desired import Deployment, DeploymentStage, DesiredFleet
 from loadbalancer.net.hostnames import covers_host
 from loadbalancer.status.diagnosis import Diagnosis, ServiceStatus

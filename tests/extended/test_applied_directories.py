@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.advice import EDITED_FOLDER
 from loadbalancer.error_codes import ErrorCode
-from loadbalancer.fleet.model.drift_advice import EDITED_FOLDER
 from tests.extended.test_shipping import assert_succeeds, url_of
 from tests.extended.test_up import describe
 from tests.harness import CommandResult, LoadBalancer, loadbalancer

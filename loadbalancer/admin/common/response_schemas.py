@@ -5,13 +5,7 @@ from typing import Literal
 
 from pydantic import BaseModel, Field
 
-from loadbalancer.fleet.model.api_views import (
-    FleetState,
-    KnownVersion,
-    PreDeployState,
-    ScalingState,
-    VersionState,
-)
+from loadbalancer.fleet.api_views import FleetState, KnownVersion, PreDeployState, ScalingState, VersionState
 
 
 @dataclass

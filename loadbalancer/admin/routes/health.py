@@ -15,7 +15,7 @@ from quart_schema import document_response
 from loadbalancer.admin.common.response_schemas import FailureResponse, MessageResponse
 from loadbalancer.admin.common.responses import success_response, to_quart_response
 from loadbalancer.error_codes import ErrorCode
-from loadbalancer.fleet.model.api_views import ProcessTypeState
+from loadbalancer.fleet.api_views import ProcessTypeState
 from loadbalancer.local_response import failure_response
 from loadbalancer.routing.snapshot import SnapshotSource
 from loadbalancer.status.diagnosis import Diagnosis

@@ -13,7 +13,7 @@ from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.service_context import current_service
 from loadbalancer.admin.common.validation import code_for, format_validation_error
 from loadbalancer.errors import BadRequestError
-from loadbalancer.fleet.model.api_views import ProcessTypeState
+from loadbalancer.fleet.api_views import ProcessTypeState
 
 MAX_REPLICAS = 1000
 

@@ -17,9 +17,9 @@ from loadbalancer.admin.common.service_context import (
     get_current_service_name,
 )
 from loadbalancer.admin.routes.services import has_service_prefix
+from loadbalancer.advice import advise_on_drift
 from loadbalancer.config.service_spec import WEB
 from loadbalancer.config.services import ConfigWarning, ServiceSettings
-from loadbalancer.fleet.model.drift_advice import advise_on_drift
 from loadbalancer.fleet.resource_usage import ResourceUsage
 from loadbalancer.fleet.view import FleetView
 from loadbalancer.status import summary

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from loadbalancer.advice import cli_hint, explain_held_controls
 from loadbalancer.cli.client import admin_client
 from loadbalancer.cli.commands.connection_options import add_service_options
 from loadbalancer.cli.output import job_output
@@ -22,7 +23,6 @@ from loadbalancer.config.defaults import (
     DEFAULT_CANARY_PERCENT,
 )
 from loadbalancer.error_codes import ErrorCode
-from loadbalancer.fleet.model.names import cli_hint, explain_held_controls
 
 if TYPE_CHECKING:
     from loadbalancer.cli.output import deploy_progress

@@ -8,12 +8,12 @@ from typing import Any
 
 import click
 
+from loadbalancer.advice import cli_hint
 from loadbalancer.cli.client import admin_client
 from loadbalancer.cli.commands.connection_options import add_service_options
 from loadbalancer.cli.output import job_output
 from loadbalancer.config.command_line import find_shell_operator, is_assignment, mask_program
 from loadbalancer.error_codes import ErrorCode
-from loadbalancer.fleet.model.names import cli_hint
 
 TIMEOUT_STATUS, NOT_FOUND_STATUS, SIGNAL_STATUS_OFFSET = 124, 127, 128
 """Exit statuses, as `timeout` and shells use them."""

@@ -6,11 +6,11 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
+from loadbalancer.advice import format_keys
 from loadbalancer.cli.client import admin_client
 from loadbalancer.cli.commands.deploy import DetachedError, wait_for_deployment
 from loadbalancer.cli.output import job_output
 from loadbalancer.error_codes import ErrorCode
-from loadbalancer.fleet.model.names import format_keys
 
 
 def format_change(change: str) -> str:

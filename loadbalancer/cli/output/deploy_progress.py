@@ -8,7 +8,7 @@ from typing import Any
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TaskID, TextColumn, TimeElapsedColumn
 
-from loadbalancer.fleet.model.drift_advice import advise_on_drift
+from loadbalancer.advice import advise_on_drift
 from loadbalancer.util.printable import make_printable
 
 POLL_INTERVAL_SECONDS = 0.25

@@ -12,6 +12,7 @@ from typing import Any, Protocol
 
 import structlog
 
+from loadbalancer.advice import cli_hint
 from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
@@ -22,13 +23,12 @@ from loadbalancer.errors import (
     EngineUnavailableError,
     LoadBalancerError,
 )
+from loadbalancer.fleet.api_views import DeploymentState, VersionState, format_timestamp
 from loadbalancer.fleet.deploy.preparation import VersionPreparation
 from loadbalancer.fleet.deploy.request import DeploymentRequest
 from loadbalancer.fleet.deploy.rollback_note import describe_restored_variables
 from loadbalancer.fleet.deploy.runner import RolloutRunner
-from loadbalancer.fleet.model.api_views import DeploymentState, VersionState, format_timestamp
 from loadbalancer.fleet.model.external import check_own_replicas
-from loadbalancer.fleet.model.names import cli_hint
 from loadbalancer.fleet.model.process_plan import choose_versions
 from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet
 from loadbalancer.fleet.state import config_merge, reconfiguration

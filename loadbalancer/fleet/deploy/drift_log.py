@@ -2,8 +2,8 @@
 
 import structlog
 
+from loadbalancer.advice import cli_hint
 from loadbalancer.config.service_spec import ServiceVersion
-from loadbalancer.fleet.model.names import cli_hint
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.state import config_merge
 from loadbalancer.log_codes import LogCode

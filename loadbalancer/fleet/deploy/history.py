@@ -7,11 +7,11 @@ from contextlib import suppress
 from itertools import zip_longest
 from pathlib import Path
 
+from loadbalancer.advice import EDITED_FOLDER, MOVED_TAG
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.errors import BackendError, LoadBalancerError
-from loadbalancer.fleet.model.api_views import MOVED_TAG, KnownVersion, format_timestamp
+from loadbalancer.fleet.api_views import KnownVersion, format_timestamp
 from loadbalancer.fleet.model.backend import Backend
-from loadbalancer.fleet.model.drift_advice import EDITED_FOLDER
 from loadbalancer.fleet.state import config_merge
 from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.fleet.state.store import StateStore

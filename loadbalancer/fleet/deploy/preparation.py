@@ -18,8 +18,8 @@ from loadbalancer.config.procfile import describe_postdeploy
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
+from loadbalancer.fleet.api_views import PreDeployState
 from loadbalancer.fleet.jobs import Job, JobKind, JobRequest, JobRunner, JobStatus
-from loadbalancer.fleet.model.api_views import PreDeployState
 from loadbalancer.fleet.model.backend import Backend, resolve_version
 from loadbalancer.fleet.model.dependencies import ListDependencies, wait_for_dependencies
 from loadbalancer.fleet.model.options import FleetOptions

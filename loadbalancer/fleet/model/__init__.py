@@ -14,9 +14,7 @@ The modules, in reading order:
 - `dependencies`: waits for the services that a fleet depends on.
 - `update_order`: whether a replica's new instance may run next to its old one.
 - `process_plan`: which process types run, and which workers to add and remove.
-- `names`: generated hostnames, ring numbers and CLI hints.
-- `drift_advice`: what to do when a version differs from the configuration.
-- `api_views`: read-only views for the admin API.
+- `names`: generated hostnames and ring numbers.
 - `reason_codes`: failure reasons with stable codes.
 - `exit_reasons`: messages that explain why an instance exited.
 - `busy_detection`: classifies an unresponsive replica as busy or dead.

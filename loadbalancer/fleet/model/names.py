@@ -1,15 +1,8 @@
-"""Chooses hostnames and ring numbers for new replicas, and formats commands and keys for messages."""
+"""Chooses hostnames and ring numbers for new replicas."""
 
 import random
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection
 from itertools import count
-
-MOVED_TAG = "image-id"
-"""A pseudo field name in the list of differences between a version and the configuration. It means that the
-version's image tag now points to another image.
-"""
-
-_KEY_LABELS = {"answer-header": "response-header", "container-template": "image or Compose settings"}
 
 
 class HostnameGenerator:
@@ -51,27 +44,3 @@ class HostnameGenerator:
 def lowest_free_number(taken: Collection[int]) -> int:
     """Return the lowest free ring number, starting at 1. Numbers of removed replicas are reused."""
     return next(number for number in count(1) if number not in taken)
-
-
-def cli_hint(arguments: str, service: str) -> str:
-    """Return a `loadbalancer` command line to show in a message.
-
-    Args:
-        arguments: The subcommand and its arguments.
-        service: The service name, or an empty string for the unnamed service.
-    """
-    return f"loadbalancer {arguments} --service {service}" if service else f"loadbalancer {arguments}"
-
-
-def format_keys(keys: Iterable[str]) -> str:
-    """List keys by the names that users know. The admin API keeps its own, because clients depend on them."""
-    return ", ".join(_KEY_LABELS.get(key, key) for key in keys)
-
-
-def explain_held_controls(controls: Sequence[str]) -> tuple[str, str]:
-    """Return why the access controls with these keys still apply, and how to release them."""
-    return (
-        f"the running version keeps {', '.join(controls)}, which it last served with and the configuration "
-        "has dropped",
-        "to release that, deploy other code, or apply the configuration once with it and once without",
-    )

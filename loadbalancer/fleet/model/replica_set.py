@@ -6,15 +6,14 @@ directly. Membership and heartbeat counts change only through its methods, which
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import replace
 from enum import Enum, auto
 from typing import Protocol
 
-from loadbalancer.config.service_spec import WEB, ServiceVersion
+from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import ConflictError, ShuttingDownError, UnknownReplicaError
-from loadbalancer.fleet.model.api_views import FleetState, ProcessTypeState, ReplicaState, format_timestamp
 from loadbalancer.fleet.model.busy_detection import ProbeHistory
 from loadbalancer.fleet.model.exit_reasons import strip_log_tail
 from loadbalancer.fleet.model.failure_rates import RequestOutcomes
@@ -188,25 +187,6 @@ class ReplicaSet:
             for replica in self.replicas
         }
 
-    def describe(self) -> FleetState:
-        """Return the state of every replica, including those that are being added or removed."""
-        return FleetState(desired=self.size, replicas=tuple(map(_describe_replica, self.sorted_replicas())))
-
-    def describe_processes(self, names: Iterable[str]) -> list[ProcessTypeState]:
-        """Return the state of the named process types, and of any other type that still has replicas."""
-        groups: dict[str, list[Replica]] = {name: [] for name in names}
-        for replica in self.select():
-            groups.setdefault(replica.identity.process, []).append(replica)
-        return [
-            ProcessTypeState(
-                name,
-                desired=sum(replica.is_member for replica in replicas),
-                up=sum(replica.display_state == ReplicaStatus.UP for replica in replicas),
-                replicas=tuple(map(_describe_replica, replicas)),
-            )
-            for name, replicas in sorted(groups.items(), key=lambda group: group[0] != WEB)
-        ]
-
     def list_peers(self) -> list[MemberListEntry]:
         """Return the member list that is sent to replicas, sorted by ring number."""
         members = []
@@ -371,26 +351,4 @@ def _make_peer_entry(replica: Replica, instance: Instance) -> MemberListEntry:
             state = ReplicaStatus.STARTING
     return MemberListEntry(
         replica.hostname, replica.number, instance.incarnation, instance.address, state.value
-    )
-
-
-def _describe_replica(replica: Replica) -> ReplicaState:
-    instance, upstream = replica.instance, replica.upstream
-    return ReplicaState(
-        hostname=replica.hostname,
-        number=replica.number,
-        state=replica.display_state,
-        address=instance.address if instance and not replica.is_worker else None,
-        id=instance.id if instance else None,
-        version=replica.version.number,
-        image=replica.version.image,
-        in_flight=upstream.in_flight if upstream else 0,
-        requests=upstream.successes + upstream.failures if upstream else 0,
-        failures=upstream.failures if upstream else 0,
-        missed=replica.missed_heartbeats,
-        restarts=replica.restarts,
-        since=format_timestamp(replica.since),
-        load=replica.load.value,
-        reason=replica.display_reason,
-        node=instance.node if instance and instance.node else None,
     )

@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Sequence
 
 import structlog
 
+from loadbalancer.advice import cli_hint
 from loadbalancer.errors import (
     EngineUnavailableError,
 )
@@ -19,7 +20,6 @@ from loadbalancer.fleet.health.monitor import HealthProbe
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.dependencies import ListDependencies
 from loadbalancer.fleet.model.instance import Instance, InstancePhase
-from loadbalancer.fleet.model.names import cli_hint
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.fleet.model.replica_set import ReplicaSet

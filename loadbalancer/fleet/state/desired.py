@@ -14,13 +14,13 @@ from typing import Any, Self
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationInfo, model_serializer, model_validator
 
+from loadbalancer.advice import cli_hint
 from loadbalancer.config.access_controls import select_dropped_access
 from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS, DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError, ConflictError, IdempotencyKeyReusedError
 from loadbalancer.fleet.model.instance import ReplicaIdentity
-from loadbalancer.fleet.model.names import cli_hint
 from loadbalancer.fleet.state import config_merge, migration
 from loadbalancer.fleet.state.changes import ChangeStage, ConfigChange
 from loadbalancer.fleet.state.cron import CronState

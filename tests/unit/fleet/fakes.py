@@ -13,10 +13,10 @@ from analysis.simulation.loop import VirtualTimeLoop
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
+from loadbalancer.fleet.api_views import DeploymentState, ScalingState
 from loadbalancer.fleet.autoscaler import RequestDemand
 from loadbalancer.fleet.cron import CronRunView
 from loadbalancer.fleet.fleet import Fleet
-from loadbalancer.fleet.model.api_views import DeploymentState, ScalingState
 from loadbalancer.fleet.model.autoscale_policy import AutoscaleOptions
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.options import FleetOptions

@@ -6,6 +6,7 @@ import pytest
 
 from loadbalancer.backends.docker.healthcheck import HEALTHY, UNHEALTHY, ContainerHealth, HealthcheckEvaluator
 from loadbalancer.backends.procfs import are_leaves_stopped
+from loadbalancer.fleet.api_views import describe_fleet
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.model.busy_detection import Liveness, ProbeHistory, classify_liveness
 from tests.unit.fleet.fakes import (
@@ -93,7 +94,7 @@ async def test_busy_replica_leaves_and_rejoins_rotation() -> None:
         slow = BlockingRequest(fleet, backend)
         await advance_time(7)
         assert upstream_names(fleet) == ["Server-2", "Server-3"]
-        shown = fleet._replica_set.describe().replicas[0]
+        shown = describe_fleet(fleet._replica_set).replicas[0]
         assert (shown.state, shown.load) == ("up", "busy")
         slow.finish()
         await wait_until(lambda: slow.upstream in fleet.snapshot.upstreams, within=2.1)

@@ -1,11 +1,13 @@
 """Immutable views of the fleet's state for the admin API."""
 
+from collections.abc import Iterable
 from dataclasses import asdict, dataclass
 from datetime import datetime
 from typing import Any
 
-from loadbalancer.config.service_spec import ServiceVersion
-from loadbalancer.fleet.model.names import MOVED_TAG as MOVED_TAG
+from loadbalancer.config.service_spec import WEB, ServiceVersion
+from loadbalancer.fleet.model.replica import Replica, ReplicaStatus
+from loadbalancer.fleet.model.replica_set import ReplicaSet
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +58,51 @@ class ProcessTypeState:
     desired: int
     up: int
     replicas: tuple[ReplicaState, ...]
+
+
+def describe_fleet(replica_set: ReplicaSet) -> FleetState:
+    """Return the state of every replica, including those that are being added or removed."""
+    return FleetState(
+        desired=replica_set.size, replicas=tuple(map(_describe_replica, replica_set.sorted_replicas()))
+    )
+
+
+def describe_processes(replica_set: ReplicaSet, names: Iterable[str]) -> list[ProcessTypeState]:
+    """Return the state of the named process types, and of any other type that still has replicas."""
+    groups: dict[str, list[Replica]] = {name: [] for name in names}
+    for replica in replica_set.select():
+        groups.setdefault(replica.identity.process, []).append(replica)
+    return [
+        ProcessTypeState(
+            name,
+            desired=sum(replica.is_member for replica in replicas),
+            up=sum(replica.display_state == ReplicaStatus.UP for replica in replicas),
+            replicas=tuple(map(_describe_replica, replicas)),
+        )
+        for name, replicas in sorted(groups.items(), key=lambda group: group[0] != WEB)
+    ]
+
+
+def _describe_replica(replica: Replica) -> ReplicaState:
+    instance, upstream = replica.instance, replica.upstream
+    return ReplicaState(
+        hostname=replica.hostname,
+        number=replica.number,
+        state=replica.display_state,
+        address=instance.address if instance and not replica.is_worker else None,
+        id=instance.id if instance else None,
+        version=replica.version.number,
+        image=replica.version.image,
+        in_flight=upstream.in_flight if upstream else 0,
+        requests=upstream.successes + upstream.failures if upstream else 0,
+        failures=upstream.failures if upstream else 0,
+        missed=replica.missed_heartbeats,
+        restarts=replica.restarts,
+        since=format_timestamp(replica.since),
+        load=replica.load.value,
+        reason=replica.display_reason,
+        node=instance.node if instance and instance.node else None,
+    )
 
 
 @dataclass(frozen=True, slots=True)

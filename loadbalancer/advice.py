@@ -1,16 +1,48 @@
-"""Says how a running version differs from its configuration, and what to do about it. No I/O."""
+"""Advice to operators that the server and the command line word alike. No I/O."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from loadbalancer.config.defaults import DEFAULT_SERVICE
-from loadbalancer.fleet.model.names import MOVED_TAG, cli_hint, format_keys
+
+MOVED_TAG = "image-id"
+"""A pseudo field name in the list of differences between a version and the configuration. It means that the
+version's image tag now points to another image.
+"""
 
 EDITED_FOLDER = "folder-contents"
 """A pseudo field name like `MOVED_TAG`. The directory that `folder` names differs from the version's copy."""
 
 
+_KEY_LABELS = {"answer-header": "response-header", "container-template": "image or Compose settings"}
+
+
+def cli_hint(arguments: str, service: str) -> str:
+    """Return a `loadbalancer` command line to show in a message.
+
+    Args:
+        arguments: The subcommand and its arguments.
+        service: The service name, or an empty string for the unnamed service.
+    """
+    return f"loadbalancer {arguments} --service {service}" if service else f"loadbalancer {arguments}"
+
+
+def format_keys(keys: Iterable[str]) -> str:
+    """List keys by the names that users know. The admin API keeps its own, because clients depend on them."""
+    return ", ".join(_KEY_LABELS.get(key, key) for key in keys)
+
+
+def explain_held_controls(controls: Sequence[str]) -> tuple[str, str]:
+    """Return why the access controls with these keys still apply, and how to release them."""
+    return (
+        f"the running version keeps {', '.join(controls)}, which it last served with and the configuration "
+        "has dropped",
+        "to release that, deploy other code, or apply the configuration once with it and once without",
+    )
+
+
 def advise_on_drift(service: str, fields: Sequence[str], *, is_project: bool) -> list[str]:
-    """Return one sentence for each kind of difference, with its command in backticks.
+    """Return one sentence for each way in which a version differs from its configuration, with the command
+    that resolves it in backticks.
 
     Args:
         service: The name of the service, or an empty string for the unnamed one.
