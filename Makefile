@@ -15,9 +15,9 @@ PYTEST_PARALLEL = $(PYTEST) -n $(TEST_PROCESSES) --dist loadscope
 MAIN_TESTS = tests/unit $(sort $(shell grep -rlF --include='test_*.py' pytest.mark.smoke tests))
 # Tests that ARGS names run whatever their tier.
 MAIN_TIER = $(if $(filter tests/%,$(ARGS)),,-m 'not long and not slow')
-DATA_PATH_TOPICS := http1 http2 http3 lane grpc websocket front compression tls workers static_files skew_protection external_servers
-DATA_PATH_TESTS := $(wildcard tests/*/proxy tests/unit/net tests/unit/routing/test_ring_lookup.py $(patsubst %,tests/*/test_%.py,$(DATA_PATH_TOPICS)))
-DATA_PATH_TESTS := $(filter-out tests/browser/% tests/docker/% tests/swarm/%,$(DATA_PATH_TESTS))
+DATA_PATH_TOPICS := http1 http2 http3 grpc websocket compression tls workers static_files skew_protection external_servers connection_fairness
+DATA_PATH_TESTS := tests/unit/proxy tests/unit/net tests/unit/routing/test_ring_lookup.py
+DATA_PATH_TESTS += $(wildcard $(patsubst %,tests/e2e/*/test_%.py,$(DATA_PATH_TOPICS)))
 # uv installs much faster than pip. If it is not on the PATH, it is installed into the virtual environment first.
 UV     := $(or $(shell command -v uv),$(BIN)/uv)
 # The lock files are complete, so no dependencies are resolved.
@@ -45,7 +45,7 @@ load: $(VENV)/.installed ## send 10,000 requests to the running load balancer, a
 	@$(BIN)/python -m analysis requests-per-replica $(ARGS)
 
 quick: $(VENV)/.installed-dev ## run the quick unit tests and the contract test
-	$(PYTEST_PARALLEL) $(MAIN_TIER) tests/unit tests/integration/test_contract.py $(ARGS)
+	$(PYTEST_PARALLEL) $(MAIN_TIER) tests/unit tests/e2e/core/test_contract.py $(ARGS)
 
 # Every process collects all tests, so a fourth process costs this tier more than it gains.
 test: TEST_PROCESSES = 3
@@ -72,13 +72,13 @@ fuzz-compiled: $(VENV)/.installed-dev
 	FUZZ=$(or $(FUZZ),25) $(MAKE) compiled ARGS="--timeout 3600"
 
 fuzz: $(VENV)/.installed-dev ## run the property-based tests with 25 times as many examples
-	FUZZ=$(or $(FUZZ),25) $(PYTEST) --timeout 3600 --show-capture=no $$(grep -rlE "^from (hypothesis|tests.fuzzing) " tests --include='test_*.py') $(ARGS)
+	FUZZ=$(or $(FUZZ),25) $(PYTEST) --timeout 3600 --show-capture=no $$(grep -rlE "^from (hypothesis|tests.support.fuzzing) " tests --include='test_*.py') $(ARGS)
 
 fuzz-history: $(VENV)/.installed-dev ## compare the version history with its model in 20,000 sequences (for 1,000: SEEDS="1 10")
-	$(BIN)/python -m tests.unit.control.history_fuzz run $(or $(SEEDS),1 200) build/fuzz-history
+	$(BIN)/python -m tests.support.control.history_fuzz run $(or $(SEEDS),1 200) build/fuzz-history
 
 fuzz-changes: $(VENV)/.installed-dev ## compare configuration changes with their model in 10,000 sequences (for 1,000: SEEDS="1 10")
-	$(BIN)/python -m tests.unit.control.history_fuzz --machine changes run $(or $(SEEDS),1 100) build/fuzz-changes
+	$(BIN)/python -m tests.support.control.history_fuzz --machine changes run $(or $(SEEDS),1 100) build/fuzz-changes
 
 fuzz-speedups: $(VENV)/.installed-dev ## fuzz the C extension for 30 minutes (needs clang; for one minute: ARGS=-max_total_time=60)
 	$(BIN)/python -m tests.speedups.fuzz -max_total_time=1800 $(ARGS)
@@ -138,6 +138,7 @@ check: $(VENV)/.installed-dev ## run the static checks: format, lint, types, imp
 	$(BIN)/python -m tools.lint.timeouts
 	$(BIN)/python -m tools.lint.circles
 	$(BIN)/python -m tools.lint.ownership
+	$(BIN)/python -m tools.lint.imported_tests
 	$(BIN)/vulture loadbalancer server analysis --exclude 'analysis/bench/,analysis/chaos/,analysis/harness/,analysis/product_simulation/'
 	$(BIN)/vulture
 	$(BIN)/deptry .

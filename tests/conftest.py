@@ -21,7 +21,11 @@ from xdist.scheduler import LoadScopeScheduling  # type: ignore[import-untyped]
 
 from analysis.harness.load_balancer import unexpected_errors
 from loadbalancer.backends.procfs import iter_processes
-from tests.fuzzing import EXAMPLES, FUZZ_FACTOR
+
+# Failed assertions in shared code show their values only if this call precedes its first import.
+pytest.register_assert_rewrite("tests.support")
+
+from tests.support.fuzzing import EXAMPLES, FUZZ_FACTOR  # noqa: E402
 
 Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 
@@ -98,7 +102,7 @@ def pytest_runtest_teardown() -> Iterator[None]:
         )
 
 
-SLOW_FOLDERS = ("swarm", "docker", "extended", "integration", "browser", "bookings")
+SLOW_FOLDERS = ("swarm", "docker", "e2e", "browser", "bookings")
 """Directories with slow tests. They run first, so that short tests keep all processes busy until the end."""
 
 

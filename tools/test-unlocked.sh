@@ -26,13 +26,13 @@ loadbalancer --version
 
 # The first file runs the installed command as a user does. The others cover the libraries that have an upper bound.
 exec python -m pytest -n 2 --dist loadscope \
-  tests/extended/test_installed_command.py \
-  tests/extended/test_chunked_body_limits.py \
-  tests/integration/test_admin_api.py \
-  tests/integration/test_contract.py \
-  tests/integration/test_deploy.py \
-  tests/integration/test_http2.py \
-  tests/integration/test_http3_protocol.py \
+  tests/e2e/install/test_installed_command.py \
+  tests/e2e/protocols/test_chunked_body_limits.py \
+  tests/e2e/admin/test_admin_api.py \
+  tests/e2e/core/test_contract.py \
+  tests/e2e/deploy/test_deploy.py \
+  tests/e2e/protocols/test_http2.py \
+  tests/e2e/protocols/test_http3_protocol.py \
   tests/unit/admin \
   tests/unit/backends/docker/test_engine_client.py \
   tests/unit/fleet/model/test_lock.py \

@@ -14,10 +14,9 @@ import pytest
 import pytest_asyncio
 from sqlalchemy import make_url
 
-from tests.bookings.nodes import NodeClient, run_nodes
-from tests.harness import WAIT_TIMEOUT
-
-DATABASE_URL_VARIABLE = "TEST_DATABASE_URL"
+from tests.support.bookings.database import DATABASE_URL_VARIABLE
+from tests.support.bookings.nodes import NodeClient, run_nodes
+from tests.support.harness import WAIT_TIMEOUT
 
 
 async def _execute(server: str, statement: str) -> None:

@@ -15,8 +15,8 @@ from sqlalchemy.util import await_only
 from server.bookings import schema
 from server.bookings.database import TransactionBody
 from server.bookings.request_models import hash_request, parse_bookings
-from tests.bookings.nodes import NodeClient, run_nodes
-from tests.harness import WAIT_TIMEOUT, wait_until
+from tests.support.bookings.nodes import NodeClient, run_nodes
+from tests.support.harness import WAIT_TIMEOUT, wait_until
 
 DETAILS: dict[str, Any] = {
     "travel_date": "2026-05-01",

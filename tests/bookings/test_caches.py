@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.bookings.nodes import run_nodes
-from tests.harness import wait_until
+from tests.support.bookings.nodes import run_nodes
+from tests.support.harness import wait_until
 
 
 async def test_write_on_other_node_is_visible_within_one_second(database_url: str) -> None:

@@ -19,10 +19,10 @@ from server.bookings.database import DatabaseErrorKind, classify_error
 from server.bookings.errors import DatabaseUnavailableError
 from server.bookings.node import BookingNode
 from server.bookings.settings import load_settings
-from tests.bookings.conftest import DATABASE_URL_VARIABLE
-from tests.bookings.nodes import NodeClient, run_nodes, wait_until_ready
-from tests.bookings.proxy import DatabaseProxy
-from tests.harness import WAIT_TIMEOUT, wait_until
+from tests.support.bookings.database import DATABASE_URL_VARIABLE
+from tests.support.bookings.nodes import NodeClient, run_nodes, wait_until_ready
+from tests.support.bookings.proxy import DatabaseProxy
+from tests.support.harness import WAIT_TIMEOUT, wait_until
 
 SHORT_TIMEOUT_SECONDS = 1.0
 """Seconds after which a request to the database has failed, where a fault makes it wait without end."""

@@ -11,8 +11,8 @@ from server.bookings.database import BookingDatabase
 from server.bookings.errors import DatabaseUnavailableError
 from server.bookings.migration import migrate
 from server.bookings.settings import load_settings
-from tests.bookings.nodes import REQUEST_TIMEOUT, NodeClient, run_nodes
-from tests.harness import WAIT_TIMEOUT
+from tests.support.bookings.nodes import REQUEST_TIMEOUT, NodeClient, run_nodes
+from tests.support.harness import WAIT_TIMEOUT
 
 SQL_DUMPS = Path(__file__).with_name("stored")
 """What the nodes of the first release had stored in each database, as statements of SQL."""

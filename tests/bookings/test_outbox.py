@@ -10,8 +10,8 @@ from aiohttp import web
 
 from server.bookings.outbox import ConfirmationOutbox
 from server.bookings.retry_schedule import DeliveryRetryPolicy, DeliveryState
-from tests.bookings.nodes import NodeClient, run_nodes
-from tests.harness import wait_until
+from tests.support.bookings.nodes import NodeClient, run_nodes
+from tests.support.harness import wait_until
 
 StatusPolicy = Callable[[int], int]
 """Returns the status for the n-th request; 0: no answer in time."""

@@ -7,17 +7,26 @@ import signal
 from collections.abc import Iterator
 
 import pytest
-from playwright.async_api import Locator, Page, Route, expect
+from playwright.async_api import Page, Route, expect
 
+from analysis.harness.chromium import TOLERANT_HEARTBEATS
 from loadbalancer.log_codes import LogCode
-from tests.browser.conftest import (
-    TOLERANT_HEARTBEATS,
+from tests.support.browser.dashboard import (
+    action_button,
+    confirm_dialog,
+    expect_connection,
+    expect_success,
+    open_dashboard,
+    replica_row,
+    run_action,
+)
+from tests.support.browser.pages import (
     check_layout_and_accessibility,
     find_accessibility_violations,
     in_order,
 )
-from tests.harness import LoadBalancer
-from tests.integration.test_workers import background_load
+from tests.support.harness import LoadBalancer
+from tests.support.load import background_load
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
@@ -29,46 +38,6 @@ def lb(chromium: str) -> Iterator[LoadBalancer]:
     """A load balancer that all tests without options of their own share. Each leaves three replicas."""
     with LoadBalancer(*OPTIONS) as running:
         yield running
-
-
-async def expect_connection(page: Page, state: str) -> None:
-    await expect(page.locator("#connection")).to_have_attribute("data-state", state)
-
-
-async def open_dashboard(page: Page, lb: LoadBalancer) -> None:
-    await page.goto(f"http://127.0.0.1:{lb.port}/lb/")
-    await expect_connection(page, "live")
-
-
-def action_button(page: Page, action: str) -> Locator:
-    return page.locator(f"header [data-action={action}]")
-
-
-def replica_row(page: Page, hostname: str) -> Locator:
-    return page.locator(f'tr[data-hostname="{hostname}"]')
-
-
-async def run_action(page: Page, action: str, **fields: str) -> None:
-    """Click an action button in the header, fill in its dialog, and confirm."""
-    await action_button(page, action).click()
-    await confirm_dialog(page, **fields)
-
-
-async def confirm_dialog(page: Page, **fields: str) -> None:
-    dialog = page.get_by_role("dialog")
-    for label, value in fields.items():
-        await dialog.locator(f"[name={label}]").fill(value)
-    await dialog.locator("button[type=submit]").click()
-    await expect(dialog).to_be_hidden()
-
-
-async def expect_success(page: Page, *values: object) -> None:
-    """Wait for a success notification with these values, and dismiss it."""
-    newest = page.locator("#outcomes li").first
-    await expect(newest).to_have_class("good")
-    if values:
-        await expect(newest).to_contain_text(in_order(*values))
-    await newest.get_by_role("button").dispatch_event("click")
 
 
 async def test_add_restart_and_remove_replicas(page: Page, lb: LoadBalancer) -> None:

@@ -10,10 +10,11 @@ from collections.abc import Iterator
 import pytest
 from playwright.async_api import Page, expect
 
+from analysis.harness.chromium import TOLERANT_HEARTBEATS
 from loadbalancer.log_codes import LogCode
-from tests.browser.conftest import TOLERANT_HEARTBEATS, find_accessibility_violations, in_order
-from tests.browser.test_dashboard import action_button, open_dashboard, replica_row
-from tests.harness import PYTHON, LoadBalancer, eventually, replica_command
+from tests.support.browser.dashboard import action_button, open_dashboard, replica_row
+from tests.support.browser.pages import find_accessibility_violations, in_order
+from tests.support.harness import PYTHON, LoadBalancer, eventually, replica_command
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

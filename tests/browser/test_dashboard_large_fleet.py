@@ -24,9 +24,9 @@ from loadbalancer.routing.snapshot import snapshot_maker
 from loadbalancer.status.traffic_sampler import TrafficSampler, run_samplers
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
-from tests.browser.conftest import in_order
-from tests.unit.admin.rig import create_admin
-from tests.unit.fleet.fakes import FakeBackend
+from tests.support.admin.rig import create_admin
+from tests.support.browser.pages import in_order
+from tests.support.fleet.fakes import FakeBackend
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

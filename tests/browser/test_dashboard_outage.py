@@ -7,15 +7,15 @@ import pytest
 from playwright.async_api import Browser, Page, expect
 
 from loadbalancer.log_codes import LogCode
-from tests.browser.conftest import (
+from tests.support.browser.dashboard import confirm_dialog, open_dashboard, replica_row, run_action
+from tests.support.browser.pages import (
     check_layout_and_accessibility,
     find_accessibility_violations,
     in_order,
     new_context,
 )
-from tests.browser.test_dashboard import confirm_dialog, open_dashboard, replica_row, run_action
-from tests.extended.test_status_output import SERVICES
-from tests.harness import LoadBalancer
+from tests.support.harness import LoadBalancer
+from tests.support.status_scenario import SERVICES
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

@@ -9,9 +9,9 @@ import pytest
 from playwright.async_api import Page, Route, expect
 
 from loadbalancer.log_codes import LogCode
-from tests.browser.conftest import check_layout_and_accessibility, in_order
-from tests.browser.test_dashboard import confirm_dialog, expect_success, replica_row
-from tests.harness import LoadBalancer, replica_command
+from tests.support.browser.dashboard import confirm_dialog, expect_success, replica_row
+from tests.support.browser.pages import check_layout_and_accessibility, in_order
+from tests.support.harness import LoadBalancer, replica_command
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

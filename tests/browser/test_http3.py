@@ -12,18 +12,13 @@ import pytest
 import pytest_asyncio
 from playwright.async_api import Browser, BrowserContext, Page, expect
 
+from analysis.harness.chromium import CHROMIUM_ARGUMENTS, TOLERANT_HEARTBEATS
 from analysis.harness.http3_client import write_chromium_certificate
 from loadbalancer.log_codes import LogCode
-from tests.browser.conftest import (
-    CHROMIUM_ARGUMENTS,
-    PAGE_TIMEOUT_MS,
-    TOLERANT_HEARTBEATS,
-    check_layout_and_accessibility,
-    new_context,
-)
-from tests.harness import LoadBalancer, free_port, replica_command, wait_until
-from tests.integration.test_workers import get_worker_pids
 from tests.replicas.pages import SIZES, checksum
+from tests.support.browser.pages import PAGE_TIMEOUT_MS, check_layout_and_accessibility, new_context
+from tests.support.harness import LoadBalancer, free_port, replica_command, wait_until
+from tests.support.workers import get_worker_pids
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

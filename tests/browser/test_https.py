@@ -7,9 +7,10 @@ import pytest_asyncio
 import trustme
 from playwright.async_api import Browser, Page
 
-from tests.browser.conftest import TOLERANT_HEARTBEATS, new_context
-from tests.harness import LoadBalancer, replica_command
+from analysis.harness.chromium import TOLERANT_HEARTBEATS
 from tests.replicas.browsing import IMAGES
+from tests.support.browser.pages import new_context
+from tests.support.harness import LoadBalancer, replica_command
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
@@ -28,7 +29,7 @@ COUNT_LOADED_IMAGES = "[...document.images].filter((one) => one.complete && one.
 
 @pytest.fixture(scope="module")
 def site(chromium: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """Address of the site. `tests/integration/test_http2_replicas.py` has replicas with HTTP/2."""
+    """Address of the site. `tests/e2e/protocols/test_http2_replicas.py` has replicas with HTTP/2."""
     file = str(tmp_path_factory.mktemp("tls") / "certificate.pem")
     trustme.CA().issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(file)
     with LoadBalancer(*SITE, "--tls-cert", file, "--tls-key", file, replicas=1) as lb:

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 import pytest
 from playwright.async_api import Browser, Page, expect
 
-from tests.browser.conftest import check_layout_and_accessibility, new_context
-from tests.browser.test_dashboard import open_dashboard, run_action
-from tests.integration.middleware_rig import ANN_ENTRY, MultiServiceLoadBalancer
 from tests.replicas.shop import PROSE
+from tests.support.browser.dashboard import open_dashboard, run_action
+from tests.support.browser.pages import check_layout_and_accessibility, new_context
+from tests.support.middleware_rig import ANN_ENTRY, MultiServiceLoadBalancer
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

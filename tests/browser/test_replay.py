@@ -6,8 +6,8 @@ import pytest
 from playwright.async_api import Locator, Page, expect
 
 from analysis.simulation import replay
-from tests.browser.conftest import check_layout_and_accessibility
-from tests.browser.traces import STALE_READ, sample_trace
+from tests.support.browser.pages import check_layout_and_accessibility
+from tests.support.browser.traces import STALE_READ, sample_trace
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

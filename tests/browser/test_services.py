@@ -12,9 +12,13 @@ from pathlib import Path
 import pytest
 from playwright.async_api import Browser, Page, expect
 
-from tests.browser.conftest import check_layout_and_accessibility, find_accessibility_violations, new_context
-from tests.harness import WAIT_TIMEOUT, LoadBalancer, eventually
-from tests.harness import request as get
+from tests.support.browser.pages import (
+    check_layout_and_accessibility,
+    find_accessibility_violations,
+    new_context,
+)
+from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually
+from tests.support.harness import request as get
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

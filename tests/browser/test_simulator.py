@@ -18,9 +18,9 @@ from playwright.async_api import Browser, Locator, Page, Route, expect
 
 from analysis.simulation import algorithm, exercises, trials
 from analysis.simulation.page import pyodide_runtime, site
-from tests.browser.conftest import check_layout_and_accessibility, in_order, new_context
-from tests.harness import WAIT_TIMEOUT
-from tests.unit.simulation.student_solutions import (
+from tests.support.browser.pages import check_layout_and_accessibility, in_order, new_context
+from tests.support.harness import WAIT_TIMEOUT
+from tests.support.simulation.student_solutions import (
     MISTAKES,
     SUBMISSIONS,
     WAIT_ALL,

@@ -17,9 +17,9 @@ from pathlib import Path
 import pytest
 from playwright.async_api import Page, expect
 
-from tests.extended.test_shipping import FILE_SERVER, assert_succeeds, deploy, url_of
-from tests.harness import LoadBalancer, loadbalancer
-from tests.unit.artifacts.test_folders import write_files
+from tests.support.deployments import FILE_SERVER, assert_succeeds, deploy, url_of
+from tests.support.folders import write_files
+from tests.support.harness import LoadBalancer, loadbalancer
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

@@ -11,40 +11,21 @@ import os
 import subprocess
 import uuid
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
-from analysis.harness.docker_cli import docker, list_state_volumes, remove_fleet_state, remove_networks
-from tests.harness import eventually
-
-ROOT = Path(__file__).parent.parent.parent
-SERVER_IMAGE = "loadbalancer-server:latest"
-
-ID_FORMAT = "{{.ID}}"
-"""The template of `docker ps` for ids."""
+from analysis.harness.docker_cli import docker
+from loadbalancer.cli.compose.image import ensure_image
+from tests.support.docker.engine import (
+    ROOT,
+    SERVER_IMAGE,
+    new_fleet,
+)
+from tests.support.docker.user_project import UserProject
 
 TEST_TIMEOUT_SECONDS = 600
 """Seconds for one test. The first one also builds the images."""
-
-
-def list_containers(fleet: str, template: str = "{{.Names}}", label: str = "loadbalancer.fleet") -> list[str]:
-    """List the containers of a fleet in order, also those that have ended.
-
-    Args:
-        fleet: The name of the fleet.
-        template: What to tell of each, as a template of `docker ps`.
-        label: The label that has the name.
-    """
-    arguments = ("--all", "--no-trunc", "--filter", f"label={label}={fleet}", "--format", template)
-    return sorted(docker("ps", *arguments).split())
-
-
-def wait_for_health(container: str, state: str = "healthy") -> None:
-    """Wait until the health check of a container says something."""
-    show = ("inspect", "--format", "{{.State.Health.Status}}", container)
-    eventually(lambda: docker(*show) == state, f"{container} is {state}")
 
 
 def _is_engine_available() -> bool:
@@ -79,27 +60,6 @@ def images(tmp_path_factory: pytest.TempPathFactory) -> None:
         built.write("done")
 
 
-@contextmanager
-def new_fleet() -> Iterator[str]:
-    """Yield a new name of a fleet. Afterwards, no container or network of the fleet may be left.
-
-    What should run stays written down, so that the next start goes on with it. It is removed here.
-    """
-    name = f"test-{uuid.uuid4().hex[:8]}"
-    yield name
-    label = ("--quiet", "--filter", f"label=loadbalancer.fleet={name}")
-    left = list_containers(name)
-    networks = docker("network", "ls", *label).split()
-    claims = docker("volume", "ls", *label).split()  # of a load balancer that a test has killed
-    if left:
-        docker("rm", "--force", *left)
-    leaked_networks = remove_networks(*networks)
-    if claims:
-        docker("volume", "rm", *claims)
-    remove_fleet_state(name)
-    assert (left, leaked_networks) == ([], []), "containers or networks were left behind"
-
-
 @pytest.fixture
 def fleet() -> Iterator[str]:
     """See `new_fleet`."""
@@ -132,3 +92,15 @@ def ailing(images: None) -> Iterator[str]:
     docker("build", "--tag", tag, "-", stdin=f"FROM {SERVER_IMAGE}\n{check}\n")
     yield tag
     docker("rmi", "--force", tag)
+
+
+@pytest.fixture(scope="module")
+def own_image() -> None:
+    ensure_image(None)
+
+
+@pytest.fixture
+def project(own_image: None, tmp_path: Path) -> Iterator[UserProject]:
+    made = UserProject(tmp_path)
+    yield made
+    made.remove()

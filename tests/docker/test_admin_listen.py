@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.docker.conftest import docker
-from tests.docker.project import ComposeProject
-from tests.docker.test_standby import get_health, run_leader_and_standby
-from tests.harness import LoadBalancer, eventually, free_port, request
-from tests.integration.test_admin_api import TOKEN, sign_in
+from analysis.harness.docker_cli import docker
+from tests.support.admin.credentials import TOKEN, sign_in
+from tests.support.docker.project import ComposeProject
+from tests.support.docker.standby import get_health, run_leader_and_standby
+from tests.support.harness import LoadBalancer, eventually, free_port, request
 
 pytestmark = pytest.mark.usefixtures("images")
 

@@ -10,9 +10,9 @@ from analysis.harness.docker_cli import docker, remove_fleet_state
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
 from loadbalancer.log_codes import LogCode
-from tests.docker.backend import open_backend
-from tests.docker.conftest import SERVER_IMAGE
-from tests.harness import LoadBalancer, loadbalancer
+from tests.support.docker.backend import open_backend
+from tests.support.docker.engine import SERVER_IMAGE
+from tests.support.harness import LoadBalancer, loadbalancer
 
 
 @pytest.fixture

@@ -4,9 +4,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.docker.conftest import docker
-from tests.docker.project import ComposeProject
-from tests.harness import HttpResponse, eventually
+from analysis.harness.docker_cli import docker
+from tests.support.docker.project import ComposeProject
+from tests.support.harness import HttpResponse, eventually
 
 
 @pytest.fixture

@@ -2,10 +2,10 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
+from analysis.harness.docker_cli import docker
 from loadbalancer.log_codes import LogCode
-from tests.docker.balancer import DockerBalancer, build_replica_options
-from tests.docker.conftest import docker
-from tests.harness import eventually
+from tests.support.docker.balancer import DockerBalancer, build_replica_options
+from tests.support.harness import eventually
 
 
 def test_busy_container_is_kept_until_its_process_stops(fleet: str) -> None:

@@ -10,12 +10,13 @@ from collections.abc import Iterator
 
 import pytest
 
+from analysis.harness.docker_cli import docker
 from loadbalancer.backends.docker.log_limits import DEFAULT_LOG_LIMITS
 from loadbalancer.log_codes import LogCode
-from tests.docker.conftest import docker, list_containers
-from tests.docker.project import ComposeProject
-from tests.harness import eventually
-from tests.readme import run_console_examples
+from tests.support.docker.engine import list_containers
+from tests.support.docker.project import ComposeProject
+from tests.support.harness import eventually
+from tests.support.readme import run_console_examples
 
 pytestmark = pytest.mark.usefixtures("images")
 

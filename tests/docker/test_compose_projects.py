@@ -1,32 +1,13 @@
 """`up` and `down` on unchanged Compose projects, with the real Docker Compose."""
 
 import json
-import os
-import shutil
-import subprocess
-import sys
-import threading
-import uuid
-from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
-from pathlib import Path
 
 import pytest
 
-from analysis.harness.docker_cli import docker, remove_networks
-from loadbalancer.cli.compose.image import ensure_image
-from tests.docker.conftest import ROOT, list_containers
-from tests.harness import eventually, free_port, request
-from tests.readme import find_commands
-
-SECRET = "s3cret$HOME"
-
-DOCKERFILE = f"""\
-FROM {os.environ.get("BASE_IMAGE", "python:3.13-slim")}
-COPY app.py release /
-ENTRYPOINT ["python", "/app.py"]
-"""
+from analysis.harness.docker_cli import docker
+from tests.support.docker.user_project import DOCKERFILE, SECRET, UserProject
+from tests.support.harness import eventually, request
+from tests.support.readme import find_commands
 
 WITH_DATABASE = """\
 services:
@@ -69,122 +50,6 @@ services:
 volumes:
   data:
 """
-
-
-class UserProject:
-    """A directory with a Compose file, and the commands that its owner would type."""
-
-    def __init__(self, parent: Path) -> None:
-        self.name = f"lbtest{uuid.uuid4().hex[:8]}"
-        self.port = free_port()
-        self.directory = parent / self.name
-        self.rows: list[str] = []
-        """The rows whose storage was confirmed."""
-        self._environment = {name: value for name, value in os.environ.items() if not name.startswith("LB_")}
-        self._environment["XDG_STATE_HOME"] = str(parent / "state")
-        for folder in (self.directory, self.directory / "db"):
-            folder.mkdir()
-            shutil.copy(ROOT / "tests/replicas/compose_app.py", folder / "app.py")
-            (folder / "Dockerfile").write_text(DOCKERFILE)
-            (folder / "release").write_text(self.name)
-        self.write("release", "one")
-        self.write(".env", f"PORT={self.port}\n")
-        self.write("secrets.env", f"SECRET='{SECRET}'\n")
-
-    def write(self, name: str, text: str) -> None:
-        (self.directory / name).write_text(text)
-
-    def _run(self, *argv: str, status: int) -> str:
-        result = subprocess.run(
-            argv, cwd=self.directory, env=self._environment, capture_output=True, text=True, timeout=300
-        )
-        output = result.stdout + result.stderr
-        assert result.returncode == status, output
-        assert "s3cret" not in output
-        return output
-
-    def loadbalancer(self, *arguments: str, status: int = 0) -> str:
-        return self._run(sys.executable, "-m", "loadbalancer", *arguments, status=status)
-
-    def compose(self, *arguments: str) -> None:
-        self._run("docker", "compose", *arguments, status=0)
-
-    def get_release(self) -> str | None:
-        """Return the version that serves, from a path that a load balancer usually keeps for itself."""
-        try:
-            return str(request(self.port, "GET", "/lb/status").json["release"])
-        except OSError:
-            return None
-
-    def list_replicas(self, web: str, template: str = "{{.ID}}") -> list[str]:
-        return list_containers(f"{self.name}-{web}.{web}", template)
-
-    def read_releases(self, web: str) -> list[str]:
-        """Return the version in each replica of a web service and of its workers."""
-        return [docker("exec", id, "cat", "/release") for id in self.list_replicas(web)]
-
-    def list_services(self) -> list[str]:
-        """Return the service of each of Compose's containers."""
-        filters = [
-            f"--filter=label=com.docker.compose.{label}" for label in (f"project={self.name}", "oneoff")
-        ]
-        template = '{{.Label "com.docker.compose.service"}}'
-        return sorted(docker("ps", "--all", *filters, "--format", template).split())
-
-    def get_start(self, service: str) -> str:
-        """Return the ID and the start time of a service's container."""
-        return docker("inspect", "--format={{.Id}} {{.State.StartedAt}}", f"{self.name}-{service}-1")
-
-    def add_row(self) -> None:
-        row = uuid.uuid4().hex[:8]
-        response = request(self.port, "POST", f"/rows/{row}", timeout=300)
-        assert response.status == 200, response.body
-        self.rows.append(row)
-
-    def check_rows(self) -> None:
-        assert self.rows
-        assert request(self.port, "GET", "/rows").json == self.rows
-
-    @contextmanager
-    def steady_requests(self) -> Iterator[None]:
-        """Add rows for the duration of the block. Any failed request fails the test."""
-        is_done = threading.Event()
-
-        def send() -> None:
-            while not is_done.wait(0.1):
-                self.add_row()
-
-        with ThreadPoolExecutor(1) as executor:
-            sender = executor.submit(send)
-            try:
-                yield
-            finally:
-                is_done.set()
-            sender.result()
-
-    def remove(self) -> None:
-        """Remove everything that has the project's name, whatever state a failed test has left."""
-        listing = docker("ps", "--all", "--format", '{{.ID}} {{.Names}} {{.Label "loadbalancer.fleet"}}')
-        if containers := [line.split()[0] for line in listing.splitlines() if self.name in line]:
-            docker("rm", "--force", "--volumes", *containers)
-        remove_networks(*docker("network", "ls", "--quiet", f"--filter=name={self.name}").split())
-        if volumes := docker("volume", "ls", "--quiet", f"--filter=name={self.name}").split():
-            docker("volume", "rm", *volumes)
-        images = docker("images", "--format", "{{.Repository}}:{{.Tag}}").split()
-        if own_images := [image for image in images if self.name in image]:
-            docker("rmi", "--force", "--no-prune", *own_images)
-
-
-@pytest.fixture(scope="module")
-def own_image() -> None:
-    ensure_image(None)
-
-
-@pytest.fixture
-def project(own_image: None, tmp_path: Path) -> Iterator[UserProject]:
-    made = UserProject(tmp_path)
-    yield made
-    made.remove()
 
 
 def test_a_running_project_gets_deployments_and_rollback(project: UserProject) -> None:

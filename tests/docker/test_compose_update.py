@@ -8,10 +8,11 @@ from http.client import HTTPException
 
 import pytest
 
-from tests.docker.conftest import ID_FORMAT, ROOT, docker, list_containers
-from tests.docker.project import ComposeProject
-from tests.harness import eventually, request
-from tests.integration.test_workers import background_load
+from analysis.harness.docker_cli import docker
+from tests.support.docker.engine import ID_FORMAT, ROOT, list_containers
+from tests.support.docker.project import ComposeProject
+from tests.support.harness import eventually, request
+from tests.support.load import background_load
 
 pytestmark = [pytest.mark.usefixtures("images"), pytest.mark.long]
 

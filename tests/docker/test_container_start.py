@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from analysis.harness.docker_cli import docker
-from tests.docker.backend import open_backend, wait_for_exit
-from tests.docker.conftest import SERVER_IMAGE
-from tests.harness import eventually
+from tests.support.docker.backend import open_backend, wait_for_exit
+from tests.support.docker.engine import SERVER_IMAGE
+from tests.support.harness import eventually
 
 
 @pytest.fixture

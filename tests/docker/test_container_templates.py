@@ -4,11 +4,9 @@ import json
 from typing import Any
 
 from analysis.harness.docker_cli import docker
-from tests.docker.conftest import list_containers
-from tests.docker.test_compose_projects import SECRET, UserProject, own_image, project
-from tests.harness import eventually, request
-
-__all__ = ["own_image", "project"]
+from tests.support.docker.engine import list_containers
+from tests.support.docker.user_project import SECRET, UserProject
+from tests.support.harness import eventually, request
 
 WITH_MANY_KEYS = """\
 services:

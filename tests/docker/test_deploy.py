@@ -2,31 +2,17 @@
 
 import json
 from collections.abc import Callable
-from typing import Any
 
 import pytest
 
+from analysis.harness.docker_cli import docker, list_state_volumes
 from loadbalancer.log_codes import LogCode
-from tests.docker.balancer import DockerBalancer
-from tests.docker.conftest import docker, list_containers, list_state_volumes
-from tests.harness import eventually
+from tests.support.docker.balancer import DockerBalancer
+from tests.support.docker.deployments import inspect, wait_for_deployment
+from tests.support.docker.engine import list_containers
+from tests.support.harness import eventually
 
 pytestmark = pytest.mark.usefixtures("images")
-
-
-def get_deployment(lb: DockerBalancer) -> dict[str, Any]:
-    message: dict[str, Any] = lb.call("GET", "/lb/deploy").json["message"]
-    return message
-
-
-def wait_for_deployment(lb: DockerBalancer) -> dict[str, Any]:
-    ends = ("done", "rolled-back", "failed")
-    eventually(lambda: get_deployment(lb)["state"] in ends, "the deployment has ended")
-    return get_deployment(lb)
-
-
-def inspect(name: str) -> Any:
-    return json.loads(docker("inspect", name))[0]
 
 
 def test_deployment_and_rollback_resume_after_crash(fleet: str, image_with: Callable[[str], str]) -> None:

@@ -4,9 +4,9 @@ import pytest
 
 from analysis.harness.docker_cli import docker
 from loadbalancer.error_codes import ErrorCode
-from tests.docker.balancer import DockerBalancer
-from tests.docker.conftest import list_containers
-from tests.harness import loadbalancer
+from tests.support.docker.balancer import DockerBalancer
+from tests.support.docker.engine import list_containers
+from tests.support.harness import loadbalancer
 
 pytestmark = pytest.mark.usefixtures("images")
 

@@ -10,10 +10,11 @@ from pathlib import Path
 import pytest
 import trustme
 
-from tests.django_tutorial import DOMAIN, TutorialProject, find_block
-from tests.docker.conftest import docker, list_containers, remove_fleet_state
-from tests.harness import eventually, free_port, request
-from tests.pebble import INSTALLED, SKIP_REASON
+from analysis.harness.docker_cli import docker, remove_fleet_state
+from tests.support.django_tutorial import DOMAIN, TutorialProject, find_block
+from tests.support.docker.engine import list_containers
+from tests.support.harness import eventually, free_port, request
+from tests.support.pebble import INSTALLED, SKIP_REASON
 
 ACME_COMPOSE_FILE = """
 services:

@@ -13,6 +13,7 @@ import pytest_asyncio
 from structlog.testing import capture_logs
 
 from analysis.chaos.faulty_engine_proxy import SOCKET, FaultyEngineProxy
+from analysis.harness.docker_cli import docker
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.exit_reasons import describe_exit
@@ -20,10 +21,10 @@ from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.model.shared_secret import FleetToken
 from loadbalancer.log_codes import LogCode
-from tests.docker.backend import DockerBackendRig, StartTrigger, open_backend, wait_for_exit
-from tests.docker.conftest import ID_FORMAT, SERVER_IMAGE, docker, list_containers, new_fleet, wait_for_health
-from tests.error_assertions import get_reason_code, raises_code
-from tests.harness import WAIT_TIMEOUT, eventually, wait_until
+from tests.support.docker.backend import DockerBackendRig, StartTrigger, open_backend, wait_for_exit
+from tests.support.docker.engine import ID_FORMAT, SERVER_IMAGE, list_containers, new_fleet, wait_for_health
+from tests.support.error_assertions import get_reason_code, raises_code
+from tests.support.harness import WAIT_TIMEOUT, eventually, wait_until
 
 pytestmark = [pytest.mark.usefixtures("images"), pytest.mark.asyncio(loop_scope="module")]
 

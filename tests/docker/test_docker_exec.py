@@ -11,8 +11,8 @@ import pytest
 from analysis.harness.docker_cli import docker
 from loadbalancer.cli.compose import connection, image
 from loadbalancer.error_codes import ErrorCode
-from tests.harness import loadbalancer
-from tests.unit.assertions import assert_mentions
+from tests.support.assertions import assert_mentions
+from tests.support.harness import loadbalancer
 
 
 @pytest.fixture

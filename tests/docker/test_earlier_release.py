@@ -5,11 +5,12 @@ from pathlib import Path
 
 import pytest
 
+from analysis.harness.docker_cli import docker
 from loadbalancer.log_codes import LogCode
-from tests.docker.balancer import DockerBalancer
-from tests.docker.conftest import docker, list_containers
-from tests.harness import eventually
-from tests.releases import BEFORE_1_0, WITH_SERVICES, extract_release
+from tests.support.docker.balancer import DockerBalancer
+from tests.support.docker.engine import list_containers
+from tests.support.harness import eventually
+from tests.support.releases import BEFORE_1_0, WITH_SERVICES, extract_release
 
 pytestmark = pytest.mark.usefixtures("images")
 

@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 
 from analysis.chaos.faulty_engine_proxy import SOCKET, FaultyEngineProxy
+from analysis.harness.docker_cli import docker
 from loadbalancer.fleet.model.reason_codes import ReasonCode
 from loadbalancer.log_codes import LogCode
-from tests.docker.balancer import DockerBalancer
-from tests.docker.conftest import docker
-from tests.harness import wait_until
+from tests.support.docker.balancer import DockerBalancer
+from tests.support.harness import wait_until
 
 pytestmark = [
     pytest.mark.usefixtures("images"),

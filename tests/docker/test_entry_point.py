@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.docker.conftest import docker
+from analysis.harness.docker_cli import docker
 
 pytestmark = pytest.mark.usefixtures("images")
 

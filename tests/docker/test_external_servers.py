@@ -4,8 +4,8 @@ import asyncio
 from pathlib import Path
 
 from loadbalancer.log_codes import LogCode
-from tests.extended.test_external_servers import CA_TEXT, run_server
-from tests.harness import HEARTBEAT_TIMEOUT, WAIT_TIMEOUT, LoadBalancer, eventually
+from tests.support.external_servers import CA_TEXT, run_server
+from tests.support.harness import HEARTBEAT_TIMEOUT, WAIT_TIMEOUT, LoadBalancer, eventually
 
 
 async def test_standby_serves_and_takes_over(fleet: str, tmp_path: Path) -> None:

@@ -7,10 +7,10 @@ import pytest
 from analysis.chaos.strict_load import StrictLoad
 from analysis.harness.docker_cli import docker
 from loadbalancer.log_codes import LogCode
-from tests.docker.balancer import DockerBalancer
-from tests.docker.conftest import list_containers
-from tests.extended.test_hot_restart import FAIL_AFTER_ADOPTION, hot_restart
-from tests.harness import eventually
+from tests.support.docker.balancer import DockerBalancer
+from tests.support.docker.engine import list_containers
+from tests.support.harness import eventually
+from tests.support.hot_restart import FAIL_AFTER_ADOPTION, hot_restart
 
 pytestmark = pytest.mark.usefixtures("images")
 

@@ -11,12 +11,12 @@ from contextlib import ExitStack
 import pytest
 from aiodocker import Docker
 
+from analysis.harness.docker_cli import docker
 from loadbalancer.backends.docker.leader_lock import HOLDER_PROCESS, LockHolder, make_process_holder
 from loadbalancer.backends.docker.volume_leader_lock import LABEL_CLAIM, VolumeLeaderLock
 from loadbalancer.log_codes import LogCode
-from tests.docker.balancer import DockerBalancer
-from tests.docker.conftest import docker
-from tests.harness import WAIT_TIMEOUT, eventually
+from tests.support.docker.balancer import DockerBalancer
+from tests.support.harness import WAIT_TIMEOUT, eventually
 
 LABEL = "loadbalancer.fleet"
 

@@ -4,16 +4,16 @@ from collections.abc import Iterator
 
 import pytest
 
-from analysis.harness.docker_cli import remove_networks
+from analysis.harness.docker_cli import docker, remove_networks
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.model.exit_reasons import UNHEALTHY_REASON
 from loadbalancer.fleet.model.reason_codes import ReasonCode
 from loadbalancer.log_codes import LogCode
-from tests.docker.backend import open_backend, wait_for_exit
-from tests.docker.balancer import DockerBalancer, build_replica_options
-from tests.docker.conftest import SERVER_IMAGE, docker, list_containers, new_fleet, wait_for_health
-from tests.harness import eventually
-from tests.integration.test_workers import background_load
+from tests.support.docker.backend import open_backend, wait_for_exit
+from tests.support.docker.balancer import DockerBalancer, build_replica_options
+from tests.support.docker.engine import SERVER_IMAGE, list_containers, new_fleet, wait_for_health
+from tests.support.harness import eventually
+from tests.support.load import background_load
 
 pytestmark = pytest.mark.usefixtures("images")
 

@@ -4,7 +4,7 @@ import pytest
 
 from analysis.harness.docker_cli import remove_networks
 from loadbalancer.log_codes import LogCode
-from tests.docker.balancer import DockerBalancer
+from tests.support.docker.balancer import DockerBalancer
 
 pytestmark = pytest.mark.usefixtures("images")
 

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from analysis.harness.docker_cli import docker, remove_fleet_state
-from tests.harness import LoadBalancer
-from tests.postgres_scenario import PASSWORD, Inserter, check_database, read_guide_config
+from tests.support.harness import LoadBalancer
+from tests.support.postgres_scenario import PASSWORD, Inserter, check_database, read_guide_config
 
 
 def test_no_row_is_lost(fleet: str, tmp_path: Path) -> None:

@@ -6,11 +6,11 @@ import pytest
 
 from loadbalancer.fleet.model.exit_reasons import describe_exit
 from loadbalancer.fleet.state.desired import RollbackCause
-from tests.docker.balancer import DockerBalancer
-from tests.docker.conftest import list_containers
-from tests.docker.test_deploy import get_deployment, inspect, wait_for_deployment
-from tests.error_assertions import assert_mentions
-from tests.harness import eventually
+from tests.support.docker.balancer import DockerBalancer
+from tests.support.docker.deployments import get_deployment, inspect, wait_for_deployment
+from tests.support.docker.engine import list_containers
+from tests.support.error_assertions import assert_mentions
+from tests.support.harness import eventually
 
 pytestmark = pytest.mark.usefixtures("images")
 

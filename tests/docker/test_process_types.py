@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.docker.balancer import DockerBalancer
-from tests.worker_scenario import check_worker, write_config
+from tests.support.docker.balancer import DockerBalancer
+from tests.support.worker_scenario import check_worker, write_config
 
 pytestmark = pytest.mark.usefixtures("images")
 

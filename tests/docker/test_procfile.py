@@ -6,8 +6,8 @@ import pytest
 
 from analysis.harness.docker_cli import docker, remove_fleet_state
 from loadbalancer.log_codes import LogCode
-from tests.docker.conftest import ID_FORMAT, SERVER_IMAGE, list_containers
-from tests.harness import LoadBalancer, loadbalancer
+from tests.support.docker.engine import ID_FORMAT, SERVER_IMAGE, list_containers
+from tests.support.harness import LoadBalancer, loadbalancer
 
 pytestmark = pytest.mark.usefixtures("images")
 

@@ -1,8 +1,8 @@
 """Likes in containers, started with the command in the README. A container is killed."""
 
-from tests.docker.conftest import docker
-from tests.docker.project import ComposeProject
-from tests.harness import eventually
+from analysis.harness.docker_cli import docker
+from tests.support.docker.project import ComposeProject
+from tests.support.harness import eventually
 
 TOPIC = "/likes/cats"
 

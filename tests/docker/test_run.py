@@ -2,11 +2,12 @@
 
 import pytest
 
+from analysis.harness.docker_cli import docker
 from loadbalancer.log_codes import LogCode
-from tests import run_checks
-from tests.docker.balancer import DockerBalancer
-from tests.docker.conftest import docker, list_containers
-from tests.harness import eventually
+from tests.support import run_checks
+from tests.support.docker.balancer import DockerBalancer
+from tests.support.docker.engine import list_containers
+from tests.support.harness import eventually
 
 pytestmark = pytest.mark.usefixtures("images")
 

@@ -2,11 +2,12 @@
 
 import pytest
 
+from analysis.harness.docker_cli import docker
 from loadbalancer.log_codes import LogCode
-from tests.docker.balancer import DockerBalancer
-from tests.docker.conftest import docker, list_containers
-from tests.harness import eventually
-from tests.integration.test_workers import background_load
+from tests.support.docker.balancer import DockerBalancer
+from tests.support.docker.engine import list_containers
+from tests.support.harness import eventually
+from tests.support.load import background_load
 
 pytestmark = pytest.mark.usefixtures("images")
 

@@ -7,8 +7,8 @@ import pytest
 
 from analysis.harness.docker_cli import docker, remove_fleet_state
 from loadbalancer.log_codes import LogCode
-from tests.docker.conftest import ID_FORMAT, list_containers
-from tests.harness import LoadBalancer
+from tests.support.docker.engine import ID_FORMAT, list_containers
+from tests.support.harness import LoadBalancer
 
 pytestmark = pytest.mark.usefixtures("images")
 

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from analysis.harness.docker_cli import remove_networks
+from analysis.harness.docker_cli import docker, remove_networks
 from loadbalancer.config.loader.sources import load_settings
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
@@ -23,9 +23,9 @@ from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.log_codes import LogCode
-from tests.docker.backend import DockerBackendRig, StartTrigger, open_backend, wait_for_exit
-from tests.docker.conftest import SERVER_IMAGE, docker, new_fleet
-from tests.error_assertions import assert_mentions, raises_code
+from tests.support.docker.backend import DockerBackendRig, StartTrigger, open_backend, wait_for_exit
+from tests.support.docker.engine import SERVER_IMAGE, new_fleet
+from tests.support.error_assertions import assert_mentions, raises_code
 
 pytestmark = [pytest.mark.usefixtures("images"), pytest.mark.asyncio(loop_scope="module")]
 

@@ -5,9 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from analysis.harness.docker_cli import list_state_volumes
 from loadbalancer.log_codes import LogCode
-from tests.docker.conftest import list_containers, list_state_volumes
-from tests.harness import LoadBalancer
+from tests.support.docker.engine import list_containers
+from tests.support.harness import LoadBalancer
 
 pytestmark = pytest.mark.usefixtures("images")
 

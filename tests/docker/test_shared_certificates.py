@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from loadbalancer.log_codes import LogCode
-from tests.harness import WAIT_TIMEOUT, LoadBalancer, eventually, free_port
-from tests.pebble import INSTALLED, SKIP_REASON, Pebble
-from tests.raw import connect_tls
+from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually, free_port
+from tests.support.pebble import INSTALLED, SKIP_REASON, Pebble
+from tests.support.raw import connect_tls
 
 pytestmark = pytest.mark.skipif(not INSTALLED, reason=SKIP_REASON)
 

@@ -20,6 +20,7 @@ from statistics import median, quantiles
 
 import pytest
 
+from analysis.harness.docker_cli import docker
 from loadbalancer.artifacts.image import UNNAMED_IMAGE_REPOSITORY, ImageLayer, ImageUpload, ImageUploadResult
 from loadbalancer.artifacts.uploads import CorruptedUploadError, UploadStore, compress_chunk, compute_blob
 from loadbalancer.backends.docker import client as engine
@@ -30,14 +31,13 @@ from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.fleet.model.backend import resolve_version
-from tests.docker.balancer import DockerBalancer
-from tests.docker.conftest import docker
-from tests.error_assertions import raises_code
-from tests.extended.test_shipping import assert_succeeds, url_of, versions, write_random_file
-from tests.faulty_proxy import FaultyProxy
-from tests.harness import CommandResult, eventually, free_port, loadbalancer
-from tests.integration.test_workers import background_load
-from tests.unit.artifacts.test_folders import write_files
+from tests.support.deployments import assert_succeeds, url_of, versions, write_random_file
+from tests.support.docker.balancer import DockerBalancer
+from tests.support.error_assertions import raises_code
+from tests.support.faulty_proxy import FaultyProxy
+from tests.support.folders import write_files
+from tests.support.harness import CommandResult, eventually, free_port, loadbalancer
+from tests.support.load import background_load
 
 BASE_IMAGE = os.environ.get("BASE_IMAGE", "python:3.13-slim")
 

@@ -5,21 +5,22 @@ import os
 import shutil
 import signal
 import time
-from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
 
+from analysis.harness.docker_cli import docker, remove_fleet_state
 from loadbalancer.log_codes import LogCode
-from tests.docker.balancer import DockerBalancer
-from tests.docker.conftest import docker, list_containers, remove_fleet_state
-from tests.docker.engine_recorder import EngineRecorder
-from tests.extended import agent
-from tests.extended.test_task_cancellation import send_command
-from tests.harness import LoadBalancer, eventually
-from tests.integration.middleware_rig import ANN_CREDENTIALS, ANN_ENTRY
-from tests.integration.test_workers import background_load, get_worker_pids
+from tests.support import agent
+from tests.support.agent_client import send_command
+from tests.support.docker.balancer import DockerBalancer
+from tests.support.docker.engine import list_containers
+from tests.support.docker.engine_recorder import EngineRecorder
+from tests.support.docker.standby import get_health, run_leader_and_standby
+from tests.support.harness import LoadBalancer, eventually
+from tests.support.load import background_load
+from tests.support.middleware_rig import ANN_CREDENTIALS, ANN_ENTRY
+from tests.support.workers import get_worker_pids
 
 pytestmark = pytest.mark.usefixtures("images")
 
@@ -36,41 +37,6 @@ LeaderClient.follow = follow
 runpy.run_module("loadbalancer", run_name="__main__")
 """
 """A load balancer that does not reach the active one while a file exists."""
-
-
-@contextmanager
-def run_leader_and_standby(
-    fleet: str,
-    *options: str,
-    recorder: EngineRecorder | None = None,
-    env: Mapping[str, str] | None = None,
-) -> Iterator[tuple[DockerBalancer, DockerBalancer]]:
-    """Yield the active load balancer of a fleet of two replicas, and one that stands by."""
-    first, second = (
-        DockerBalancer(
-            fleet,
-            *("--standby", *options),
-            replicas=number,
-            env=recorder.environment(name) if recorder else env,
-        )
-        for name, number in (("first", 2), ("second", 0))
-    )
-    with ExitStack() as stack:
-        first.start()
-        stack.callback(first.kill)
-        second.start()
-        stack.callback(second.kill)
-        eventually(lambda: get_health(second) == "serving (standby)", "the second one knows the replicas")
-        yield first, second
-        for each in (first, second):
-            if each.process.poll() is None:
-                each.process.send_signal(signal.SIGCONT)
-                assert each.stop() == 0
-
-
-def get_health(lb: LoadBalancer) -> str:
-    message: str = lb.call("GET", "/lb/health").json["message"]
-    return message
 
 
 def kill_task(lb: LoadBalancer, folder: Path, name: str) -> None:
@@ -158,7 +124,7 @@ def test_deposed_leader_changes_nothing(fleet: str, tmp_path: Path) -> None:
 
 
 def test_standby_tasks_restart_after_failure(fleet: str, tmp_path: Path) -> None:
-    """The other tasks of a load balancer are in `tests/extended/test_task_cancellation.py`."""
+    """The other tasks of a load balancer are in `tests/e2e/lifecycle/test_task_cancellation.py`."""
     shutil.copy(agent.__file__, tmp_path / "sitecustomize.py")
     env = {"PYTHONPATH": str(tmp_path), "AGENT": str(tmp_path)}
     with (

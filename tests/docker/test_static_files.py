@@ -5,11 +5,12 @@ from collections.abc import Iterator
 
 import pytest
 
+from analysis.harness.docker_cli import docker
 from loadbalancer.log_codes import LogCode
-from tests.docker.conftest import SERVER_IMAGE, docker
-from tests.docker.test_standby import run_leader_and_standby
-from tests.extended.test_shipping import assert_succeeds, url_of
-from tests.harness import LoadBalancer, eventually, loadbalancer
+from tests.support.deployments import assert_succeeds, url_of
+from tests.support.docker.engine import SERVER_IMAGE
+from tests.support.docker.standby import run_leader_and_standby
+from tests.support.harness import LoadBalancer, eventually, loadbalancer
 
 DOCKERFILE = """
 FROM {base}

@@ -6,9 +6,9 @@ import pytest
 
 from analysis.harness.docker_cli import docker
 from loadbalancer.log_codes import LogCode
-from tests.docker.balancer import DockerBalancer
-from tests.harness import LoadBalancer, eventually
-from tests.log_scenario import CONFIG, FLOOD, check_flood, check_history, run, write_config
+from tests.support.docker.balancer import DockerBalancer
+from tests.support.harness import LoadBalancer, eventually
+from tests.support.log_scenario import CONFIG, FLOOD, check_flood, check_history, run, write_config
 
 pytestmark = pytest.mark.usefixtures("images")
 

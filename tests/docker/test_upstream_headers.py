@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from loadbalancer.log_codes import LogCode
-from tests.extended.test_upstream_headers import expect, run, run_site
-from tests.releases import WITH_PROCESS_TYPES
+from tests.support.releases import WITH_PROCESS_TYPES
+from tests.support.upstream_headers import expect, run, run_site
 
 
 def test_standby_keeps_the_key_of_a_restored_version(fleet: str, tmp_path: Path) -> None:

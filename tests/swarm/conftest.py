@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.swarm.engines import OverlayNetwork, SwarmCluster
+from tests.support.swarm.engines import OverlayNetwork, SwarmCluster
 
 TEST_TIMEOUT_SECONDS = 600
 """Seconds for one test. Several engines on one busy machine are slow."""

@@ -3,9 +3,9 @@
 from pathlib import Path
 from typing import Any
 
-from tests.harness import eventually
-from tests.swarm.engines import WAIT_TIMEOUT_SECONDS, OverlayNetwork, SwarmLoadBalancer
-from tests.swarm.test_several_services import _api
+from tests.support.harness import eventually
+from tests.support.swarm.engines import WAIT_TIMEOUT_SECONDS, OverlayNetwork, SwarmLoadBalancer
+from tests.support.swarm.services import api_service
 
 CRON = """
 [service.api.cron.ping]
@@ -21,7 +21,7 @@ CLIENT = (
 
 def test_job_reaches_the_replicas_by_the_service_name(anchor: OverlayNetwork, tmp_path: Path) -> None:
     (config := tmp_path / "lb.toml").write_text(
-        _api(anchor, 1).replace("env = [", f'env = ["CLIENT={CLIENT}", ') + CRON
+        api_service(anchor, 1).replace("env = [", f'env = ["CLIENT={CLIENT}", ') + CRON
     )
     with SwarmLoadBalancer(anchor, "--config", str(config), replicas=0) as lb:
         eventually(lambda: lb.call("GET", "/api/home").status == 200, "api is up", WAIT_TIMEOUT_SECONDS)

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from loadbalancer.log_codes import LogCode
-from tests.harness import HttpResponse, LoadBalancer, eventually
-from tests.swarm.engines import IMAGE, LIBC, REPLICA, WAIT_TIMEOUT_SECONDS, SwarmCluster, host_pid
+from tests.support.harness import HttpResponse, LoadBalancer, eventually
+from tests.support.swarm.engines import IMAGE, LIBC, REPLICA, WAIT_TIMEOUT_SECONDS, SwarmCluster, host_pid
 
 
 class NodeLoadBalancer(LoadBalancer):

@@ -3,9 +3,9 @@
 from typing import Any
 
 from loadbalancer.log_codes import LogCode
-from tests.error_assertions import assert_mentions
-from tests.harness import eventually
-from tests.swarm.engines import WAIT_TIMEOUT_SECONDS, OverlayNetwork, SwarmLoadBalancer
+from tests.support.error_assertions import assert_mentions
+from tests.support.harness import eventually
+from tests.support.swarm.engines import WAIT_TIMEOUT_SECONDS, OverlayNetwork, SwarmLoadBalancer
 
 
 def wait_for_deployment(lb: SwarmLoadBalancer) -> dict[str, Any]:

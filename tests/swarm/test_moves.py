@@ -5,8 +5,8 @@ from contextlib import contextmanager
 
 from loadbalancer.fleet.model.reason_codes import ReasonCode
 from loadbalancer.log_codes import LogCode
-from tests.harness import eventually
-from tests.swarm.engines import (
+from tests.support.harness import eventually
+from tests.support.swarm.engines import (
     WAIT_TIMEOUT_SECONDS,
     LoadGenerator,
     OverlayNetwork,

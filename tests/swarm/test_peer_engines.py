@@ -15,9 +15,15 @@ import pytest
 from loadbalancer.artifacts.uploads import compress_chunk, compute_blob
 from loadbalancer.backends.swarm.interactive_jobs import LABEL_INTERACTIVE
 from loadbalancer.log_codes import LogCode
-from tests.error_assertions import assert_mentions
-from tests.harness import eventually
-from tests.swarm.engines import IMAGE, WAIT_TIMEOUT_SECONDS, OverlayNetwork, SwarmCluster, SwarmLoadBalancer
+from tests.support.error_assertions import assert_mentions
+from tests.support.harness import eventually
+from tests.support.swarm.engines import (
+    IMAGE,
+    WAIT_TIMEOUT_SECONDS,
+    OverlayNetwork,
+    SwarmCluster,
+    SwarmLoadBalancer,
+)
 
 SERVER = "python -m http.server $PORT"
 

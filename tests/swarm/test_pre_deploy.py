@@ -7,9 +7,9 @@ import pytest
 from loadbalancer.fleet.model.exit_reasons import describe_exit
 from loadbalancer.fleet.state.desired import RollbackCause
 from loadbalancer.log_codes import LogCode
-from tests.error_assertions import assert_mentions
-from tests.harness import eventually, loadbalancer
-from tests.swarm.engines import WAIT_TIMEOUT_SECONDS, OverlayNetwork, SwarmLoadBalancer
+from tests.support.error_assertions import assert_mentions
+from tests.support.harness import eventually, loadbalancer
+from tests.support.swarm.engines import WAIT_TIMEOUT_SECONDS, OverlayNetwork, SwarmLoadBalancer
 
 
 def deploy_and_wait(lb: SwarmLoadBalancer, command: str) -> dict[str, Any]:

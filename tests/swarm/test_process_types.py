@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from tests.swarm.engines import OverlayNetwork, SwarmLoadBalancer
-from tests.worker_scenario import check_worker, write_config
+from tests.support.swarm.engines import OverlayNetwork, SwarmLoadBalancer
+from tests.support.worker_scenario import check_worker, write_config
 
 
 def test_life_of_a_worker(anchor: OverlayNetwork, tmp_path: Path) -> None:

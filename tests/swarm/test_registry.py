@@ -17,8 +17,8 @@ import pytest
 
 from analysis.harness.docker_cli import docker
 from loadbalancer.log_codes import LogCode
-from tests.harness import eventually, free_port
-from tests.swarm.engines import WAIT_TIMEOUT_SECONDS, OverlayNetwork, SwarmCluster, SwarmLoadBalancer
+from tests.support.harness import eventually, free_port
+from tests.support.swarm.engines import WAIT_TIMEOUT_SECONDS, OverlayNetwork, SwarmCluster, SwarmLoadBalancer
 
 START_TIMEOUT_SECONDS = 10
 

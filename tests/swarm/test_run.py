@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.harness import eventually
-from tests.swarm.engines import WAIT_TIMEOUT_SECONDS, OverlayNetwork, SwarmCluster, SwarmLoadBalancer
+from tests.support.harness import eventually
+from tests.support.swarm.engines import WAIT_TIMEOUT_SECONDS, OverlayNetwork, SwarmCluster, SwarmLoadBalancer
 
 DUMP = """
 import random, sys

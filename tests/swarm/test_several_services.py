@@ -3,29 +3,14 @@
 import signal
 from pathlib import Path
 
-from tests.harness import eventually
-from tests.swarm.engines import IMAGE, WAIT_TIMEOUT_SECONDS, OverlayNetwork, SwarmLoadBalancer
-
-
-def _api(anchor: OverlayNetwork, replicas: int) -> str:
-    return f"""
-[service.api]
-network = "{anchor.name}"
-image = "{IMAGE}"
-swarm-config = ["{anchor.name}:/replica.py"]
-command = "python /replica.py"
-env = ["HOST=0.0.0.0"]
-start-timeout = 60
-stop-timeout = 5
-path = "/api"
-strip-path = true
-replicas = {replicas}
-"""
+from tests.support.harness import eventually
+from tests.support.swarm.engines import WAIT_TIMEOUT_SECONDS, OverlayNetwork, SwarmLoadBalancer
+from tests.support.swarm.services import api_service
 
 
 def test_add_update_and_remove_services(anchor: OverlayNetwork, tmp_path: Path) -> None:
     config = tmp_path / "lb.toml"
-    config.write_text(_api(anchor, 1))
+    config.write_text(api_service(anchor, 1))
     services, api = anchor.engines.services, f"{anchor.name}.api"
     with SwarmLoadBalancer(anchor, "--config", str(config), replicas=1) as lb:
         eventually(
@@ -36,7 +21,7 @@ def test_add_update_and_remove_services(anchor: OverlayNetwork, tmp_path: Path) 
         assert default.keys() == {"Server-1"}
         assert first.keys() == {"api-1"}
 
-        config.write_text(_api(anchor, 2))
+        config.write_text(api_service(anchor, 2))
         lb.process.send_signal(signal.SIGHUP)
         eventually(
             lambda: lb.call("GET", "/api/home").body == b"api-2 1",

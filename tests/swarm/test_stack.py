@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 import trustme
 
-from tests.harness import eventually
-from tests.swarm.engines import IMAGE, WAIT_TIMEOUT_SECONDS, SwarmCluster, enter_network, host_pid
+from tests.support.harness import eventually
+from tests.support.swarm.engines import IMAGE, WAIT_TIMEOUT_SECONDS, SwarmCluster, enter_network, host_pid
 
 ROOT = Path(__file__).parent.parent.parent
 STACK = "lbstack"

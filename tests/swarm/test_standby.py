@@ -10,8 +10,8 @@ import time
 from collections import defaultdict
 
 from loadbalancer.log_codes import LogCode
-from tests.harness import eventually
-from tests.swarm.engines import (
+from tests.support.harness import eventually
+from tests.support.swarm.engines import (
     IMAGE,
     WAIT_TIMEOUT_SECONDS,
     LoadGenerator,

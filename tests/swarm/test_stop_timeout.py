@@ -1,7 +1,7 @@
 """Swarm replicas that ignore SIGTERM."""
 
 from loadbalancer.log_codes import LogCode
-from tests.swarm.engines import OverlayNetwork, SwarmLoadBalancer
+from tests.support.swarm.engines import OverlayNetwork, SwarmLoadBalancer
 
 IGNORE_SIGTERM_COMMAND = """sh -c 'trap "" TERM; python -m http.server $PORT'"""
 

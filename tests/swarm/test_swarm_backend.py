@@ -14,9 +14,9 @@ import pytest
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.fleet.model.reason_codes import ReasonCode
 from loadbalancer.log_codes import LogCode
-from tests.error_assertions import assert_mentions
-from tests.harness import eventually
-from tests.swarm.engines import (
+from tests.support.error_assertions import assert_mentions
+from tests.support.harness import eventually
+from tests.support.swarm.engines import (
     WAIT_TIMEOUT_SECONDS,
     LoadGenerator,
     OverlayNetwork,

@@ -6,8 +6,14 @@ from pathlib import Path
 import pytest
 
 from loadbalancer.log_codes import LogCode
-from tests.harness import eventually, loadbalancer
-from tests.swarm.engines import IMAGE, WAIT_TIMEOUT_SECONDS, OverlayNetwork, SwarmCluster, SwarmLoadBalancer
+from tests.support.harness import eventually, loadbalancer
+from tests.support.swarm.engines import (
+    IMAGE,
+    WAIT_TIMEOUT_SECONDS,
+    OverlayNetwork,
+    SwarmCluster,
+    SwarmLoadBalancer,
+)
 
 ImageBuilder = Callable[[str], str]
 

@@ -28,7 +28,7 @@ from analysis.request_distribution import chi_square_critical_value, compute_sta
 from loadbalancer.config.loader.custom_ring import generate_request_ids, simulate_distribution
 from loadbalancer.config.settings import Settings
 from loadbalancer.routing.ring import Ring
-from tests.unit.assertions import assert_mentions
+from tests.support.assertions import assert_mentions
 
 
 @given(

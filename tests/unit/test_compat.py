@@ -11,7 +11,7 @@ import pytest
 
 from loadbalancer.errors import UnknownReplicaError
 from loadbalancer.fleet.model.replica_set import ReplicaSet
-from tests.releases import ROOT, WITH_IMPORT_ALIASES, extract_release
+from tests.support.releases import ROOT, WITH_IMPORT_ALIASES, extract_release
 
 REMOVED = {
     *(f"loadbalancer.fleet.changed_options.{name}" for name in ("noted", "settled", "to_deploy")),

@@ -13,7 +13,7 @@ from loadbalancer.config.cron_options import CronOptions
 from loadbalancer.config.loader.service_tables import ROUTE_FIELDS, SERVICE_FIELDS
 from loadbalancer.config.process_options import ProcessOptions
 from loadbalancer.config.settings import FLAG_OPTIONS, GLOBAL_OPTIONS, list_env_names, resolve_field
-from tests.harness import LoadBalancer
+from tests.support.harness import LoadBalancer
 from tools import key_reference
 
 ROOT = Path(__file__).parent.parent.parent

@@ -8,8 +8,8 @@ from unittest import mock
 
 from loadbalancer.config.settings import Settings
 from loadbalancer.internal_server import create_internal_server
-from tests.harness import WAIT_TIMEOUT
-from tests.raw import GET
+from tests.support.harness import WAIT_TIMEOUT
+from tests.support.raw import GET
 
 
 async def respond(scope: Any, receive: Any, send: Any) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 import loadbalancer
 from loadbalancer.log_codes import LogCode
-from tests.harness import LoadBalancer
+from tests.support.harness import LoadBalancer
 
 SOURCES = {path: path.read_text() for path in Path(loadbalancer.__file__).parent.rglob("*.py")}
 LOG_CALL = re.compile(r"log(ger)?\.(debug|info|warning|error|exception|critical)$")

@@ -10,7 +10,7 @@ import pytest
 
 from loadbalancer.cli.commands.root import commands
 from loadbalancer.config.loader.sources import load_configuration
-from tests.harness import loadbalancer
+from tests.support.harness import loadbalancer
 
 ROOT = Path(__file__).parent.parent.parent
 PAGES = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), ROOT / "analysis/results/report/README.md"]

@@ -11,8 +11,7 @@ import pytest
 from loadbalancer.net.listeners import MAX_UNSENT_BYTES, open_port
 from loadbalancer.proxy.transport.acceptor import enable_tcp_keepalive
 from loadbalancer.util import libc
-
-TCP_KEEPIDLE, TCP_KEEPINTVL, TCP_KEEPCNT, TCP_NOTSENT_LOWAT = 4, 5, 6, 25  # linux/tcp.h
+from tests.support.socket_options import TCP_KEEPCNT, TCP_KEEPIDLE, TCP_KEEPINTVL, TCP_NOTSENT_LOWAT
 
 
 def test_tcp_options_need_no_constants(monkeypatch: pytest.MonkeyPatch) -> None:

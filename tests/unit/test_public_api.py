@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.releases import WITH_IMPORT_ALIASES, extract_release
+from tests.support.releases import WITH_IMPORT_ALIASES, extract_release
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 

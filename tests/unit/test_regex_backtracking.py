@@ -16,7 +16,7 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
 from loadbalancer.fleet.model import exit_reasons
-from tests.unit.assertions import assert_mentions, expect_error
+from tests.support.assertions import assert_mentions, expect_error
 
 MAX_CPU_SECONDS = 0.2
 """Seconds. What these tests look for takes many seconds, or for ever."""

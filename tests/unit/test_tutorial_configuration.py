@@ -8,7 +8,7 @@ from loadbalancer.cli.project.file import read_services
 from loadbalancer.config.global_options import GlobalOptions
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
 from loadbalancer.util.time_slicing import run_in_steps
-from tests.django_tutorial import find_block, make_project_file
+from tests.support.django_tutorial import find_block, make_project_file
 
 
 @pytest.mark.parametrize("backend", ["docker", "process"])

@@ -8,8 +8,8 @@ import pytest
 from loadbalancer.admin.routes.dashboard import CONTENT_SECURITY_POLICY, load_assets, strip_comments
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
-from tests.unit.admin.rig import create_admin
-from tests.unit.fleet.fakes import FakeBackend, make_fleet
+from tests.support.admin.rig import create_admin
+from tests.support.fleet.fakes import FakeBackend, make_fleet
 
 FILES = load_assets()
 MAX_DASHBOARD_BYTES = 150_000

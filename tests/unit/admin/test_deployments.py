@@ -9,9 +9,9 @@ from loadbalancer.errors import BadRequestError
 from loadbalancer.fleet.deploy.request import DeploymentRequest
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
-from tests.unit.admin.rig import create_admin
-from tests.unit.assertions import assert_mentions, expect_error
-from tests.unit.fleet.fakes import FakeBackend, make_fleet
+from tests.support.admin.rig import create_admin
+from tests.support.assertions import assert_mentions, expect_error
+from tests.support.fleet.fakes import FakeBackend, make_fleet
 
 
 @pytest.mark.parametrize(

@@ -12,9 +12,9 @@ from quart import Quart
 from loadbalancer.status.traffic_sampler import TrafficSampler
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
-from tests.harness import WAIT_TIMEOUT
-from tests.unit.admin.rig import create_admin
-from tests.unit.fleet.fakes import FakeBackend, make_fleet
+from tests.support.admin.rig import create_admin
+from tests.support.fleet.fakes import FakeBackend, make_fleet
+from tests.support.harness import WAIT_TIMEOUT
 
 
 class EventClient:

@@ -7,7 +7,7 @@ import pytest
 from loadbalancer.admin.idempotency import MAX_CACHED_RESPONSES, IdempotencyCache
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
-from tests.unit.assertions import expect_error
+from tests.support.assertions import expect_error
 
 
 class BlockedChange:

@@ -11,9 +11,9 @@ from loadbalancer.errors import BadRequestError
 from loadbalancer.local_response import response_for_error
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
-from tests.unit.admin.rig import create_admin
-from tests.unit.assertions import assert_mentions, expect_error
-from tests.unit.fleet.fakes import FakeBackend, make_fleet
+from tests.support.admin.rig import create_admin
+from tests.support.assertions import assert_mentions, expect_error
+from tests.support.fleet.fakes import FakeBackend, make_fleet
 
 
 def parse_change(body: str = "", query: str = "") -> AddRemoveReplicasRequest:

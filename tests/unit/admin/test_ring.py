@@ -11,9 +11,9 @@ from loadbalancer.routing.snapshot import Snapshot, snapshot_maker
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
-from tests.unit.admin.rig import create_admin
-from tests.unit.assertions import assert_mentions
-from tests.unit.fleet.fakes import FakeBackend, make_fleet
+from tests.support.admin.rig import create_admin
+from tests.support.assertions import assert_mentions
+from tests.support.fleet.fakes import FakeBackend, make_fleet
 
 
 def make_app(

@@ -24,9 +24,9 @@ from loadbalancer.proxy.message.trusted_proxies import TrustedProxies
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from loadbalancer.util.clock_and_random import new_token
-from tests.unit.admin.rig import create_admin
-from tests.unit.assertions import expect_error
-from tests.unit.fleet.fakes import FakeBackend, make_fleet
+from tests.support.admin.rig import create_admin
+from tests.support.assertions import expect_error
+from tests.support.fleet.fakes import FakeBackend, make_fleet
 
 SAME_ORIGIN = {"Sec-Fetch-Site": "same-origin"}
 

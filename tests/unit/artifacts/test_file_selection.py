@@ -13,20 +13,8 @@ from loadbalancer.backends.process.backend import ProcessBackend
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.util import private_files
-from tests.unit.artifacts.test_folders import git, uploaded_paths, write_files
-from tests.unit.assertions import expect_error
-
-
-def add_missing_submodule(repository: Path, name: str) -> None:
-    git(repository, "init")
-    git(repository, "update-index", "--add", "--cacheinfo", f"160000,{'1' * 40},{name}")
-    (repository / name).mkdir()
-
-
-def commit_all(repository: Path) -> None:
-    git(repository, "init")
-    git(repository, "add", "--all")
-    git(repository, "-c", "user.name=a", "-c", "user.email=a@example.org", "commit", "--message", "a")
+from tests.support.assertions import expect_error
+from tests.support.folders import add_missing_submodule, commit_all, git, uploaded_paths, write_files
 
 
 def test_reports_submodules_that_are_not_checked_out(tmp_path: Path) -> None:

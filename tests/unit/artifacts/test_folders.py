@@ -4,8 +4,6 @@ import asyncio
 import json
 import os
 import shutil
-import subprocess
-from collections.abc import Mapping
 from itertools import product
 from pathlib import Path
 from typing import Any
@@ -19,23 +17,8 @@ from loadbalancer.artifacts.manifest import ManifestEntry, validate_manifest
 from loadbalancer.artifacts.uploads import CorruptedUploadError, UploadStore, compress_chunk, compute_blob
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError
-from tests.unit.assertions import expect_error
-
-
-def write_files(folder: Path, files: Mapping[str, str]) -> Path:
-    for name, text in files.items():
-        (folder / name).parent.mkdir(parents=True, exist_ok=True)
-        (folder / name).write_text(text)
-    return folder
-
-
-def git(folder: Path, *words: str) -> None:
-    environ = {name: value for name, value in os.environ.items() if not name.startswith("GIT_")}
-    subprocess.run(["git", *words], cwd=folder, env=environ, check=True, capture_output=True)
-
-
-def uploaded_paths(folder: Path) -> set[str]:
-    return {entry.path for entry in build_manifest(folder)}
+from tests.support.assertions import expect_error
+from tests.support.folders import git, uploaded_paths, write_files
 
 
 def test_skips_git_ignored_files(tmp_path: Path) -> None:

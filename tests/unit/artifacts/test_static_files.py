@@ -7,7 +7,6 @@ import tarfile
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import IO
 
 import pytest
 
@@ -17,20 +16,8 @@ from loadbalancer.artifacts.static_manager import StaticCache, StaticFileManager
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.routing.static_plan import StaticPlan, StaticVersion
-from tests.unit.artifacts.test_folders import write_files
-
-
-async def copy_from_disk(version: StaticVersion, path: str, archive: IO[bytes]) -> str | None:
-    """Stand in for an image whose file system is that of this machine."""
-    return await asyncio.to_thread(write_archive, path, archive)
-
-
-def write_archive(path: str, archive: IO[bytes]) -> str | None:
-    if not os.path.exists(path):
-        return None
-    with tarfile.open(fileobj=archive, mode="w") as tar:
-        tar.add(path, os.path.basename(path))
-    return path
+from tests.support.folders import write_files
+from tests.support.static_files import copy_from_disk, make_version, read_files
 
 
 @pytest.fixture
@@ -42,16 +29,6 @@ def cache(tmp_path: Path) -> Iterator[StaticCache]:
 @pytest.fixture
 def manager(cache: StaticCache) -> StaticFileManager:
     return StaticFileManager(cache, "site", copy_from_disk)
-
-
-def make_version(directory: Path, image: str = "", key: str = "v1") -> StaticVersion:
-    return StaticVersion(key, (("", str(directory)),), image)
-
-
-def read_files(manager: StaticFileManager, key: str = "v1") -> dict[bytes, bytes]:
-    objects = Path(manager.store.objects)
-    manifest = manager.store.read_manifest(key, {})
-    return {path: (objects / value.split()[0].decode()).read_bytes() for path, value in manifest.items()}
 
 
 @pytest.mark.parametrize("image", ["", "site:1"])

@@ -15,9 +15,9 @@ from loadbalancer.artifacts.static_manager import StaticCache, StaticFileManager
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.routing.static_plan import StaticVersion
-from tests.unit.artifacts.test_folders import write_files
-from tests.unit.artifacts.test_static_files import copy_from_disk, make_version, read_files
-from tests.unit.assertions import expect_error
+from tests.support.assertions import expect_error
+from tests.support.folders import write_files
+from tests.support.static_files import copy_from_disk, make_version, read_files
 
 LARGE = "x" * 1_000_000
 

@@ -15,7 +15,7 @@ from loadbalancer.artifacts.uploads import (
     compute_blob,
 )
 from loadbalancer.error_codes import ErrorCode
-from tests.unit.assertions import expect_error
+from tests.support.assertions import expect_error
 
 BLOB = compute_blob([b"abcdef"])
 

@@ -6,7 +6,7 @@ import pytest
 
 from loadbalancer.cli.client.admin_client import AdminResponse, CommandError, _extract_message
 from loadbalancer.error_codes import ErrorCode
-from tests.unit.assertions import expect_error
+from tests.support.assertions import expect_error
 
 URL = "http://127.0.0.1:5000"
 

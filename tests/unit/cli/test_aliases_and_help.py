@@ -7,8 +7,8 @@ import pytest
 from loadbalancer.cli.commands.serve_options import COMMON_OPTIONS
 from loadbalancer.config.settings import FLAG_OPTIONS, Settings, to_option_name
 from loadbalancer.error_codes import ErrorCode
-from tests.harness import free_port, loadbalancer
-from tests.unit.assertions import assert_mentions
+from tests.support.assertions import assert_mentions
+from tests.support.harness import free_port, loadbalancer
 
 
 @pytest.mark.slow

@@ -22,7 +22,7 @@ from loadbalancer.cli.client.admin_client import AdminUnavailableError, CommandE
 from loadbalancer.cli.commands.connection_options import add_load_balancer_options, add_service_options
 from loadbalancer.cli.compose import connection
 from loadbalancer.error_codes import ErrorCode
-from tests.unit.assertions import assert_mentions, expect_error
+from tests.support.assertions import assert_mentions, expect_error
 
 DEFAULT_URL = "http://127.0.0.1:5000"
 URL = "docker://shop-web-1"

@@ -11,7 +11,7 @@ import pytest
 from loadbalancer.cli.client.admin_client import CommandError
 from loadbalancer.cli.compose import image
 from loadbalancer.error_codes import ErrorCode
-from tests.unit.assertions import expect_error
+from tests.support.assertions import expect_error
 
 
 def clear_caches() -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from loadbalancer.config.loader.sources import load_configuration
 from loadbalancer.config.services import MAX_SERVICES
-from tests.integration.middleware_rig import ANN_ENTRY
+from tests.support.middleware_rig import ANN_ENTRY
 
 SHOP = {"command": "shop", "host": "shop.example"}
 MANY = {f"s{number}": {"host": f"s{number}"} for number in range(MAX_SERVICES + 1)}

@@ -9,19 +9,7 @@ import pytest
 from loadbalancer.cli.client.admin_client import CommandError
 from loadbalancer.cli.commands.deploy import _parse_env_options, wait_for_deployment
 from loadbalancer.cli.output.deploy_progress import describe_deployment, describe_rollback, follow_deployment
-
-
-def make_deployment(stage: str, replaced: int = 0, reason: str | None = None) -> dict[str, object]:
-    return {
-        "id": 7,
-        "state": stage,
-        "from": {"version": 1, "image": "shop:1", "image_id": "sha256:1"},
-        "to": {"version": 2, "image": "shop:2", "image_id": "sha256:2"},
-        "replaced": replaced,
-        "total": 3,
-        "reason": reason,
-        "since": "2026-11-25T09:00:00Z",
-    }
+from tests.support.cli.responses import make_deployment
 
 
 def test_bare_variable_is_inherited_or_unset(

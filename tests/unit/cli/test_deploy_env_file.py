@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from loadbalancer.cli.client import admin_client
-from tests.harness import loadbalancer
+from tests.support.harness import loadbalancer
 
 
 @pytest.fixture

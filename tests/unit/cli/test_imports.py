@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.releases import ROOT
+from tests.support.releases import ROOT
 
 UNIX_ONLY = ("fcntl", "grp", "pwd", "resource", "termios", "uvloop")
 

@@ -10,8 +10,8 @@ from loadbalancer.cli.client import upload
 from loadbalancer.cli.client.admin_client import CommandError
 from loadbalancer.cli.project.file import read_services
 from loadbalancer.error_codes import ErrorCode
-from tests.error_assertions import assert_mentions
-from tests.unit.artifacts.test_folders import write_files
+from tests.support.error_assertions import assert_mentions
+from tests.support.folders import write_files
 
 FILES = {"app.py": "", "public/index.html": "", "public/[a] b*": "KEY=secret", "Dockerfile": "FROM scratch"}
 

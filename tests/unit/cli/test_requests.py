@@ -9,9 +9,9 @@ from unittest import mock
 import pytest
 
 from loadbalancer.cli.client import admin_client
-from tests.harness import loadbalancer
-from tests.unit.assertions import assert_mentions
-from tests.unit.cli.test_deploy_command import make_deployment
+from tests.support.assertions import assert_mentions
+from tests.support.cli.responses import make_deployment
+from tests.support.harness import loadbalancer
 
 URL = "http://127.0.0.1:1"
 

@@ -10,22 +10,7 @@ from rich.live import Live
 from loadbalancer.cli.output import status
 from loadbalancer.cli.output.status import RateMeter, build_replica_rows
 from loadbalancer.cli.output.status_render import describe_scaling
-
-
-def make_row(hostname: str, requests: int, identifier: str | None = "a") -> dict[str, Any]:
-    return {
-        "hostname": hostname,
-        "state": "up",
-        "load": "normal",
-        "version": 2,
-        "image": "shop:2",
-        "in_flight": 3,
-        "requests": requests,
-        "failures": 1,
-        "restarts": 0,
-        "reason": None,
-        "id": identifier,
-    }
+from tests.support.cli.responses import make_row
 
 
 def test_rates_need_two_samples_of_same_instance() -> None:

@@ -2,23 +2,9 @@
 
 from typing import Any
 
-from rich.console import Console
-
-from loadbalancer.cli.output.status_render import render_status as picture
-from tests.unit.cli.test_status import make_row
+from tests.support.cli.responses import make_row, render_status
 
 NORMAL_TRAFFIC = {"requests": 123_456, "errors": 0, "p50": 2.0, "p99": 120.0}
-
-
-def render_status(seen: dict[str, Any], named: bool = False) -> str:
-    console = Console(width=80, color_system=None)
-    with console.capture() as captured:
-        console.print(
-            picture(
-                seen, {each["hostname"]: 2057 for each in seen["fleet"]["replicas"]}, is_service_named=named
-            )
-        )
-    return captured.get()
 
 
 def render_replicas(replicas: list[dict[str, Any]], slow: str = "") -> str:

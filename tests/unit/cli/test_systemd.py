@@ -1,8 +1,7 @@
 """The unit of `loadbalancer unit`."""
 
-from tests.harness import loadbalancer
-
-OPTIONS = ("--command", 'sh -c "date +%s\nexec app $PORT"', "--port", "80", "--access-log")
+from tests.support.cli.systemd import OPTIONS
+from tests.support.harness import loadbalancer
 
 
 def test_unit_escapes_options_and_variables() -> None:

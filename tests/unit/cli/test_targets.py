@@ -8,9 +8,8 @@ import pytest
 from loadbalancer.cli.client import admin_client, upload
 from loadbalancer.cli.client.admin_client import CommandError
 from loadbalancer.error_codes import ErrorCode
-from tests.harness import loadbalancer
-from tests.unit.artifacts.test_file_selection import add_missing_submodule
-from tests.unit.artifacts.test_folders import write_files
+from tests.support.folders import add_missing_submodule, write_files
+from tests.support.harness import loadbalancer
 
 
 @pytest.fixture(autouse=True)

@@ -8,7 +8,7 @@ import pytest
 from loadbalancer.config.env_file import parse_env_file
 from loadbalancer.config.loader.sources import SettingsError, load_settings
 from loadbalancer.error_codes import ErrorCode
-from tests.unit.assertions import assert_mentions, expect_error
+from tests.support.assertions import assert_mentions, expect_error
 
 ENVIRON = {"OURS": "from outside"}
 

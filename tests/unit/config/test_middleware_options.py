@@ -11,9 +11,9 @@ from loadbalancer.config.loader.sources import SettingsError, load_configuration
 from loadbalancer.config.services import Configuration
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.workers.messages import ServiceMessage
-from tests.harness import WAIT_TIMEOUT
-from tests.integration.middleware_rig import ANN_ENTRY
-from tests.unit.assertions import expect_error
+from tests.support.assertions import expect_error
+from tests.support.harness import WAIT_TIMEOUT
+from tests.support.middleware_rig import ANN_ENTRY
 
 SHOP = '[service.shop]\nhost = "shop.example"\n'
 

@@ -9,7 +9,7 @@ from loadbalancer.config.loader.sources import SettingsError, load_configuration
 from loadbalancer.config.services import Configuration
 from loadbalancer.control.process_context import reload_configuration
 from loadbalancer.error_codes import ErrorCode
-from tests.unit.assertions import assert_mentions, expect_error
+from tests.support.assertions import assert_mentions, expect_error
 
 TWO_SERVICES = """
 port = 443

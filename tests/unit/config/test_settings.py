@@ -9,21 +9,10 @@ from loadbalancer.config.loader.sources import SettingsError
 from loadbalancer.config.loader.sources import load_settings as load
 from loadbalancer.config.settings import SECRET_OPTIONS, Settings
 from loadbalancer.error_codes import ErrorCode
-from tests.unit.assertions import assert_mentions, expect_error
+from tests.support.assertions import assert_mentions, expect_error
+from tests.support.settings import load_settings
 
 NETWORKS = ("10.0.0.0/8", "2001:db8::/32")
-
-
-def load_settings(
-    options: dict[str, Any] | None = None,
-    toml: str = "",
-    environ: dict[str, str] | None = None,
-    *,
-    folder: Path,
-) -> Settings:
-    config = folder / "lb.toml"
-    config.write_text(toml)
-    return load(options or {}, config, environ or {})
 
 
 @pytest.mark.parametrize(

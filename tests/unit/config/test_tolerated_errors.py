@@ -11,7 +11,7 @@ from loadbalancer.config.loader.sources import load_configuration
 from loadbalancer.config.procfile import wrap_in_shell
 from loadbalancer.config.services import Configuration
 from loadbalancer.error_codes import ErrorCode
-from tests.unit.assertions import assert_mentions
+from tests.support.assertions import assert_mentions
 
 SHOP = '[service.shop]\ncommand = "serve"\nhost = "shop.test"\n'
 JOB = 'schedule = "@daily"\ncommand = "work"\n'

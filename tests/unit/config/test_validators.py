@@ -10,7 +10,7 @@ from loadbalancer.config.loader.sources import SettingsError, load_settings
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.validators import format_memory, parse_memory, resolve_environment
 from loadbalancer.error_codes import ErrorCode
-from tests.unit.assertions import expect_error
+from tests.support.assertions import expect_error
 
 DOCKER = {"backend": "docker"}
 

@@ -1,20 +1,17 @@
 """Access controls follow the configuration at once, whatever happens to the replicas."""
 
 import json
-import signal
 import tomllib
 from typing import Any
 
 import pytest
 
-from loadbalancer.config.settings import Settings
 from loadbalancer.control.control_plane import STATE_SERVICE_NAME
 from loadbalancer.log_codes import LogCode
-from tests.integration.middleware_rig import ANN_ENTRY, make_user_entry
-from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
-from tests.unit.fleet.fakes import advance_time
-
-EVE, BOB = make_user_entry("eve", "e"), make_user_entry("bob", "b")
+from tests.support.control.access import BOB, EVE, get_active_settings, reload
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.fleet.fakes import advance_time
+from tests.support.middleware_rig import ANN_ENTRY
 
 TIGHTENED: dict[str, tuple[dict[str, Any], Any]] = {
     "basic_auth": ({}, (ANN_ENTRY,)),
@@ -25,25 +22,9 @@ TIGHTENED: dict[str, tuple[dict[str, Any], Any]] = {
 """For each access control, the options before a change and the stricter value."""
 
 
-def get_active_settings(world: ControlPlaneRig, service: str = "shop") -> Settings:
-    """Return the options that the proxy uses, and that workers and standbys receive."""
-    return world.lb.directory.services[service].service.settings
-
-
 def find_service(world: ControlPlaneRig, path: str) -> str | None:
     service = world.lb.directory.build_route_table(None).find(b"shop", path.encode())
     return service.name if service else None
-
-
-async def reload(world: ControlPlaneRig, how: str, text: str | None = None) -> None:
-    """Bring the configuration file in by `sighup`, or by one of the restarts of `World`."""
-    if how == "sighup":
-        if text is not None:
-            world.file.write_text(text)
-        world.lb.signal(signal.SIGHUP)
-    else:
-        await world.restart(how, text)
-    await world.settle()
 
 
 @pytest.mark.slow

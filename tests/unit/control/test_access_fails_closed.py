@@ -7,9 +7,9 @@ import pytest
 
 from loadbalancer.config.htpasswd import LOCKED_ENTRY, check_htpasswd_line, verify_password
 from loadbalancer.fleet.member_list_announcer import MemberListClient
-from tests.integration.middleware_rig import ANN_ENTRY
-from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
-from tests.unit.control.test_access_changes import BOB, EVE, get_active_settings, reload
+from tests.support.control.access import BOB, EVE, get_active_settings, reload
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.middleware_rig import ANN_ENTRY
 
 AUTH: dict[str, Any] = {"forward_auth": "http://auth.example/"}
 EXEMPTIONS = ["skip_auth_preflight", "forward_auth_ignores_path"]

@@ -3,9 +3,9 @@
 import pytest
 
 from loadbalancer.fleet.state.desired import MAX_DEPLOYMENTS
-from tests.integration.middleware_rig import ANN_ENTRY
-from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
-from tests.unit.fleet.fakes import advance_time
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.fleet.fakes import advance_time
+from tests.support.middleware_rig import ANN_ENTRY
 
 
 def list_middleware(world: ControlPlaneRig) -> list[str]:

@@ -12,9 +12,9 @@ from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.log_codes import LogCode
 from loadbalancer.routing.ring import preset_of
-from tests.error_assertions import assert_mentions, raises_code
-from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
-from tests.unit.fleet.fakes import advance_time, now
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.error_assertions import assert_mentions, raises_code
+from tests.support.fleet.fakes import advance_time, now
 
 SHOP, BLOG = service_table("shop"), service_table("blog")
 

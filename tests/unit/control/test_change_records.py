@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from loadbalancer.control.control_plane import STATE_SERVICE_NAME
-from tests.integration.middleware_rig import ANN_ENTRY, make_user_entry
-from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
-from tests.unit.control.test_access_changes import get_active_settings
-from tests.unit.fleet.fakes import advance_time
+from tests.support.control.access import get_active_settings
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.fleet.fakes import advance_time
+from tests.support.middleware_rig import ANN_ENTRY, make_user_entry
 
 every_repetition = pytest.mark.parametrize("how", ["apply", "stop", "kill", "reboot", "takeover"])
 

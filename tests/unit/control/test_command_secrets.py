@@ -10,7 +10,7 @@ from loadbalancer.config.command_line import ASSIGNMENT_PROBLEM, mask_program
 from loadbalancer.config.loader.option_origins import SettingsError
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.fleet.model.exit_reasons import append_log_tail
-from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 
 
 @pytest.mark.parametrize(

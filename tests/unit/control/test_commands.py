@@ -11,9 +11,9 @@ from loadbalancer.error_codes import ErrorCode
 from loadbalancer.fleet.autoscaler import RequestDemand
 from loadbalancer.fleet.state.desired import RollbackCause
 from loadbalancer.routing.ring import capacity
-from tests.error_assertions import assert_mentions
-from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
-from tests.unit.fleet.fakes import advance_time
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.error_assertions import assert_mentions
+from tests.support.fleet.fakes import advance_time
 
 
 async def deploy(world: ControlPlaneRig, image: str, **request: Any) -> None:

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from loadbalancer.error_codes import ErrorCode
-from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 
 
 @pytest.mark.parametrize("configured", [3, 5])

@@ -7,8 +7,8 @@ import pytest
 
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.error_codes import ErrorCode
-from tests.container_templates import SECRET, image_id, make_inspect_data
-from tests.unit.control.rig import ControlPlaneRig, scenario
+from tests.support.container_templates import SECRET, image_id, make_inspect_data
+from tests.support.control.rig import ControlPlaneRig, scenario
 
 
 def build_options(web: int = 1, worker: int = 2, **config: Any) -> dict[str, Any]:

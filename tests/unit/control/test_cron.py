@@ -9,8 +9,8 @@ import pytest
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.log_codes import LogCode
-from tests.unit.control.rig import ControlPlaneRig, ServiceBackend, scenario, service_table
-from tests.unit.fleet.fakes import advance_time
+from tests.support.control.rig import ControlPlaneRig, ServiceBackend, scenario, service_table
+from tests.support.fleet.fakes import advance_time
 
 SHOP = service_table("shop", **{"heartbeat-interval": 10})
 

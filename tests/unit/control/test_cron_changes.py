@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
-from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
-from tests.unit.control.test_process_types import process_table, start
-from tests.unit.fleet.fakes import advance_time
+from tests.support.control.process_types import process_table, start
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.fleet.fakes import advance_time
 
 SHOP = service_table("shop", replicas=3) + process_table("worker", replicas=2, env=["QUEUE=mail"])
 

@@ -7,8 +7,8 @@ import pytest
 
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.log_codes import LogCode
-from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
-from tests.unit.control.test_process_types import process_table, running, start, watch_overlap
+from tests.support.control.process_types import process_table, running, start, watch_overlap
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 
 
 @pytest.mark.slow

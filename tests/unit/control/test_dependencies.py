@@ -13,8 +13,8 @@ from loadbalancer.config.loader.sources import SettingsError, load_configuration
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.fleet.model.exit_reasons import describe_exit
 from loadbalancer.fleet.model.instance import Instance
-from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
-from tests.unit.fleet.fakes import advance_time
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.fleet.fakes import advance_time
 
 
 def database(image: str = "db:1") -> str:

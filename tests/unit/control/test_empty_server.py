@@ -3,7 +3,7 @@
 import pytest
 
 from loadbalancer.error_codes import ErrorCode
-from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 
 
 async def up(world: ControlPlaneRig) -> None:

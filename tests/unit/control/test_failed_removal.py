@@ -4,8 +4,8 @@ from unittest import mock
 
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.fleet import Fleet
-from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
-from tests.unit.fleet.fakes import advance_time
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.fleet.fakes import advance_time
 
 
 @scenario

@@ -18,10 +18,10 @@ from loadbalancer.standby.local_admin import create_local_admin
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from loadbalancer.workers.messages import RotationUpdate
 from loadbalancer.workers.rotation_follower import RotationFollower
-from tests.unit.control.rig import ControlPlaneRig, ServiceBackend, scenario, service_table
-from tests.unit.control.test_external_servers import A, simulate_network
-from tests.unit.control.test_process_types import process_table, running, start
-from tests.unit.fleet.fakes import advance_time
+from tests.support.control.external_servers import A, simulate_network
+from tests.support.control.process_types import process_table, running, start
+from tests.support.control.rig import ControlPlaneRig, ServiceBackend, scenario, service_table
+from tests.support.fleet.fakes import advance_time
 
 SHOP = service_table("shop", heartbeat_interval=5)
 CRON = '[service.shop.cron.sweep]\nschedule = "@yearly"\ncommand = "500"\n'

@@ -10,8 +10,8 @@ from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.static_files import StaticFilePublisher
-from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
-from tests.unit.fleet.fakes import advance_time
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.fleet.fakes import advance_time
 
 
 @scenario

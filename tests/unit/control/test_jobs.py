@@ -13,8 +13,8 @@ from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.state.desired import RollbackCause
 from loadbalancer.log_codes import LogCode
 from loadbalancer.routing.snapshot import Snapshot
-from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
-from tests.unit.fleet.fakes import advance_time
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.fleet.fakes import advance_time
 
 SHOP = service_table("shop", release_command="5")
 JOBS = "/lb/services/shop/jobs"

@@ -11,8 +11,8 @@ from loadbalancer.cli.commands.deploy import deploy
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.log_codes import LogCode
-from tests.unit.assertions import assert_mentions
-from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.assertions import assert_mentions
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 
 
 def use_procfile(monkeypatch: pytest.MonkeyPatch, text: str) -> None:

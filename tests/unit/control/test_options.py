@@ -1,7 +1,7 @@
 """Each option of a service gets a value that is not its default, and is looked for where it acts.
 
 A new option of a service needs a row in `OPTIONS` here. Those of the load balancer as a whole
-(`settings.SHARED`) have their table in `tests/extended/test_shared_options.py`.
+(`settings.SHARED`) have their table in `tests/e2e/cli/test_shared_options.py`.
 """
 
 import signal
@@ -16,89 +16,9 @@ from loadbalancer.config.access_controls import replace_access
 from loadbalancer.config.upstream_options import UpstreamOptions
 from loadbalancer.control.desired_state import SERVICE_FIELDS
 from loadbalancer.fleet.member_list_announcer import MemberListClient
-from loadbalancer.routing.keys import KeyRule
-from tests.integration.middleware_rig import ANN_ENTRY
-from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
-from tests.unit.fleet.fakes import advance_time
-
-OPTIONS: dict[str, tuple[Any, dict[str, Any]]] = {
-    "image": ("shop:7", {"container.image": "shop:7"}),
-    "pull": ("never", {"container.pull": "never"}),
-    "command": ("serve it", {"container.command": "serve it"}),
-    "replica_port": (81, {"container.port": 81}),
-    "env": (["A=1\n2"], {"container.env": (("A", "1\n2"),)}),
-    "volume": (["/a:/b"], {"container.volumes": ("/a:/b",)}),
-    "tmpfs": (["/t"], {"container.tmpfs": ("/t",)}),
-    "read_only": (True, {"container.read_only": True}),
-    "memory": ("64m", {"container.memory": 64 << 20}),
-    "cpus": (0.5, {"container.cpus": 0.5}),
-    "pids_limit": (77, {"container.pids_limit": 77}),
-    "entrypoint": ("", {"container.entrypoint": ""}),
-    "init": (False, {"container.init": False}),
-    "stop_signal": ("int", {"container.stop_signal": "SIGINT"}),
-    "user": ("me", {"container.user": "me"}),
-    "label": (["a=b"], {"container.labels": (("a", "b"),)}),
-    "log_opt": (["max-file=9"], {"container.log_options": (("max-file", "9"),)}),
-    "network": (["net"], {"container.networks": ("net",)}),
-    "placement": (["node.role==worker"], {"container.placement": ("node.role==worker",)}),
-    "swarm_secret": (["key"], {"container.secrets": ("key",)}),
-    "swarm_config": (["conf"], {"container.configs": ("conf",)}),
-    "upstream_protocol": ("h2c", {"upstream.http2": True}),
-    "heartbeat_path": ("/up", {"container.heartbeat_path": "/up"}),
-    "heartbeat_host": ("me", {"container.heartbeat_host": "me"}),
-    "heartbeat_status": ("200", {"container.heartbeat_status": "200"}),
-    "heartbeat_grpc": ("/", {"container.heartbeat_grpc": "/"}),
-    "heartbeat_timeout": (1.5, {"check.timeout": 1.5}),
-    "heartbeat_interval": (2.5, {"timing.interval": 2.5}),
-    "max_fail_count": (7, {"timing.max_fail_count": 7}),
-    "start_timeout": (31, {"timing.start": 31}),
-    "release_command": ("0", {"fleet.release_command": "0"}),
-    "before": ("1", {"fleet.before": "1"}),
-    "keep_versions": (4, {"fleet.keep_versions": 4}),
-    "log_size": ("12m", {"fleet.log_size": 12 << 20}),
-    "before_timeout": (32, {"timing.before": 32}),
-    "eject_after": (8, {"timing.eject_after": 8}),
-    "eject_time": (33, {"timing.eject": 33}),
-    "slow_start": (34, {"timing.slow_start": 34}),
-    "skew_window": (4.5, {"timing.skew": 4.5}),
-    "drain_timeout": (35, {"timing.drain": 35}),
-    "stop_timeout": (36, {"timing.stop": 36, "backend.grace": 36}),
-    "replicas": (4, {"fleet.size": 4}),
-    "max_replicas": (9, {"scaling.max_replicas": 9, "fleet.capacity": 9}),
-    "min_replicas": (2, {"scaling.min_replicas": 2}),
-    "target_concurrency": (11, {"scaling.target": 11}),
-    "scale_window": (61, {"rules.window": 61}),
-    "panic_window": (12, {"rules.panic_window": 12}),
-    "sleep_after": (37, {"rules.sleep_after": 37}),
-    "wake_timeout": (38, {"service.dispatcher._wake_timeout": 38}),
-    "weights": ("shop-1=5", {"upstream.weight": 5}),
-    "ring": ("classic", {"ring.ring": "classic"}),
-    "load_factor": (2, {"ring.load_factor": 2, "snapshot.policy._factor": 2}),
-    "hash_on": ("path", {"ring.hash_on": "path", "service.key_rule": KeyRule.parse("path")}),
-    "sticky": ("stay", {"sticky": True}),
-    "private": (["/in"], {"private": True}),
-    "hsts": (39, {"service.dispatcher.hsts": (b"strict-transport-security", b"max-age=39")}),
-    "connect_timeout": (40, {"service.limits.connect_timeout": 40}),
-    "response_timeout": (41, {"service.limits.response_timeout": 41, "timing.response": 41}),
-    "tunnel_idle_timeout": (42, {"service.limits.tunnel_idle_timeout": 42}),
-    "max_concurrency": (43, {"snapshot.limit": 43}),
-    "queue_timeout": (44, {"service.dispatcher._queue_timeout": 44}),
-    "queue_size": (45, {"service.dispatcher._queue_size": 45}),
-    "redirect_host": (["www.shop"], {"middleware.redirect_host._hosts": {"www.shop"}}),
-    "allow": (["0.0.0.0/0"], {"middleware.allow.name": "allow"}),
-    "rate_limit": ("2/s", {"middleware.rate_limit._interval": 0.5}),
-    "rate_burst": (47, {"middleware.rate_limit._burst_seconds": pytest.approx(23, abs=0.1)}),
-    "basic_auth": ([ANN_ENTRY], {"middleware.basic_auth._hashes": {b"ann": ANN_ENTRY[4:].encode()}}),
-    "forward_auth": ("http://auth/", {"middleware.forward_auth._url.host": "auth"}),
-    "forward_auth_header": (["X-Who"], {"middleware.forward_auth._copied_names": {b"x-who"}}),
-    "forward_auth_ignores_path": (True, {"middleware.forward_auth._ignores_path": True}),
-    "skip_auth_preflight": (True, {"middleware.skip_auth_preflight.name": "skip-auth-preflight"}),
-    "request_header": (["A: 1"], {"middleware.request_header._lines": b"A: 1\r\n"}),
-    "answer_header": (["B: 2"], {"middleware.answer_header": b"B: 2\r\n"}),
-    "compress": (True, {"middleware.compress.name": "compress"}),
-    "error_pages": ("/", {"service.middleware.error_pages._folder.root": "/"}),
-}
-"""For each option: its value, and what then holds in the parts that `parts` names."""
+from tests.support.control.options import OPTIONS
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.fleet.fakes import advance_time
 
 TESTED_SEPARATELY = {
     *UpstreamOptions.model_fields,
@@ -111,7 +31,7 @@ TESTED_SEPARATELY = {
     "basic_auth_file",
     "build_command",
 }
-TESTED_SEPARATELY |= {"code", "error_page_contents"}  # See `tests/extended/test_up.py`.
+TESTED_SEPARATELY |= {"code", "error_page_contents"}  # See `tests/e2e/deploy/test_up.py`.
 TESTED_SEPARATELY |= {"container_template"}  # See `test_container_templates`.
 TESTED_SEPARATELY |= {"depends_on"}  # See `test_dependencies`.
 TESTED_SEPARATELY |= {"static", "spa", "asset_path"}  # See `test_static_files`.

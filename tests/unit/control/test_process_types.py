@@ -1,52 +1,15 @@
 """Process types and `update-order`, on a whole control plane in virtual time."""
 
 import asyncio
-import json
-from collections import Counter
-from typing import Any
 
 import pytest
 
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.fleet.model.exit_reasons import describe_exit
 from loadbalancer.fleet.state.desired import RollbackCause
-from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
-from tests.unit.fleet.fakes import advance_time
-
-
-def process_table(name: str, **options: Any) -> str:
-    values = {"command": f"run {name}", **options}
-    lines = "".join(f"{key} = {json.dumps(value)}\n" for key, value in values.items())
-    return f"[service.shop.process.{name}]\n{lines}"
-
-
-SHOP = service_table("shop") + process_table("worker", replicas=2)
-JOBS = '[service.shop]\nimage = "shop:1"\n' + process_table("worker")
-
-
-def running(world: ControlPlaneRig) -> Counter[tuple[str, int]]:
-    """Count the running containers by process type and version."""
-    return Counter(
-        (one.identity.process, one.version.number) for one in world.engines["shop"].running.values()
-    )
-
-
-async def start(world: ControlPlaneRig, text: str) -> None:
-    await world.start(text)
-    await world.settle()
-
-
-def watch_overlap(world: ControlPlaneRig, process: str, peaks: list[int]) -> None:
-    """Record the number of containers of a process type whenever one is created."""
-    engine = world.engines["shop"]
-    create = engine.create
-
-    def record(*args: Any, **options: Any) -> Any:
-        container = create(*args, **options)
-        peaks.append(sum(one.identity.process == process for one in engine.containers.values()))
-        return container
-
-    engine.create = record  # type: ignore[method-assign]
+from tests.support.control.process_types import JOBS, SHOP, process_table, running, start, watch_overlap
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.fleet.fakes import advance_time
 
 
 @scenario

@@ -6,8 +6,8 @@ from unittest import mock
 import pytest
 
 from loadbalancer.error_codes import ErrorCode
-from tests.unit.control.rig import ControlPlaneRig, ServiceBackend, scenario
-from tests.unit.fleet.fakes import MISSING_IMAGE, advance_time
+from tests.support.control.rig import ControlPlaneRig, ServiceBackend, scenario
+from tests.support.fleet.fakes import MISSING_IMAGE, advance_time
 
 BACKGROUND: dict[str, Any] = {
     "process": {"worker": {"command": "work"}},

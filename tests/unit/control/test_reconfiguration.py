@@ -14,8 +14,8 @@ from yarl import URL
 
 from loadbalancer.snapshot_publisher import SnapshotSwitch
 from loadbalancer.telemetry.metrics import ServiceMetrics
-from tests.unit.control.rig import ControlPlaneRig, run_scenario, service_table
-from tests.unit.control.test_options import OPTIONS
+from tests.support.control.options import OPTIONS
+from tests.support.control.rig import ControlPlaneRig, run_scenario, service_table
 
 HOSTS = (b"shop", b"store", b"www.shop", b"old.shop")
 SCALARS = (str, bytes, int, float, type(None), Enum, re.Pattern, URL, PurePath)

@@ -7,7 +7,7 @@ import pytest
 from loadbalancer.config.loader.sources import SettingsError
 from loadbalancer.errors import BackendError
 from loadbalancer.log_codes import LogCode
-from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 
 
 @scenario

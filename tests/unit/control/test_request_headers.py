@@ -7,8 +7,8 @@ import pytest
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.config.settings import Settings
 from loadbalancer.standby.fallback_discovery import FallbackDiscovery
-from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
-from tests.unit.control.test_external_servers import A, apply, roll_back, simulate_network, table
+from tests.support.control.external_servers import A, apply, roll_back, simulate_network, table
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 
 
 def test_label_and_repr_omit_the_headers() -> None:

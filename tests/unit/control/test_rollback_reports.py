@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from loadbalancer.cli.output.status import show_once
-from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
-from tests.unit.control.test_process_types import process_table, start
+from tests.support.control.process_types import process_table, start
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 
 
 async def deploy(world: ControlPlaneRig, service: str = "shop", **fields: Any) -> None:

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from tests.unit.control.rig import ControlPlaneRig, run_scenario, service_table
-from tests.unit.fleet.fakes import advance_time
+from tests.support.control.rig import ControlPlaneRig, run_scenario, service_table
+from tests.support.fleet.fakes import advance_time
 
 HOSTS = ("a", "b", "c")
 """Every file has a service for each of them. That of `c` scales."""

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 
 DEFAULT_HEALTH = "/lb/services/default/health"
 

@@ -5,8 +5,8 @@ from typing import Any
 from unittest import mock
 
 from loadbalancer.log_codes import LogCode
-from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
-from tests.unit.fleet.fakes import advance_time
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.fleet.fakes import advance_time
 
 
 @scenario

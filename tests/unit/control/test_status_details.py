@@ -13,9 +13,9 @@ from loadbalancer.fleet import resource_usage
 from loadbalancer.fleet.model.backend import ResourceReading
 from loadbalancer.fleet.model.instance import Instance, InstanceInspector
 from loadbalancer.status.monitor import NO_OUTPUT
-from tests.unit.control.rig import ControlPlaneRig, scenario, service_table
-from tests.unit.control.test_process_types import JOBS, SHOP, start
-from tests.unit.fleet.fakes import advance_time
+from tests.support.control.process_types import JOBS, SHOP, start
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.fleet.fakes import advance_time
 
 CRON = '[service.shop.cron.nightly]\nschedule = "0 3 * * *"\ncommand = "1"\n'
 

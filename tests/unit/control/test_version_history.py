@@ -12,29 +12,11 @@ from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.state.desired import RollbackCause
 from loadbalancer.log_codes import LogCode
-from tests.unit.control.rig import ControlPlaneRig, ServiceBackend, scenario, service_table
-from tests.unit.fleet.fakes import advance_time, now
+from tests.support.control.rig import ControlPlaneRig, ServiceBackend, scenario, service_table
+from tests.support.control.versions import SHOP, deploy, get_history, get_outcome, roll_back
+from tests.support.fleet.fakes import advance_time, now
 
-SHOP = service_table("shop")
 FULL_DISK = BackendError("no space left on device", code=ErrorCode.STORAGE_ERROR)
-
-
-async def deploy(world: ControlPlaneRig, **request: Any) -> None:
-    await world.call("POST", "/shop/deploy", {"bake": 0, **request})
-    await world.settle()
-
-
-async def roll_back(world: ControlPlaneRig, query: str = "") -> None:
-    await world.call("DELETE", f"/shop/deploy{query}")
-    await world.settle()
-
-
-async def get_history(world: ControlPlaneRig) -> Any:
-    return await world.call("GET", "/shop/versions")
-
-
-async def get_outcome(world: ControlPlaneRig, id: int) -> str:
-    return str((await world.call("GET", f"/shop/deploy?id={id}"))["outcome"])
 
 
 @pytest.mark.parametrize("has_failed_before", [False, True])

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import settings
 from hypothesis.stateful import run_state_machine_as_test
 
-from tests.unit.control.history_machine import TAGS, Edit, VersionHistoryMachine
-from tests.unit.control.history_model import (
+from tests.support.control.history_machine import TAGS, Edit, VersionHistoryMachine
+from tests.support.control.history_model import (
     BROKEN,
     RETAINED_VERSIONS,
     UNRELEASABLE,
@@ -16,7 +16,7 @@ from tests.unit.control.history_model import (
     Deploy,
     Rollback,
 )
-from tests.unit.fleet.fakes import MISSING_IMAGE
+from tests.support.fleet.fakes import MISSING_IMAGE
 
 LATEST = TAGS[0]
 

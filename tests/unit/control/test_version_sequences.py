@@ -10,9 +10,9 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.error_codes import ERROR_CODE_HEADER, ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.state.desired import MAX_DEPLOYMENTS
-from tests.unit.control.rig import ControlPlaneRig, ServiceBackend, scenario, service_table
-from tests.unit.control.test_access_changes import BOB, EVE, get_active_settings
-from tests.unit.control.test_version_history import SHOP, deploy, get_history, get_outcome, roll_back
+from tests.support.control.access import BOB, EVE, get_active_settings
+from tests.support.control.rig import ControlPlaneRig, ServiceBackend, scenario, service_table
+from tests.support.control.versions import SHOP, deploy, get_history, get_outcome, roll_back
 
 
 def image_id(digit: int) -> str:

@@ -9,8 +9,8 @@ from loadbalancer.fleet.autoscaler import RequestDemand
 from loadbalancer.fleet.deploy.request import DeploymentRequest
 from loadbalancer.fleet.model.autoscale_policy import AutoscaleOptions, ScalingCause
 from loadbalancer.fleet.state.desired import DesiredFleet
-from tests.error_assertions import raises_code
-from tests.unit.fleet.fakes import (
+from tests.support.error_assertions import raises_code
+from tests.support.fleet.fakes import (
     FakeBackend,
     advance_time,
     configure,

@@ -11,7 +11,7 @@ from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.reason_codes import Reason
-from tests.unit.fleet.fakes import FakeEventRecorder, make_snapshot, scenario, upstream_names, wait_until
+from tests.support.fleet.fakes import FakeEventRecorder, make_snapshot, scenario, upstream_names, wait_until
 
 
 class MinimalBackend(Backend):

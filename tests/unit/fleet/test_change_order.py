@@ -16,7 +16,7 @@ from loadbalancer.proxy.dispatch.retry_state import RetryState
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from loadbalancer.util.fifo_lock import MAX_STORE_WAIT_SECONDS
-from tests.unit.fleet.fakes import (
+from tests.support.fleet.fakes import (
     FakeBackend,
     advance_time,
     now,
@@ -26,8 +26,7 @@ from tests.unit.fleet.fakes import (
     upstream_names,
     wait_until,
 )
-from tests.unit.proxy.dispatch.rig import dispatch
-from tests.unit.proxy.dispatch.test_dispatcher import stay_connected
+from tests.support.proxy.dispatch_rig import dispatch, stay_connected
 
 EFFECTS = {"add": ("starting", "S4"), "rm": ("draining", "Server-1"), "miss": ("missed", "Server-2")}
 

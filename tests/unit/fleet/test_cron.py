@@ -21,7 +21,7 @@ from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.state import store
 from loadbalancer.fleet.state.cron import MAX_COUNTED_TIMES, CronStatus, plan_cron
 from loadbalancer.fleet.state.desired import DesiredFleet
-from tests.unit.fleet.fakes import (
+from tests.support.fleet.fakes import (
     FakeBackend,
     FakeEventRecorder,
     advance_time,

@@ -4,8 +4,8 @@ import pytest
 
 from loadbalancer.fleet.deploy.request import DeploymentRequest
 from loadbalancer.fleet.state.desired import RollbackCause
-from tests.unit.fleet.fakes import FakeBackend, advance_time, run, running_fleet, wait_until
-from tests.unit.fleet.model.test_liveness import BlockingRequest
+from tests.support.fleet.blocking_request import BlockingRequest
+from tests.support.fleet.fakes import FakeBackend, advance_time, run, running_fleet, wait_until
 
 
 async def deploy_with_failure(fault: str, hostname: str, *, engine_outage: bool) -> tuple[str, object]:

@@ -18,7 +18,7 @@ from loadbalancer.fleet.logs.chunks import Chunk, OutputFilter, OutputKind, Outp
 from loadbalancer.fleet.logs.database import FILE_NAME, JOURNAL_RESERVE_BYTES, LogDatabase
 from loadbalancer.fleet.model.output_feed import TimedLine
 from loadbalancer.log_codes import LogCode
-from tests.integration.messages import find_numbers
+from tests.support.messages import find_numbers
 
 LIMIT = JOURNAL_RESERVE_BYTES + 2 * 2**20
 

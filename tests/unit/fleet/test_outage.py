@@ -12,8 +12,15 @@ from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.log_codes import LogCode
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
-from tests.error_assertions import assert_mentions, get_reason_code
-from tests.unit.fleet.fakes import FakeBackend, advance_time, make_fleet, scenario, upstream_names, wait_until
+from tests.support.error_assertions import assert_mentions, get_reason_code
+from tests.support.fleet.fakes import (
+    FakeBackend,
+    advance_time,
+    make_fleet,
+    scenario,
+    upstream_names,
+    wait_until,
+)
 
 
 @pytest.mark.slow

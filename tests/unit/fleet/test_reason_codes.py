@@ -16,7 +16,7 @@ from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.state.desired import Deployment, DesiredFleet, RollbackCause
 from loadbalancer.status.diagnosis import Diagnosis, ServiceStatus
 from loadbalancer.status.summary import ServiceConfigProblem, list_problems
-from tests.unit.fleet.deploy.records import make_deployment
+from tests.support.fleet.deployment_records import make_deployment
 
 STORED_BY_DEA37D5 = {
     "id": 1,

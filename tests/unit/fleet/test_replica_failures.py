@@ -14,8 +14,8 @@ from loadbalancer.fleet.model.exit_reasons import describe_exit
 from loadbalancer.fleet.model.instance import ReplicaIdentity
 from loadbalancer.fleet.model.reason_codes import ReasonCode
 from loadbalancer.fleet.state.desired import DesiredFleet
-from tests.error_assertions import assert_mentions, get_reason_code, raises_code
-from tests.unit.fleet.fakes import (
+from tests.support.error_assertions import assert_mentions, get_reason_code, raises_code
+from tests.support.fleet.fakes import (
     FakeBackend,
     advance_time,
     make_fleet,

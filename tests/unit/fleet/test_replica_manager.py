@@ -7,8 +7,8 @@ import pytest
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.fleet.model.exit_reasons import describe_exit
-from tests.error_assertions import raises_code
-from tests.unit.fleet.fakes import (
+from tests.support.error_assertions import raises_code
+from tests.support.fleet.fakes import (
     FakeBackend,
     advance_time,
     make_fleet,

@@ -9,8 +9,8 @@ from loadbalancer.errors import BackendError, BadRequestError, ConflictError
 from loadbalancer.fleet.deploy.request import DeploymentRequest
 from loadbalancer.fleet.model.exit_reasons import describe_exit
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
-from tests.error_assertions import raises_code
-from tests.unit.fleet.fakes import FakeBackend, advance_time, make_fleet, now, run, wait_until
+from tests.support.error_assertions import raises_code
+from tests.support.fleet.fakes import FakeBackend, advance_time, make_fleet, now, run, wait_until
 
 
 def test_successor_serves_before_old_instance_stops() -> None:

@@ -8,9 +8,9 @@ from structlog.testing import capture_logs
 from loadbalancer.fleet.model.reason_codes import ReasonCode
 from loadbalancer.fleet.state.desired import RollbackCause
 from loadbalancer.log_codes import LogCode
-from tests.error_assertions import get_reason_code
-from tests.unit.fleet.deploy.test_deployer import QUICK_DEPLOYMENT, wait_for_stage
-from tests.unit.fleet.fakes import (
+from tests.support.error_assertions import get_reason_code
+from tests.support.fleet.deployments import QUICK_DEPLOYMENT, wait_for_stage
+from tests.support.fleet.fakes import (
     FakeBackend,
     advance_time,
     make_fleet,

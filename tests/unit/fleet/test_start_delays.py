@@ -6,8 +6,8 @@ from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.reason_codes import Reason
-from tests.error_assertions import raises_code
-from tests.unit.fleet.fakes import FakeBackend, now, running_fleet, scenario
+from tests.support.error_assertions import raises_code
+from tests.support.fleet.fakes import FakeBackend, now, running_fleet, scenario
 
 PULL_SECONDS = 60
 

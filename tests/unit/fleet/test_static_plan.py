@@ -10,7 +10,7 @@ from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet import static_files
 from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.snapshot_publisher import SnapshotPublisher
-from tests.unit.fleet.fakes import make_snapshot
+from tests.support.fleet.fakes import make_snapshot
 
 
 @pytest.mark.parametrize(

@@ -17,8 +17,8 @@ from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.log_codes import LogCode
 from loadbalancer.util.tasks import TaskCancelledError
-from tests.error_assertions import raises_code
-from tests.unit.fleet.fakes import (
+from tests.support.error_assertions import raises_code
+from tests.support.fleet.fakes import (
     FakeBackend,
     FakeEventRecorder,
     advance_time,

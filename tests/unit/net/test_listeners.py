@@ -9,7 +9,7 @@ from loadbalancer.cli.early_bind import PreboundPort, guess_bind_target
 from loadbalancer.config.settings import Settings
 from loadbalancer.net import listeners
 from loadbalancer.net.listeners import ListenError, open_port
-from tests.harness import WAIT_TIMEOUT, eventually, free_port
+from tests.support.harness import WAIT_TIMEOUT, eventually, free_port
 
 
 def connect(port: int) -> socket.socket:

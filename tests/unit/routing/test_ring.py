@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 from loadbalancer.routing.hashing import hash_pair
 from loadbalancer.routing.placement import Probing, Unshared, linear, place_in_strata, quadratic, slots_of
 from loadbalancer.routing.ring import PRESETS, Ring, RingFullError, RingPreset, capacity
+from tests.support.ring import write_all
 
 CLASSIC = ["classic", "classic-modified", "classic-sha256"]
 
@@ -89,11 +90,6 @@ def walk_clockwise(held: dict[int, tuple[int, int]], start: int) -> Iterator[tup
     """Yield the virtual servers clockwise from a slot."""
     yield from (held[slot] for slot in sorted(slot for slot in held if slot >= start))
     yield from (held[slot] for slot in sorted(slot for slot in held if slot < start))
-
-
-def write_all(ring: Ring) -> None:
-    for slot in range(0, ring.slots, Unshared.BLOCK):
-        ring.is_held(slot)
 
 
 def occupied_slot_owners(ring: Ring) -> list[int]:

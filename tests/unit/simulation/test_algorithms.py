@@ -8,7 +8,7 @@ import pytest
 from analysis.simulation.faults import Draws, Storage
 from analysis.simulation.search import search_seeds
 from analysis.simulation.settings import Settings
-from tests.fuzzing import EXAMPLES, FUZZ_FACTOR
+from tests.support.fuzzing import EXAMPLES, FUZZ_FACTOR
 
 
 @pytest.mark.slow

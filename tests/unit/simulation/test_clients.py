@@ -16,7 +16,7 @@ from analysis.simulation.settings import Role
 from analysis.simulation.world import World
 from server.cluster.endpoints import endpoint, timer
 from server.cluster.node import Node
-from tests.unit.simulation.nodes import FIXED, CountingNode, Ping, start_world
+from tests.support.simulation.nodes import FIXED, CountingNode, Ping, start_world
 
 
 class Leading(CountingNode):

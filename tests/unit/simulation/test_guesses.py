@@ -7,7 +7,7 @@ from analysis.simulation.algorithm import compile_algorithm
 from analysis.simulation.exercises import load_exercises
 from analysis.simulation.exercises.guesses import Cause, Guess, guess_cause
 from analysis.simulation.options import parse_settings
-from tests.unit.simulation.student_solutions import (
+from tests.support.simulation.student_solutions import (
     PREAMBLE,
     WAIT_ALL,
     correct_solution,

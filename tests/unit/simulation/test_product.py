@@ -35,7 +35,7 @@ from loadbalancer.proxy.core import attempt
 from loadbalancer.routing.policies import ConsistentHash
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.snapshot_publisher import SnapshotPublisher
-from tests.fuzzing import EXAMPLES, FUZZ_FACTOR
+from tests.support.fuzzing import EXAMPLES, FUZZ_FACTOR
 
 LENGTH = 20
 

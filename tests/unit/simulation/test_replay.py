@@ -8,7 +8,7 @@ from click.testing import CliRunner
 
 from analysis.__main__ import commands
 from analysis.simulation import replay
-from tests.browser.traces import sample_trace
+from tests.support.browser.traces import sample_trace
 
 
 def test_embedded_trace_cannot_escape_script() -> None:

@@ -12,7 +12,7 @@ import pytest
 from analysis.simulation import faults
 from analysis.simulation.faults import Draws
 from analysis.simulation.run import Settings, simulate
-from tests.unit.simulation import fingerprint
+from tests.support.simulation import fingerprint
 
 ROOT = Path(__file__).parents[3]
 

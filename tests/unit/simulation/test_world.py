@@ -25,7 +25,7 @@ from analysis.simulation.messages import Write
 from analysis.simulation.run import Settings, simulate
 from server.cluster.endpoints import endpoint, timer
 from server.cluster.node import Node
-from tests.unit.simulation.nodes import CountingNode, Ping, count_event_kinds, get_node, start_world
+from tests.support.simulation.nodes import CountingNode, Ping, count_event_kinds, get_node, start_world
 
 # Machines
 

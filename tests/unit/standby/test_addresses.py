@@ -7,7 +7,7 @@ import pytest
 
 from loadbalancer.backends.docker.network import get_advertised_address
 from loadbalancer.net.listeners import listen_for_peers
-from tests.harness import WAIT_TIMEOUT, has_ipv6_loopback
+from tests.support.harness import WAIT_TIMEOUT, has_ipv6_loopback
 
 
 def make_inspection(**addresses: tuple[str, str]) -> dict[str, Any]:

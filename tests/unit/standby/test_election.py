@@ -23,6 +23,7 @@ from loadbalancer.standby.election import (
     ElectionRole,
     LeaderElection,
 )
+from tests.support.standby import make_holder
 
 STEP = 0.25
 """Seconds between two polls of the leader lock, and between two heartbeats."""
@@ -32,10 +33,6 @@ Pause = tuple[int, float, float]
 
 Step = tuple[float, bool]
 """The seconds until the next step, and whether the load balancer takes it rather than the engine."""
-
-
-def make_holder(name: int) -> LockHolder:
-    return LockHolder("process", "here", str(name), "1")
 
 
 @dataclass

@@ -7,7 +7,7 @@ from loadbalancer.backends.docker.leader_lock import LockHolder
 from loadbalancer.errors import EngineUnavailableError
 from loadbalancer.standby.election import LeaderElection
 from loadbalancer.standby.failover import LOCK_READ_TIMEOUT_SECONDS, FailoverManager
-from tests.unit.fleet.fakes import now, scenario
+from tests.support.fleet.fakes import now, scenario
 
 
 class HangingLock:

@@ -11,7 +11,7 @@ import pytest
 from loadbalancer.standby import election, leader_client
 from loadbalancer.standby.election import LeaderElection
 from loadbalancer.standby.leader_client import LeaderClient
-from tests.unit.standby.test_election import make_holder
+from tests.support.standby import make_holder
 
 
 @pytest.mark.slow

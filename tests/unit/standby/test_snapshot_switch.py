@@ -4,7 +4,7 @@ import asyncio
 
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.snapshot_publisher import SnapshotPublisher, SnapshotSwitch
-from tests.unit.fleet.fakes import advance_time, make_snapshot, scenario
+from tests.support.fleet.fakes import advance_time, make_snapshot, scenario
 
 
 @scenario

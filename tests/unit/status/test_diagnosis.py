@@ -21,7 +21,7 @@ from loadbalancer.telemetry.counters import FailedRequest, UnmatchedRequest
 from loadbalancer.telemetry.rates import TrafficStats
 from loadbalancer.tls.schedule import DAY_SECONDS, ValidityPeriod
 from loadbalancer.tls.status import CertificateInfo
-from tests.unit.assertions import assert_mentions
+from tests.support.assertions import assert_mentions
 
 HEALTHY = DiagnosisInputs("shop", desired=2, up=2)
 FAILURE = FailedRequest(0.0, "GET", "/", 500, "shop-1", 0.1)

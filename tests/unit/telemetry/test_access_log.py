@@ -12,28 +12,9 @@ from hypothesis import strategies as st
 from loadbalancer.telemetry.access_log import MAX_CACHED_HEADERS, AccessLog, _escape_text, _format_seconds
 from loadbalancer.telemetry.access_log_file import AccessLogFile
 from loadbalancer.telemetry.request_record import RequestRecord, RequestTimeline, UpstreamAttempt
+from tests.support.request_records import RECORD
 
 NOW = 1_769_860_800.25
-RECORD = RequestRecord(
-    "GET",
-    "/a?b=1",
-    "1.1",
-    b"shop.example",
-    b"curl/8.5.0",
-    b"",
-    "192.0.2.1",
-    "http",
-    "made-up",
-    b"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
-    b"",
-    200,
-    True,
-    "Server-1",
-    100.0,
-    0.25,
-    3,
-    17,
-)
 COMBINED = re.compile(
     r'(\S+) - - \[(31/Jan/2026:12:00:00 \+0000)\] "([^"\\]|\\x[0-9A-F]{2})*" (\d+) (\d+) '
     r'"([^"\\]|\\x[0-9A-F]{2})*" "([^"\\]|\\x[0-9A-F]{2})*"\n'

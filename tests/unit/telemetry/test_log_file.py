@@ -14,7 +14,7 @@ from loadbalancer.log_codes import LogCode
 from loadbalancer.telemetry import access_log_file
 from loadbalancer.telemetry.access_log_file import AccessLogFile
 from loadbalancer.telemetry.line_writer import DropCause, LineWriter
-from tests.harness import WAIT_TIMEOUT
+from tests.support.harness import WAIT_TIMEOUT
 
 
 @pytest.fixture(autouse=True)

@@ -14,7 +14,7 @@ from loadbalancer.log_codes import LogCode
 from loadbalancer.telemetry import log_stream
 from loadbalancer.telemetry.line_writer import DropCause
 from loadbalancer.telemetry.log_stream import MAX_BUFFERED_BYTES, LogStream
-from tests.harness import eventually
+from tests.support.harness import eventually
 
 LINE = "x" * 9_999 + "\n"
 """A line that is longer than an atomic pipe write."""

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from loadbalancer.config.settings import Settings
 from loadbalancer.proxy.services.telemetry_setup import open_request_recorder
-from tests.unit.telemetry.test_access_log import RECORD
+from tests.support.request_records import RECORD
 
 
 async def test_incomplete_batch_is_written(tmp_path: Path) -> None:

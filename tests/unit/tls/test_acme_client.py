@@ -18,8 +18,8 @@ from loadbalancer.tls.acme_client import AcmeClient
 from loadbalancer.tls.schedule import IssuanceError, IssuanceFailure
 from loadbalancer.tls.storage import CertificateStorage
 from loadbalancer.util.clock_and_random import wall_time
-from tests.harness import free_port
-from tests.unit.assertions import assert_mentions
+from tests.support.assertions import assert_mentions
+from tests.support.harness import free_port
 
 RATE_LIMITED = b'{"type": "urn:ietf:params:acme:error:rateLimited", "detail": "too many certificates"}'
 

@@ -13,7 +13,7 @@ from loadbalancer.tls import dns_hook
 from loadbalancer.tls.dns_hook import MAX_OUTPUT_BYTES, DnsHook
 from loadbalancer.tls.schedule import IssuanceError, IssuanceFailure
 from loadbalancer.tls.storage import CertificateStorage
-from tests.harness import WAIT_TIMEOUT, wait_until
+from tests.support.harness import WAIT_TIMEOUT, wait_until
 
 WILDCARD = "*.shop.example"
 PRESENT = "present _acme-challenge.shop.example. -value"

@@ -13,10 +13,10 @@ from loadbalancer.tls.schedule import ChallengeType, choose_challenge
 from loadbalancer.tls.setup import create_subject_provider
 from loadbalancer.tls.sni import SniSelector
 from loadbalancer.tls.storage import CertificateStorage
-from tests.unit.assertions import expect_error
-from tests.unit.config.test_settings import load_settings
-from tests.unit.tls.test_renewal import RenewalRig
-from tests.unit.tls.test_sni import HOST, SniRig
+from tests.support.assertions import expect_error
+from tests.support.settings import load_settings
+from tests.support.tls.renewal_rig import RenewalRig
+from tests.support.tls.sni_rig import HOST, SniRig
 
 WILDCARD = "*.example.com"
 

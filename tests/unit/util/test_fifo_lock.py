@@ -3,7 +3,7 @@ import asyncio
 import pytest
 
 from loadbalancer.util.fifo_lock import MAX_STORE_WAIT_SECONDS, FifoReadWriteLock
-from tests.unit.fleet.fakes import advance_time, run, scenario
+from tests.support.fleet.fakes import advance_time, run, scenario
 
 
 def test_readers_share_and_writers_exclude_in_order() -> None:

@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 
 from loadbalancer.log_codes import LogCode
 from loadbalancer.util.shutdown import ShutdownController
-from tests.unit.fleet.fakes import advance_time, now, run
+from tests.support.fleet.fakes import advance_time, now, run
 
 GRACE_SECONDS = 5.0
 

@@ -17,7 +17,7 @@ from loadbalancer.util.tasks import (
     run_with_helpers,
 )
 from loadbalancer.util.waiting import wait_for_first
-from tests.unit.fleet.fakes import advance_time, now, run
+from tests.support.fleet.fakes import advance_time, now, run
 
 
 def find_task(name: str) -> "asyncio.Task[Any]":

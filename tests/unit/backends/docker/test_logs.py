@@ -7,8 +7,8 @@ from loadbalancer.backends.docker.client import CALL_TIMEOUT_SECONDS
 from loadbalancer.backends.docker.logs import make_container_output
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import EngineUnavailableError
-from tests.error_assertions import raises_code
-from tests.unit.fleet.fakes import now, scenario
+from tests.support.error_assertions import raises_code
+from tests.support.fleet.fakes import now, scenario
 
 
 class UnresponsiveContainer:

@@ -17,7 +17,7 @@ from loadbalancer.backends.swarm.client import create_service, update_service
 from loadbalancer.backends.swarm.poller import SwarmPoller
 from loadbalancer.backends.swarm.task_watcher import TaskWatcher
 from loadbalancer.config.service_spec import ServiceSpec
-from tests.harness import WAIT_TIMEOUT
+from tests.support.harness import WAIT_TIMEOUT
 
 ANNE = base64.b64encode(b"anne:secret:1").decode()
 HELPER = """#!/bin/sh

@@ -12,7 +12,7 @@ from loadbalancer.config.service_spec import ProcessSpec, ServiceSpec, ServiceVe
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import ReplicaIdentity
-from tests.container_templates import SECRET, make_inspect_data
+from tests.support.container_templates import SECRET, make_inspect_data
 
 WEB = ReplicaIdentity("web-1", 1)
 WORKER = ReplicaIdentity("web-celery-1", 1, "celery")

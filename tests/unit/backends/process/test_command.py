@@ -9,7 +9,7 @@ import pytest
 from loadbalancer import bundled
 from loadbalancer.backends.process import command
 from loadbalancer.backends.process.command import build_argv
-from tests.harness import PYTHON, WAIT_TIMEOUT
+from tests.support.harness import PYTHON, WAIT_TIMEOUT
 
 ROOT = Path(__file__).parents[4]
 SAMPLE = [sys.executable, "-P", bundled.__file__, "server"]

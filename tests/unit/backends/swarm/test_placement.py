@@ -14,20 +14,7 @@ from loadbalancer.backends.swarm.placement import (
     plan_next_move,
     satisfies_constraint,
 )
-
-
-def make_node(name: str, zone: str = "", **changes: str) -> SwarmNode:
-    facts = {"node.id": name, "node.hostname": name, "node.role": changes.pop("role", "worker")}
-    if zone:
-        facts["node.labels.zone"] = zone
-    return SwarmNode(
-        name,
-        name,
-        changes.get("state", "ready"),
-        changes.get("availability", "active"),
-        facts,
-        changes.get("address", "10.0.0.1"),
-    )
+from tests.support.swarm.nodes import make_node
 
 
 def place(nodes: list[SwarmNode], replicas: int, *placement: str) -> Counter[str | None]:

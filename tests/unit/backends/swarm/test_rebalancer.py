@@ -13,7 +13,7 @@ from loadbalancer.backends.swarm.rebalancer import SwarmRebalancer
 from loadbalancer.backends.swarm.service_spec import SwarmService
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import Instance, InstancePhase, ReplicaIdentity
-from tests.unit.backends.swarm.test_placement import make_node
+from tests.support.swarm.nodes import make_node
 
 
 async def record_move_times(situation: str, outcome: str) -> list[int]:

@@ -14,8 +14,8 @@ from loadbalancer.backends.swarm.task_watcher import NoEligibleNodeError
 from loadbalancer.backends.swarm.volume_claims import LocalMounts, is_shared_volume, select_writable
 from loadbalancer.config.service_spec import ProcessSpec, ServiceSpec, ServiceVersion
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
-from tests.error_assertions import assert_mentions
-from tests.unit.backends.swarm.test_placement import make_node
+from tests.support.error_assertions import assert_mentions
+from tests.support.swarm.nodes import make_node
 
 DATA = {"data": "/data"}
 WEB_LABEL = "loadbalancer.volumes.shop.web-1"

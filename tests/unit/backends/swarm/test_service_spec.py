@@ -20,7 +20,7 @@ from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import ReplicaIdentity
 from loadbalancer.fleet.model.reason_codes import ReasonCode
-from tests.error_assertions import get_reason_code
+from tests.support.error_assertions import get_reason_code
 
 IDENTITY = ReplicaIdentity("S1", 1)
 

@@ -15,8 +15,9 @@ from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.model.exit_reasons import describe_exit
 from loadbalancer.fleet.model.instance import ReplicaIdentity
 from loadbalancer.fleet.state.desired import RollbackCause
-from tests.error_assertions import assert_mentions, raises_code
-from tests.unit.fleet.fakes import (
+from tests.support.error_assertions import assert_mentions, raises_code
+from tests.support.fleet.deployments import QUICK_DEPLOYMENT, get_stage, get_versions, wait_for_stage
+from tests.support.fleet.fakes import (
     FakeBackend,
     FakeEventRecorder,
     advance_time,
@@ -26,8 +27,6 @@ from tests.unit.fleet.fakes import (
     scenario,
     wait_until,
 )
-
-QUICK_DEPLOYMENT = DeploymentRequest(bake=1.0)
 
 
 class CapacityWatcher:
@@ -42,19 +41,6 @@ class CapacityWatcher:
             self.min_upstreams = min(self.min_upstreams, len(snapshot.upstreams))
 
         publication.publish = seen  # type: ignore[method-assign]
-
-
-def get_stage(fleet: Fleet) -> str:
-    return fleet.describe_deployment().state
-
-
-def get_versions(fleet: Fleet) -> list[int]:
-    return [replica.version.number for replica in fleet._replica_set.sorted_replicas()]
-
-
-async def wait_for_stage(fleet: Fleet, expected: str, within: float = 120) -> None:
-    await wait_until(lambda: not fleet.is_deploying, within)
-    assert get_stage(fleet) == expected, fleet.describe_deployment()
 
 
 @asynccontextmanager

@@ -15,9 +15,9 @@ from loadbalancer.fleet.model.exit_reasons import describe_exit
 from loadbalancer.fleet.model.instance import Instance, InstanceInspector, Lines
 from loadbalancer.fleet.model.reason_codes import Reason
 from loadbalancer.fleet.state.desired import RollbackCause
-from tests.error_assertions import raises_code
-from tests.unit.fleet.deploy.test_deployer import get_stage, get_versions, wait_for_stage
-from tests.unit.fleet.fakes import (
+from tests.support.error_assertions import raises_code
+from tests.support.fleet.deployments import get_stage, get_versions, wait_for_stage
+from tests.support.fleet.fakes import (
     FakeBackend,
     advance_time,
     make_fleet,

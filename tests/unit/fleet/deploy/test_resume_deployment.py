@@ -4,7 +4,7 @@
 """
 
 from loadbalancer.fleet.deploy.request import DeploymentRequest
-from tests.unit.fleet.fakes import FakeBackend, advance_time, make_fleet, scenario, wait_until
+from tests.support.fleet.fakes import FakeBackend, advance_time, make_fleet, scenario, wait_until
 
 
 @scenario

@@ -17,8 +17,8 @@ from loadbalancer.fleet.deploy.rollout import (
 )
 from loadbalancer.fleet.model.failure_rates import RequestOutcomes
 from loadbalancer.fleet.state.desired import DeploymentStage, RollbackCause
-from tests.error_assertions import assert_mentions
-from tests.unit.fleet.deploy.records import make_deployment, roll_back_manually
+from tests.support.error_assertions import assert_mentions
+from tests.support.fleet.deployment_records import make_deployment, roll_back_manually
 
 OLD, NEW = 1, 2
 NO_REQUESTS = RequestOutcomes()

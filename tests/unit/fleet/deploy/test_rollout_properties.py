@@ -14,7 +14,7 @@ from loadbalancer.fleet.deploy.rollout import (
 )
 from loadbalancer.fleet.model.failure_rates import RequestOutcomes
 from loadbalancer.fleet.state.desired import DeploymentStage
-from tests.unit.fleet.deploy.records import make_deployment, roll_back_manually, save_progress
+from tests.support.fleet.deployment_records import make_deployment, roll_back_manually, save_progress
 
 NO_REQUESTS = RequestOutcomes()
 

@@ -8,8 +8,8 @@ from loadbalancer.fleet.deploy.request import DeploymentRequest
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.routing.snapshot import Snapshot
 from loadbalancer.routing.upstream import Upstream
-from tests.unit.fleet.fakes import FakeBackend, advance_time, now, run, running_fleet, scenario, wait_until
-from tests.unit.workers.test_leases import WorkerRig
+from tests.support.fleet.fakes import FakeBackend, advance_time, now, run, running_fleet, scenario, wait_until
+from tests.support.worker_rig import WorkerRig
 
 WINDOW = 3.0
 

@@ -6,7 +6,7 @@ from loadbalancer.fleet.model.failure_rates import RequestOutcomes
 from loadbalancer.fleet.model.instance import Instance, InstancePhase, ReplicaIdentity
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.routing.upstream import Upstream
-from tests.unit.fleet.fakes import scenario
+from tests.support.fleet.fakes import scenario
 
 
 def make_serving_replica(version: int) -> tuple[Replica, Upstream]:

@@ -12,8 +12,8 @@ from loadbalancer.fleet.health.probe import HeartbeatMiss, HeartbeatNotReady, He
 from loadbalancer.fleet.model.exit_reasons import UNHEALTHY_REASON
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.routing.upstream import Upstream
-from tests.error_assertions import assert_mentions
-from tests.unit.fleet.fakes import (
+from tests.support.error_assertions import assert_mentions
+from tests.support.fleet.fakes import (
     FakeBackend,
     advance_time,
     now,

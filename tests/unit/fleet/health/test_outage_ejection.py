@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from tests.unit.fleet.fakes import FakeBackend, advance_time, run, running_fleet
+from tests.support.fleet.fakes import FakeBackend, advance_time, run, running_fleet
 
 
 async def list_ejected(replicas: int, broken: int, interval: float, seed: int) -> list[str]:

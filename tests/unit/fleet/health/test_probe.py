@@ -3,7 +3,7 @@
 import asyncio
 
 from loadbalancer.fleet.health.probe import HeartbeatConfig, HeartbeatProber
-from tests.harness import WAIT_TIMEOUT
+from tests.support.harness import WAIT_TIMEOUT
 
 
 class TimeoutExposingProber(HeartbeatProber):

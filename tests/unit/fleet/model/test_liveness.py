@@ -1,18 +1,15 @@
 """Distinguishing dead replicas from busy ones when health checks time out."""
 
-from unittest import mock
-
 import pytest
 
 from loadbalancer.backends.docker.healthcheck import HEALTHY, UNHEALTHY, ContainerHealth, HealthcheckEvaluator
 from loadbalancer.backends.procfs import are_leaves_stopped
 from loadbalancer.fleet.api_views import describe_fleet
-from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.model.busy_detection import Liveness, ProbeHistory, classify_liveness
-from tests.unit.fleet.fakes import (
+from tests.support.fleet.blocking_request import BlockingRequest
+from tests.support.fleet.fakes import (
     FakeBackend,
     advance_time,
-    now,
     running_fleet,
     scenario,
     upstream_names,
@@ -69,22 +66,6 @@ def test_container_checks_count_only_after_work_ends() -> None:
             )
             == replaced
         )
-
-
-class BlockingRequest:
-    """A request that blocks the replica in rotation with a hostname."""
-
-    def __init__(self, fleet: Fleet, backend: FakeBackend, hostname: str = "Server-1") -> None:
-        self.upstream = next(
-            upstream for upstream in fleet.snapshot.upstreams if upstream.hostname == hostname
-        )
-        self.engine, self.container = backend.engine, backend.container(hostname).id
-        self.upstream.work.held[mock.Mock()] = now()
-        backend.hang(hostname)
-
-    def finish(self) -> None:
-        self.upstream.work.held.clear()
-        self.engine.hung.discard(self.container)
 
 
 @scenario

@@ -11,8 +11,8 @@ from loadbalancer.fleet.model.instance import Instance, InstancePhase, ReplicaId
 from loadbalancer.fleet.model.replica import MembershipState, Replica
 from loadbalancer.fleet.model.timing import FleetTiming, RestartBackoff
 from loadbalancer.fleet.reconcile.planner import MAX_CONCURRENT_STARTS, ActionKind, plan_actions
-from tests.error_assertions import assert_mentions
-from tests.unit.fleet.fakes import run
+from tests.support.error_assertions import assert_mentions
+from tests.support.fleet.fakes import run
 
 
 def make_replica(

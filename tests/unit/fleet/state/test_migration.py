@@ -12,7 +12,7 @@ from pydantic import ValidationError
 
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet.state.desired import DeploymentStage, DesiredFleet
-from tests.releases import WITH_MIDDLEWARE, extract_release
+from tests.support.releases import WITH_MIDDLEWARE, extract_release
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 MANUAL = "a user asked for it"

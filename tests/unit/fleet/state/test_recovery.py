@@ -21,8 +21,8 @@ from loadbalancer.fleet.model.instance import ReplicaIdentity
 from loadbalancer.fleet.state.config_merge import OPTION_BY_FIELD, merge_spec
 from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.log_codes import LogCode
-from tests.error_assertions import raises_code
-from tests.unit.fleet.fakes import (
+from tests.support.error_assertions import raises_code
+from tests.support.fleet.fakes import (
     MISSING_IMAGE,
     FakeBackend,
     advance_time,

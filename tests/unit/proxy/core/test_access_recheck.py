@@ -8,8 +8,8 @@ from loadbalancer.config.services import ServiceSettings
 from loadbalancer.config.settings import Settings
 from loadbalancer.proxy.middleware.chain import build_middleware_chain
 from loadbalancer.proxy.services.route_table import RouteTable, ServiceRoute
-from tests.unit.proxy.dispatch.test_skew import respond, response, send_in_rollout
-from tests.unit.proxy.rig import CLIENT, proxy_rig
+from tests.support.proxy.rig import CLIENT, proxy_rig
+from tests.support.proxy.skew import respond, response, send_in_rollout
 
 
 @pytest.mark.parametrize(("allowed", "status", "attempts"), [("203.0.113.1", 403, 1), (CLIENT, 200, 2)])

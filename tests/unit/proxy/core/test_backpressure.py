@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.unit.proxy.http2.frames import SETTINGS, frame
-from tests.unit.proxy.rig import proxy_rig
+from tests.support.proxy.http2_frames import SETTINGS, frame
+from tests.support.proxy.rig import proxy_rig
 
 GET = b"GET /x HTTP/1.1\r\nHost: x\r\n\r\n"
 SHORT = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"

@@ -4,8 +4,8 @@ from unittest import mock
 
 import pytest
 
-from tests.unit.fleet.fakes import advance_time, run, scenario
-from tests.unit.proxy.rig import FakeTransport, ProxyRig, proxy_rig
+from tests.support.fleet.fakes import advance_time, run, scenario
+from tests.support.proxy.rig import FakeTransport, ProxyRig, proxy_rig
 
 GET = b"GET /a HTTP/1.1\r\nHost: x\r\n\r\n"
 POST = b"POST /a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\na"

@@ -8,9 +8,9 @@ import pytest
 from loadbalancer.proxy.upstream.http1_pool import EXTERNAL_IDLE_CONNECTIONS, EXTERNAL_IDLE_SECONDS
 from loadbalancer.proxy.upstream.idle_timeout import CLOSE_MEMORY_SECONDS, FRESH_SECONDS, IdleTimeoutEstimate
 from loadbalancer.routing.origin import Origin
-from tests.raw import GET, parse_statuses
-from tests.unit.fleet.fakes import advance_time, make_snapshot, run, scenario
-from tests.unit.proxy.rig import FakeTransport, ProxyRig, proxy_rig
+from tests.support.fleet.fakes import advance_time, make_snapshot, run, scenario
+from tests.support.proxy.rig import FakeTransport, ProxyRig, proxy_rig
+from tests.support.raw import GET, parse_statuses
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 LOGIN = b"GET / HTTP/1.1\r\nHost: x\r\nAuthorization: NTLM abc\r\n\r\n"

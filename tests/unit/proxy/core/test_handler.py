@@ -3,8 +3,8 @@
 import asyncio
 
 from loadbalancer.proxy.core.responses import MAX_BUFFERED_RESPONSE_BYTES
-from tests.unit.fleet.fakes import advance_time, scenario
-from tests.unit.proxy.rig import FakeTransport, proxy_rig
+from tests.support.fleet.fakes import advance_time, scenario
+from tests.support.proxy.rig import FakeTransport, proxy_rig
 
 GET = b"GET /a HTTP/1.1\r\nHost: x\r\n\r\n"
 EXPECTS = b"POST /a HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\nExpect: 100-continue\r\n\r\n"

@@ -13,8 +13,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loadbalancer.proxy.transport.batching import BATCHING_THRESHOLD
-from tests.unit.fleet.fakes import advance_time, run
-from tests.unit.proxy.echo_peers import (
+from tests.support.fleet.fakes import advance_time, run
+from tests.support.proxy.echo_peers import (
     PACKET_SIZES,
     RESPONSE_KINDS,
     EchoReplica,
@@ -24,8 +24,8 @@ from tests.unit.proxy.echo_peers import (
     take_body,
     take_head,
 )
-from tests.unit.proxy.messages import CHROME, CURL
-from tests.unit.proxy.rig import FakeTransport, proxy_rig
+from tests.support.proxy.messages import CHROME, CURL
+from tests.support.proxy.rig import FakeTransport, proxy_rig
 
 BODIES = [
     b"",

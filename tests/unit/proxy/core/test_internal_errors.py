@@ -8,7 +8,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from loadbalancer.log_codes import LogCode
-from tests.unit.proxy.rig import FakeTransport, ProxyRig, unchecked_proxy_rig
+from tests.support.proxy.rig import FakeTransport, ProxyRig, unchecked_proxy_rig
 
 GET = b"GET /x HTTP/1.1\r\nHost: x\r\n\r\n"
 RESPONSE = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"

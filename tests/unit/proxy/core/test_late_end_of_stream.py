@@ -4,8 +4,8 @@ import pytest
 
 from loadbalancer.proxy.http2.frames import END_STREAM, PREFACE
 from loadbalancer.proxy.message.raw_head import get_header_values
-from tests.unit.proxy.http2 import frames
-from tests.unit.proxy.rig import FakeTransport, ProxyRig, proxy_rig
+from tests.support.proxy import http2_frames as frames
+from tests.support.proxy.rig import FakeTransport, ProxyRig, proxy_rig
 
 pytestmark = pytest.mark.parametrize("lane_name", ["fast", "asgi"])
 

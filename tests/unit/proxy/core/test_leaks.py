@@ -12,10 +12,10 @@ from typing import Any
 
 import pytest
 
-from tests.raw import GET
-from tests.unit.fleet.fakes import advance_time, make_snapshot, run
-from tests.unit.proxy.http2 import frames
-from tests.unit.proxy.rig import FakeTransport, ProxyRig, proxy_rig
+from tests.support.fleet.fakes import advance_time, make_snapshot, run
+from tests.support.proxy import http2_frames as frames
+from tests.support.proxy.rig import FakeTransport, ProxyRig, proxy_rig
+from tests.support.raw import GET
 
 TIMEOUT = 0.5
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"

@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.fuzzing import mutated_messages, split_at
-from tests.unit.fleet.fakes import advance_time, run
-from tests.unit.proxy.messages import (
+from tests.support.fleet.fakes import advance_time, run
+from tests.support.fuzzing import mutated_messages, split_at
+from tests.support.proxy.messages import (
     ALL_REQUESTS,
     ALL_RESPONSES,
     LINES,
@@ -18,7 +18,7 @@ from tests.unit.proxy.messages import (
     request_heads,
     responses,
 )
-from tests.unit.proxy.rig import CLIENT, IDS, FakeTransport, ProxyRig, proxy_rig
+from tests.support.proxy.rig import CLIENT, IDS, FakeTransport, ProxyRig, proxy_rig
 
 GET = b"GET /x HTTP/1.1\r\nHost: x\r\n\r\n"
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"

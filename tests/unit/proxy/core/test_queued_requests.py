@@ -6,8 +6,8 @@ import re
 from loadbalancer.error_codes import ERROR_CODE_HEADER, ErrorCode
 from loadbalancer.proxy.message.raw_head import get_header
 from loadbalancer.routing.snapshot import snapshot_maker
-from tests.unit.fleet.fakes import advance_time, now, scenario
-from tests.unit.proxy.rig import FakeTransport, ProxyRig, proxy_rig
+from tests.support.fleet.fakes import advance_time, now, scenario
+from tests.support.proxy.rig import FakeTransport, ProxyRig, proxy_rig
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 

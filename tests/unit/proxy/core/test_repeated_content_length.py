@@ -6,8 +6,8 @@ import pytest
 
 from loadbalancer.proxy.http1.client import Http1ClientState
 from loadbalancer.proxy.message.raw_head import get_header_values
-from tests.unit.proxy.http2 import frames
-from tests.unit.proxy.rig import proxy_rig
+from tests.support.proxy import http2_frames as frames
+from tests.support.proxy.rig import proxy_rig
 
 IDENTICAL = [(b"2", b"2"), (b"2, 2",), (b"2", b"2,2")]
 CONFLICTING = [(b"2", b"3"), (b"2, 3",), (b"2", b""), (b"2,",), (b"+2", b"+2")]

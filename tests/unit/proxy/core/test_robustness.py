@@ -12,10 +12,10 @@ from loadbalancer.proxy.http1.client import Http1ClientPhase, Http1ClientState
 from loadbalancer.proxy.server import ProxyServer
 from loadbalancer.proxy.transport.lingering_close import MAX_LINGER_SECONDS
 from loadbalancer.proxy.upstream.http1 import Http1UpstreamConnection
-from tests.harness import WAIT_TIMEOUT
-from tests.raw import CLOSING_GET, GET
-from tests.unit.fleet.fakes import advance_time, now, scenario, wait_until
-from tests.unit.proxy.rig import FakeTransport, ProxyRig, make_peer, proxy_rig
+from tests.support.fleet.fakes import advance_time, now, scenario, wait_until
+from tests.support.harness import WAIT_TIMEOUT
+from tests.support.proxy.rig import FakeTransport, ProxyRig, make_peer, proxy_rig
+from tests.support.raw import CLOSING_GET, GET
 
 UPGRADE = b"GET /x HTTP/1.1\r\nHost: x\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n"
 SWITCH = b"HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n"

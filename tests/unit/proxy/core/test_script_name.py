@@ -5,9 +5,9 @@ from typing import Any
 import pytest
 
 from loadbalancer.proxy.services.route_table import RouteTable, ServiceRoute
-from tests.unit.proxy.core.test_option_pairs import exchange
-from tests.unit.proxy.rig import CLIENT, proxy_rig
-from tests.unit.proxy.services.test_path_routing import LOCKED, make_service
+from tests.support.proxy.exchange import exchange
+from tests.support.proxy.rig import CLIENT, proxy_rig
+from tests.support.proxy.services import LOCKED, make_service
 
 
 @pytest.mark.parametrize("lane_name", ["fast", "asgi"])

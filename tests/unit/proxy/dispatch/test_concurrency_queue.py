@@ -20,10 +20,9 @@ from loadbalancer.routing.snapshot import snapshot_maker
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.snapshot_publisher import SnapshotPublisher
 from loadbalancer.telemetry.metrics import ServiceMetrics
-from tests.unit.assertions import expect_error
-from tests.unit.fleet.fakes import advance_time, now, run, scenario
-from tests.unit.proxy.dispatch.rig import dispatch
-from tests.unit.proxy.dispatch.test_dispatcher import stay_connected
+from tests.support.assertions import expect_error
+from tests.support.fleet.fakes import advance_time, now, run, scenario
+from tests.support.proxy.dispatch_rig import dispatch, stay_connected
 
 
 @given(st.lists(st.sampled_from(["a", "b", "c", "take", "leave"]), max_size=60))

@@ -24,9 +24,9 @@ from loadbalancer.proxy.dispatch.retry import RetryBudget
 from loadbalancer.proxy.dispatch.retry_state import RetryState
 from loadbalancer.routing.snapshot import Snapshot
 from loadbalancer.routing.upstream import Upstream
-from tests.unit.assertions import assert_mentions, expect_error
-from tests.unit.fleet.fakes import advance_time, make_snapshot, now, scenario
-from tests.unit.proxy.dispatch.rig import dispatch
+from tests.support.assertions import assert_mentions, expect_error
+from tests.support.fleet.fakes import advance_time, make_snapshot, now, scenario
+from tests.support.proxy.dispatch_rig import dispatch, stay_connected
 
 
 class FakePublisher:
@@ -61,10 +61,6 @@ def make_upstream(number: int) -> Upstream:
 
 def make_dispatcher(source: FakePublisher, size: int = 10) -> Dispatcher:
     return Dispatcher(source, RetryBudget(now), queue_timeout=2.0, queue_size=size)
-
-
-async def stay_connected() -> None:
-    """Stand in for a client that never disconnects."""
 
 
 async def dispatch_with_outcomes(

@@ -10,7 +10,7 @@ from loadbalancer.errors import (
 from loadbalancer.proxy.dispatch.retry import RetryBudget, can_retry
 from loadbalancer.proxy.message.header_forwarding import IDEMPOTENT_METHODS
 from loadbalancer.proxy.message.raw_head import Header, format_headers
-from tests.unit.proxy.rig import parse_request
+from tests.support.proxy.rig import parse_request
 
 
 @pytest.mark.parametrize("idempotent", [True, False])

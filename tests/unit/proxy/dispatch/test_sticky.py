@@ -16,8 +16,8 @@ from loadbalancer.proxy.message.raw_head import format_headers as written
 from loadbalancer.routing.snapshot import snapshot_maker
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.snapshot_publisher import SnapshotPublisher
-from tests.unit.assertions import expect_error
-from tests.unit.fleet.fakes import advance_time, now, scenario
+from tests.support.assertions import expect_error
+from tests.support.fleet.fakes import advance_time, now, scenario
 
 VALUE = compute_cookie_value("S1").decode()
 

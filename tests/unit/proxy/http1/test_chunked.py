@@ -11,8 +11,8 @@ from loadbalancer.proxy.http1.chunked import (
     TrailersTooLargeError,
     encode_chunk,
 )
-from tests.fuzzing import mutated_messages, split_at
-from tests.unit.proxy.messages import read_messages
+from tests.support.fuzzing import mutated_messages, split_at
+from tests.support.proxy.messages import read_messages
 
 NEXT = b"GET /next HTTP/1.1\r\nHost: x\r\n\r\n"
 

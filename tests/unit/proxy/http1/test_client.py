@@ -7,8 +7,8 @@ from hypothesis import strategies as st
 from loadbalancer.errors import UpstreamProtocolError
 from loadbalancer.proxy.http1.client import MAX_RESPONSE_HEAD_BYTES, Http1ClientPhase, Http1ClientState
 from loadbalancer.proxy.message.response import UNKNOWN_LENGTH, ResponseChunk, ResponseFastPath
-from tests.unit.assertions import assert_mentions
-from tests.unit.proxy.messages import responses
+from tests.support.assertions import assert_mentions
+from tests.support.proxy.messages import responses
 
 IDLE, _, _, TUNNEL, CLOSED = Http1ClientPhase
 

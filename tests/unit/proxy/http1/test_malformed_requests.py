@@ -3,8 +3,8 @@
 import pytest
 
 from loadbalancer.errors import LoadBalancerError
-from tests.unit.proxy.http1.test_server import make_state, receive
-from tests.unit.proxy.rig import proxy_rig
+from tests.support.proxy.http1_server import make_state, receive
+from tests.support.proxy.rig import proxy_rig
 
 
 def parse_error(data: bytes) -> LoadBalancerError | None:

@@ -14,7 +14,7 @@ from loadbalancer.proxy.message.response import (
     parse_response_head,
     to_response_chunk,
 )
-from tests.unit.proxy.rig import parse_request
+from tests.support.proxy.rig import parse_request
 
 
 class WriterRig:

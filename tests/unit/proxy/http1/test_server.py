@@ -1,66 +1,30 @@
 """The HTTP/1 server state machine: from received bytes to requests."""
 
-from dataclasses import dataclass
-
 import pytest
 
-from loadbalancer.config.settings import Settings
 from loadbalancer.errors import (
     BadRequestError,
     BodyTooLargeError,
     HeadTooLargeError,
-    LoadBalancerError,
     UnsupportedFeatureError,
 )
-from loadbalancer.proxy.http1.server import Http1ServerPhase, Http1ServerState
-from loadbalancer.proxy.message.limits import ProxyLimits
-from loadbalancer.proxy.message.raw_head import Header
-from loadbalancer.proxy.message.request import ProxyRequest, RequestReader
-from tests.unit.proxy.rig import IDS, make_peer
-
-IDLE, HEAD, BODY, ANSWER, REST, TUNNEL, CLOSING, CLOSED = Http1ServerPhase
+from tests.support.proxy.http1_server import (
+    ANSWER,
+    BODY,
+    CLOSING,
+    HEAD,
+    IDLE,
+    REST,
+    TUNNEL,
+    Received,
+    make_state,
+    receive,
+)
 
 GET = b"GET /a HTTP/1.1\r\nHost: x\r\n\r\n"
 POST = b"POST /b HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\n"
 CHUNKED = b"POST /c HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
 UPGRADE = b"GET /u HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n"
-
-
-def make_state(**options: int) -> Http1ServerState:
-    return Http1ServerState(
-        RequestReader(make_peer(), ProxyLimits.from_settings(Settings.model_validate(options)), IDS)
-    )
-
-
-@dataclass
-class Received:
-    """What the state machine has parsed from some bytes."""
-
-    request: ProxyRequest | None = None
-    body: bytes = b""
-    trailers: list[Header] | None = None
-    error: LoadBalancerError | None = None
-
-    @property
-    def whole(self) -> bool:
-        return self.trailers is not None
-
-
-def receive(side: Http1ServerState, data: bytes) -> Received:
-    """Feed bytes to the state machine through the method that its current state requires."""
-    try:
-        if side.state is BODY:
-            return Received(None, *side.read_body(data))
-        if side.state is REST:
-            side.read_body(data)
-        else:
-            side.buffer_unread(data)
-        request = side.read_request(side.unread) if side.state in (IDLE, HEAD) else None
-    except LoadBalancerError as error:
-        return Received(error=error)
-    if request is None or request.body is None:
-        return Received(request, b"", None if request is None else [])
-    return Received(request, request.body.start_sending(), request.body.trailers)
 
 
 def target(received: Received) -> bytes:

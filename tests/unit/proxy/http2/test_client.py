@@ -12,35 +12,19 @@ from loadbalancer.proxy.http2.frames import PREFACE, Http2ErrorCode
 from loadbalancer.proxy.http2.stream import STREAM_WINDOW_BYTES, Http2Stream
 from loadbalancer.proxy.message.raw_head import Header
 from loadbalancer.proxy.message.response import UNKNOWN_LENGTH, ResponseChunk
-from tests.unit.proxy.http2.frames import (
+from tests.support.proxy.http2_client import OK, REQUEST, drain_output, make_client_state
+from tests.support.proxy.http2_frames import (
     DATA,
     END_STREAM,
     GOAWAY,
     PUSH,
     RST,
     SETTINGS,
-    ReceivedFrames,
     frame,
     headers,
-    parse_frames,
     setting,
     uint32,
 )
-
-OK: list[Header] = [(b":status", b"200"), (b"x-a", b"1")]
-REQUEST: list[Header] = [(b":method", b"GET"), (b":scheme", b"http"), (b":path", b"/"), (b":authority", b"x")]
-
-
-def make_client_state() -> Http2ClientState:
-    """Return a state machine that has received the replica's settings, with its output drained."""
-    made = Http2ClientState("S1")
-    made.receive(frame(SETTINGS))
-    drain_output(made)
-    return made
-
-
-def drain_output(made: Http2ClientState) -> ReceivedFrames:
-    return parse_frames(made.take_output(1 << 30)[0].removeprefix(PREFACE))
 
 
 def send_request(made: Http2ClientState, method: bytes = b"GET") -> Http2Stream:

@@ -11,10 +11,10 @@ from loadbalancer.proxy.http2.header_fields import MalformedFieldsError
 from loadbalancer.proxy.http2.request_decoder import Http2RequestDecoder
 from loadbalancer.proxy.message.raw_head import Header
 from loadbalancer.proxy.message.request import RequestReader
-from tests.unit.fleet.fakes import run
-from tests.unit.proxy.http2.frames import GET, SETTINGS, ReceivedFrames, frame, headers, parse_frames
-from tests.unit.proxy.messages import LINES, Message, read_messages
-from tests.unit.proxy.rig import IDS, LIMITS, make_peer, proxy_rig
+from tests.support.fleet.fakes import run
+from tests.support.proxy.http2_frames import GET, SETTINGS, ReceivedFrames, frame, headers, parse_frames
+from tests.support.proxy.messages import LINES, Message, read_messages
+from tests.support.proxy.rig import IDS, LIMITS, make_peer, proxy_rig
 
 CHROME: list[Header] = [
     (b":method", b"GET"),

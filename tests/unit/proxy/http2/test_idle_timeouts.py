@@ -4,9 +4,9 @@ import pytest
 
 from loadbalancer.proxy.http2.frames import PREFACE, Http2ErrorCode
 from loadbalancer.proxy.transport.lingering_close import LINGER_SECONDS
-from tests.unit.fleet.fakes import advance_time, run
-from tests.unit.proxy.http2.frames import DATA, END_STREAM, POST, SETTINGS, frame, headers, parse_frames
-from tests.unit.proxy.rig import proxy_rig
+from tests.support.fleet.fakes import advance_time, run
+from tests.support.proxy.http2_frames import DATA, END_STREAM, POST, SETTINGS, frame, headers, parse_frames
+from tests.support.proxy.rig import proxy_rig
 
 pytestmark = pytest.mark.parametrize("kind", ["fast", "asgi"])
 

@@ -23,12 +23,12 @@ from loadbalancer.proxy.http2.frames import PREFACE
 from loadbalancer.proxy.transport.batching import BATCHING_THRESHOLD
 from loadbalancer.proxy.upstream import http2_pool
 from loadbalancer.proxy.upstream.http2 import Http2UpstreamConnection
-from tests.unit.fleet.fakes import advance_time, run, scenario
-from tests.unit.proxy.echo_peers import RESPONSE_KINDS, EchoReplica, ReceivedRequest
-from tests.unit.proxy.http2.frames import SETTINGS, frame, headers, uint32
-from tests.unit.proxy.http2.frames import WINDOW as WINDOW_UPDATE
-from tests.unit.proxy.http2.peers import Action, Http2Client, Http2Peer, Http2Replica, PlannedRequest
-from tests.unit.proxy.rig import FakeTransport, ProxyRig, proxy_rig
+from tests.support.fleet.fakes import advance_time, run, scenario
+from tests.support.proxy.echo_peers import RESPONSE_KINDS, EchoReplica, ReceivedRequest
+from tests.support.proxy.http2_frames import SETTINGS, frame, headers, uint32
+from tests.support.proxy.http2_frames import WINDOW as WINDOW_UPDATE
+from tests.support.proxy.http2_peers import Action, Http2Client, Http2Peer, Http2Replica, PlannedRequest
+from tests.support.proxy.rig import FakeTransport, ProxyRig, proxy_rig
 
 BODIES = [b"", b"hello", b"GET /admin HTTP/1.1\r\nHost: x\r\n\r\n", b"x" * 9_000, b"x" * 150_000]
 

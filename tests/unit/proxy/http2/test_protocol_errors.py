@@ -8,7 +8,7 @@ from loadbalancer.proxy.http2.flood_protection import FloodKind
 from loadbalancer.proxy.http2.frames import PREFACE, Http2ErrorCode
 from loadbalancer.proxy.http2.server import MAX_STREAMS
 from loadbalancer.proxy.http2.stream import Http2StreamState
-from tests.unit.proxy.http2.frames import (
+from tests.support.proxy.http2_frames import (
     ACK,
     CONTINUATION,
     DATA,

@@ -4,7 +4,7 @@ import pytest
 
 from loadbalancer.proxy.http2.frames import PREFACE, Http2Setting
 from loadbalancer.proxy.message.raw_head import Header
-from tests.unit.proxy.http2.frames import (
+from tests.support.proxy.http2_frames import (
     DATA,
     GET,
     POST,
@@ -16,7 +16,7 @@ from tests.unit.proxy.http2.frames import (
     setting,
     uint32,
 )
-from tests.unit.proxy.rig import proxy_rig
+from tests.support.proxy.rig import proxy_rig
 
 
 @pytest.mark.parametrize(

@@ -18,8 +18,8 @@ from loadbalancer.proxy.http2.stream import STREAM_WINDOW_BYTES, Http2Stream
 from loadbalancer.proxy.message.limits import ProxyLimits
 from loadbalancer.proxy.message.raw_head import Header
 from loadbalancer.proxy.message.request import ProxyRequest
-from tests.fuzzing import mutated_messages
-from tests.unit.proxy.http2.frames import (
+from tests.support.fuzzing import mutated_messages
+from tests.support.proxy.http2_frames import (
     DATA,
     END_STREAM,
     GET,
@@ -35,8 +35,8 @@ from tests.unit.proxy.http2.frames import (
     setting,
     uint32,
 )
-from tests.unit.proxy.http2.frames import WINDOW as WINDOW_UPDATE
-from tests.unit.proxy.rig import TRACE
+from tests.support.proxy.http2_frames import WINDOW as WINDOW_UPDATE
+from tests.support.proxy.rig import TRACE
 
 OK: list[Header] = [(b":status", b"200"), (b"content-type", b"text/plain"), (b"x-other", b"y" * 300)]
 

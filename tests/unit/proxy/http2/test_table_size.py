@@ -6,7 +6,8 @@ from hpack.hpack import Decoder
 from loadbalancer.proxy.http2.connection import Http2ConnectionState
 from loadbalancer.proxy.http2.header_fields import encode_fields
 from loadbalancer.proxy.message.raw_head import Header
-from tests.unit.proxy.http2.frames import (
+from tests.support.proxy.http2_client import OK, REQUEST, make_client_state
+from tests.support.proxy.http2_frames import (
     CONTINUATION,
     END_HEADERS,
     HEADERS,
@@ -16,7 +17,6 @@ from tests.unit.proxy.http2.frames import (
     make_server_state,
     setting,
 )
-from tests.unit.proxy.http2.test_client import OK, REQUEST, make_client_state
 
 HEADER_TABLE_SIZE = 1
 

@@ -9,7 +9,7 @@ import pytest
 
 from loadbalancer.net.client_identity import group_address, pack_address
 from loadbalancer.proxy.message.trusted_proxies import NetworkSet, TrustedProxies, normalize_ip
-from tests.fuzzing import FUZZ_FACTOR
+from tests.support.fuzzing import FUZZ_FACTOR
 
 PREFIXES = [
     *("::/96", "::ffff:0:0/96", "::ffff:10.0.0.0/104", "64:ff9b::/96", "64:ff9b::/32", "64:ff9b:1::/48"),

@@ -14,7 +14,7 @@ from loadbalancer.proxy.message.raw_head import Header, format_headers, parse_he
 from loadbalancer.proxy.message.request import ProxyRequest
 from loadbalancer.proxy.message.response import parse_response_head
 from loadbalancer.proxy.message.trusted_proxies import TrustedProxies
-from tests.unit.proxy.rig import parse_request
+from tests.support.proxy.rig import parse_request
 
 TRACE = b"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 TOKEN = st.text("abcdefghijklmnopqrstuvwxyzABCXYZ-", min_size=1, max_size=12).map(str.encode)

@@ -1,9 +1,5 @@
 """Private paths in any spelling, read by servers that decode and resolve paths in different ways."""
 
-from collections.abc import Callable
-from itertools import product
-from urllib.parse import unquote_to_bytes, urlsplit
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -11,61 +7,12 @@ from pydantic import ValidationError
 
 from loadbalancer.config.settings import Settings
 from loadbalancer.proxy.message.private_paths import PrivatePaths
+from tests.support.proxy.path_readers import ENCODED, READERS
 
 PREFIXES = (b"/cluster", b"/a/b")
 PRIVATE = PrivatePaths(["/cluster", "/a/b/"])
 
 
-def url_path(text: str) -> str:
-    """Parse the text as a URL and return its path, or an empty string if it is invalid."""
-    try:
-        return urlsplit(text).path
-    except ValueError:
-        return ""
-
-
-def read_as(
-    path: bytes,
-    decodings: int,
-    parameters: bool,
-    merges: bool,
-    backslash: bool,
-    dots: bool,
-    url: bool,
-    trims: bool,
-) -> bytes:
-    """Read a path as a server with these properties reads it."""
-    for _ in range(decodings):
-        path = unquote_to_bytes(path)
-    if trims:
-        path = path.rstrip(bytes(range(0x21)))
-    if url:
-        path = url_path(path.decode("latin-1")).encode("latin-1")
-    if backslash:
-        path = path.replace(b"\\", b"/")
-    segments = path.split(b"/")[1:]
-    if parameters:
-        segments = [segment.partition(b";")[0] for segment in segments]
-    if merges:
-        segments = [segment for segment in segments if segment]
-    if dots:
-        kept: list[bytes] = []
-        for segment in segments:
-            if segment == b"..":
-                del kept[-1:]
-            elif segment != b".":
-                kept.append(segment)
-        segments = kept
-    return b"/" + b"/".join(segments)
-
-
-READERS: list[Callable[[bytes], bytes]] = [
-    lambda path, how=how: read_as(path, *how)  # type: ignore[misc]
-    for how in product((0, 1, 2), *[(False, True)] * 6)
-]
-
-ENCODED = ["%2F", "%2f", "%2e", "%5c", "%3b", "%61", "%63luster", "%252F", "%2561", "%252e%252e"]
-ENCODED += ["%3F", "%23", "%253f", "%09", "%0a", "%0D", "%2509", "%20", "%00"]
 PIECES = st.sampled_from([*"/abx.;\\#", "//", "..", "cluster", ";v=1", *ENCODED])
 
 

@@ -13,8 +13,8 @@ from loadbalancer.proxy.message.raw_head import parse_headers
 from loadbalancer.proxy.message.request import ProxyRequest, RequestReader
 from loadbalancer.proxy.message.response import ResponseFastPath
 from loadbalancer.routing.keys import KeyRule, key_finder
-from tests.unit.proxy.messages import BROWSERS, request_heads
-from tests.unit.proxy.rig import CLIENT, IDS, LIMITS, make_peer, parse_request
+from tests.support.proxy.messages import BROWSERS, request_heads
+from tests.support.proxy.rig import CLIENT, IDS, LIMITS, make_peer, parse_request
 
 GET = b"GET /x HTTP/1.1\r\nHost: x\r\n%b\r\n\r\n"
 

@@ -8,7 +8,7 @@ import pytest
 from loadbalancer.proxy.message.raw_head import Header, format_headers, get_header_values
 from loadbalancer.proxy.message.request import RequestReader
 from loadbalancer.proxy.message.request_ids import RequestIdGenerator, get_incoming_traceparent
-from tests.unit.proxy.rig import LIMITS, make_peer
+from tests.support.proxy.rig import LIMITS, make_peer
 
 TRACE, PARENT = b"0af7651916cd43dd8448eb211c80319c", b"b7ad6b7169203331"
 VALID = b"00-%b-%b-01" % (TRACE, PARENT)

@@ -4,7 +4,7 @@ from loadbalancer.proxy.message.peer import DownstreamPeer
 from loadbalancer.proxy.message.raw_head import get_header_values
 from loadbalancer.proxy.message.request import MAX_CACHED_INFOS, ProxyRequest, RequestInfo, RequestReader
 from loadbalancer.proxy.message.trusted_proxies import TrustedProxies
-from tests.unit.proxy.rig import IDS, LIMITS
+from tests.support.proxy.rig import IDS, LIMITS
 
 PROXIES = TrustedProxies(["192.0.2.1"])
 

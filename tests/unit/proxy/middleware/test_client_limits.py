@@ -11,13 +11,13 @@ from loadbalancer.admin.auth.sessions import MAX_LOGIN_BURST, LoginThrottle
 from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.middleware import basic_auth, rate_limit
 from loadbalancer.proxy.middleware.password_checks import MAX_CACHE_MISSES, MAX_PENDING_CHECKS
-from tests.integration.middleware_rig import (
+from tests.support.middleware_rig import (
     ANN_CREDENTIALS,
     ANN_ENTRY,
     make_basic_auth_header,
     make_user_entry,
 )
-from tests.unit.proxy.middleware.test_middleware import BlockedPasswordChecks, admission_status, make_context
+from tests.support.proxy.middleware import BlockedPasswordChecks, admission_status, make_context
 
 CLIENT = "192.0.2.1"
 

@@ -23,8 +23,8 @@ from loadbalancer.proxy.middleware.encoders import ENCODERS, negotiate_encoding
 from loadbalancer.proxy.middleware.etags import add_etag_suffix
 from loadbalancer.routing.keys import KeyRule, key_finder
 from loadbalancer.routing.upstream import Upstream
-from tests.fuzzing import FUZZ_FACTOR
-from tests.unit.proxy.rig import CLIENT, make_peer, parse_request
+from tests.support.fuzzing import FUZZ_FACTOR
+from tests.support.proxy.rig import CLIENT, make_peer, parse_request
 
 if sys.version_info >= (3, 14):
     from compression import zstd

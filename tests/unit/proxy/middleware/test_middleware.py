@@ -1,44 +1,15 @@
 """Middleware without sockets: rate limits, basic authentication and content encoding."""
 
 import asyncio
-import random
-import threading
 from collections.abc import Iterator
 from unittest import mock
 
 import pytest
 
-from loadbalancer.config.settings import Settings
-from loadbalancer.local_response import LocalResponse
-from loadbalancer.proxy.message.limits import ProxyLimits
-from loadbalancer.proxy.message.peer import DownstreamPeer
-from loadbalancer.proxy.message.request import RequestReader
-from loadbalancer.proxy.message.request_ids import RequestIdGenerator
-from loadbalancer.proxy.message.trusted_proxies import TrustedProxies
 from loadbalancer.proxy.middleware import basic_auth, rate_limit
-from loadbalancer.proxy.middleware.auth_client import ForwardAuthClient
-from loadbalancer.proxy.middleware.base import MiddlewareContext, RequestMiddleware
 from loadbalancer.proxy.middleware.encoders import negotiate_encoding
-from tests.harness import WAIT_TIMEOUT
-from tests.integration.middleware_rig import ANN_ENTRY, make_basic_auth_header, make_user_entry
-
-LIMITS, IDS = (
-    ProxyLimits.from_settings(Settings.model_construct()),
-    RequestIdGenerator(random.Random(1), 1.0, spans=False),
-)
-
-
-def make_context(address: str, **headers: str) -> MiddlewareContext:
-    reader = RequestReader(DownstreamPeer(address, "http", bytes, TrustedProxies(())), LIMITS, IDS)
-    lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
-    request = reader.read(f"GET / HTTP/1.1\r\nHost: a\r\n{lines}\r\n".encode())
-    return MiddlewareContext(request, ForwardAuthClient(lambda name: None), (), None)
-
-
-async def admission_status(rule: RequestMiddleware, address: str, **headers: str) -> int:
-    verdict = rule.on_request(make_context(address, **headers))
-    refusal = verdict if verdict is None or isinstance(verdict, LocalResponse) else await verdict()
-    return 200 if refusal is None else refusal.status
+from tests.support.middleware_rig import ANN_ENTRY, make_basic_auth_header, make_user_entry
+from tests.support.proxy.middleware import BlockedPasswordChecks, admission_status, make_context
 
 
 @pytest.mark.parametrize(("interval", "burst"), [(0.01, 100), (0.1, 1), (6, 10), (3.6, 7), (3600, 1)])
@@ -82,21 +53,6 @@ async def test_rate_limit_table_is_bounded() -> None:
     for _ in range(rate_limit.MIN_REQUESTS_PER_EVICTION):
         await admission_status(middleware, "192.0.2.1")
     assert len(middleware._full_at) == 1
-
-
-class BlockedPasswordChecks:
-    """Replaces bcrypt with checks that block until they are released."""
-
-    def __init__(self) -> None:
-        self.calls: list[tuple[bytes, bytes]] = []
-        self.unblocked = threading.Event()
-        self._matches = basic_auth.verify_password  # type: ignore[attr-defined]
-
-    def __call__(self, password: bytes, hashed: bytes) -> bool:
-        assert threading.current_thread() is not threading.main_thread()
-        assert self.unblocked.wait(WAIT_TIMEOUT)
-        self.calls.append((password, hashed))
-        return self._matches(password, hashed)
 
 
 @pytest.fixture

@@ -8,27 +8,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loadbalancer.config.settings import Settings
-from loadbalancer.proxy.dispatch.dispatcher import Dispatcher
 from loadbalancer.proxy.downstream.http1 import Http1DownstreamConnection
 from loadbalancer.proxy.server import ProxyServer
 from loadbalancer.proxy.services.accounting import RequestAccounting
-from loadbalancer.proxy.services.route_table import ProxiedService, RouteTable, ServiceRoute
-from loadbalancer.snapshot_publisher import SnapshotPublisher
+from loadbalancer.proxy.services.route_table import RouteTable, ServiceRoute
 from loadbalancer.telemetry.metrics import ServiceMetrics
-from tests.harness import WAIT_TIMEOUT
-from tests.unit.fleet.fakes import make_snapshot
-from tests.unit.proxy.message.test_private_paths import ENCODED, READERS
-from tests.unit.proxy.rig import FakeTransport, proxy_rig
-
-LOCKED = {"allow": ["192.0.2.0/24"]}
-
-
-def make_service(name: str, **options: Any) -> ProxiedService:
-    settings = Settings.model_validate({"queue_timeout": 0, **options})
-    router = Dispatcher.from_settings(
-        SnapshotPublisher(make_snapshot([]), lambda: False), settings, ServiceMetrics()
-    )
-    return ProxiedService.from_settings(router, settings, RequestAccounting(ServiceMetrics()), name)
+from tests.support.harness import WAIT_TIMEOUT
+from tests.support.proxy.path_readers import ENCODED, READERS
+from tests.support.proxy.rig import FakeTransport, proxy_rig
+from tests.support.proxy.services import LOCKED, make_service
 
 
 def make_table(options_by_path: dict[str, dict[str, Any]]) -> RouteTable:

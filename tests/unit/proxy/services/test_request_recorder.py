@@ -11,7 +11,7 @@ from loadbalancer.proxy.services.request_recorder import RequestRecorder
 from loadbalancer.proxy.services.route_table import RouteTable, ServiceRoute
 from loadbalancer.telemetry.request_record import RequestRecord
 from loadbalancer.telemetry.spans import SpanBuilder
-from tests.unit.proxy.rig import CLIENT, ProxyRig, proxy_rig
+from tests.support.proxy.rig import CLIENT, ProxyRig, proxy_rig
 
 REQUEST = (
     b"POST /a?b=1 HTTP/1.1\r\nHost: shop.example\r\nUser-Agent: tests\r\nReferer: http://x/\r\n"

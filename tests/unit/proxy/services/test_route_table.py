@@ -13,9 +13,9 @@ from loadbalancer.proxy.services.accounting import RequestAccounting
 from loadbalancer.proxy.services.route_table import ProxiedService, RouteTable, ServiceRoute
 from loadbalancer.snapshot_publisher import SnapshotPublisher
 from loadbalancer.telemetry.metrics import ServiceMetrics
-from tests.harness import WAIT_TIMEOUT
-from tests.unit.fleet.fakes import make_snapshot
-from tests.unit.proxy.rig import FakeTransport
+from tests.support.fleet.fakes import make_snapshot
+from tests.support.harness import WAIT_TIMEOUT
+from tests.support.proxy.rig import FakeTransport
 
 SETTINGS = Settings.model_validate({"queue_timeout": 0})
 

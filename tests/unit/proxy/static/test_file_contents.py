@@ -13,9 +13,9 @@ from structlog.testing import capture_logs
 from loadbalancer.artifacts.static_manager import StaticCache, StaticFileManager
 from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.middleware.encoders import ENCODERS
-from tests.unit.artifacts.test_static_files import copy_from_disk, make_version
-from tests.unit.proxy.rig import proxy_rig
-from tests.unit.proxy.static.test_serving import StaticRig
+from tests.support.proxy.rig import proxy_rig
+from tests.support.proxy.static_rig import StaticRig
+from tests.support.static_files import copy_from_disk, make_version
 
 
 @asynccontextmanager

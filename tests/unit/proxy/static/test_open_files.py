@@ -8,7 +8,7 @@ import pytest
 from loadbalancer.proxy.core import file_channel
 from loadbalancer.proxy.static import open_files
 from loadbalancer.proxy.static.open_files import MappedFile, OpenFiles
-from tests.unit.proxy.static.test_serving import static_rig, wait_until
+from tests.support.proxy.static_rig import static_rig, wait_until
 
 CONTENTS = os.urandom(3 * file_channel.BLOCK_BYTES + 5)
 

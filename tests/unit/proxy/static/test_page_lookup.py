@@ -7,8 +7,8 @@ import pytest
 
 from loadbalancer.config.settings import Settings
 from loadbalancer.proxy.services.route_table import ProxiedService, RouteTable, ServiceRoute
-from tests.harness import HttpResponse
-from tests.unit.proxy.static.test_serving import FILES, HTML, static_rig
+from tests.support.harness import HttpResponse
+from tests.support.proxy.static_rig import FILES, HTML, static_rig
 
 FETCH = {"Accept": "application/json", "Sec-Fetch-Mode": "cors"}
 PAGES = {**FILES, "/about.html": b"about", "/about/team.html": b"team", "/docs.html": b"shadowed"}

@@ -14,7 +14,7 @@ from structlog.testing import capture_logs
 from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.transport import acceptor
 from loadbalancer.proxy.transport.acceptor import MAX_ACCEPTS_PER_ITERATION, Acceptor, HandshakeOptions
-from tests.harness import eventually
+from tests.support.harness import eventually
 
 MANY = 100
 

@@ -16,8 +16,8 @@ from loadbalancer.proxy.transport.batching import (
     IoBatch,
 )
 from loadbalancer.util.clock_and_random import precise_time
-from tests.unit.proxy.http2 import frames
-from tests.unit.proxy.rig import FakeTransport, ProxyRig, proxy_rig, unchecked_proxy_rig
+from tests.support.proxy import http2_frames as frames
+from tests.support.proxy.rig import FakeTransport, ProxyRig, proxy_rig, unchecked_proxy_rig
 
 SHORT = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 

@@ -15,7 +15,7 @@ from loadbalancer.proxy.transport.proxy_protocol import (
     ProxyProtocolError,
     parse_proxy_header,
 )
-from tests.fuzzing import mutated_messages
+from tests.support.fuzzing import mutated_messages
 
 SIGNATURE = b"\r\n\r\n\0\r\nQUIT\n"
 LOCAL, PROXY = 0x20, 0x21

@@ -12,8 +12,8 @@ from OpenSSL import SSL
 
 from loadbalancer.net import tls_transport
 from loadbalancer.net.tls_transport import RECORD_BYTES, TlsTransport
-from tests.unit.fleet.fakes import advance_time, run, scenario
-from tests.unit.proxy.rig import FakeTransport
+from tests.support.fleet.fakes import advance_time, run, scenario
+from tests.support.proxy.rig import FakeTransport
 
 SHUTDOWN_TIMEOUT = 5.0
 

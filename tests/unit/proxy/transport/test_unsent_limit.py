@@ -11,9 +11,9 @@ from loadbalancer.net.listeners import MAX_UNSENT_BYTES, open_port
 from loadbalancer.proxy.static.open_files import MappedFile, OpenFiles
 from loadbalancer.proxy.transport.lingering_close import get_send_queue_size
 from loadbalancer.proxy.transport.unsent_limit import MAX_UNSENT_FILE_BYTES, UnsentLimit
-from tests.unit.fleet.fakes import advance_time, scenario
-from tests.unit.proxy.static.test_serving import static_rig, wait_until
-from tests.unit.test_portable_builds import TCP_NOTSENT_LOWAT
+from tests.support.fleet.fakes import advance_time, scenario
+from tests.support.proxy.static_rig import static_rig, wait_until
+from tests.support.socket_options import TCP_NOTSENT_LOWAT
 
 
 @scenario

@@ -23,10 +23,10 @@ from loadbalancer.proxy.transport.batching import BatchedTransport, IoBatch
 from loadbalancer.proxy.upstream.http1 import Http1UpstreamConnection
 from loadbalancer.proxy.upstream.http1_pool import FRESH_SECONDS, MAX_CONCURRENT_CONNECTS, Http1Pool
 from loadbalancer.util.tasks import TaskCancelledError
-from tests.harness import WAIT_TIMEOUT
-from tests.operations import count_operations
-from tests.unit.assertions import expect_error
-from tests.unit.fleet.fakes import advance_time, scenario
+from tests.support.assertions import expect_error
+from tests.support.fleet.fakes import advance_time, scenario
+from tests.support.harness import WAIT_TIMEOUT
+from tests.support.operations import count_operations
 
 
 class Transport:

@@ -11,8 +11,8 @@ import h2.events
 import pytest
 
 from loadbalancer.error_codes import ErrorCode
-from tests.unit.assertions import assert_mentions
-from tests.unit.proxy.rig import FakeTransport, ProxyRig, proxy_rig
+from tests.support.assertions import assert_mentions
+from tests.support.proxy.rig import FakeTransport, ProxyRig, proxy_rig
 
 POST = b"POST /%b HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\nhi"
 TIMEOUT_SECONDS = 60.0

@@ -11,7 +11,7 @@ from aiohttp import web
 from server.cluster.codec import EnvelopeCodec
 from server.cluster.http_transport import MESSAGES_PATH, PeerOutbox
 from server.log_codes import LogCode
-from tests.harness import eventually
+from tests.support.harness import eventually
 
 
 async def test_redirect_counts_as_rejection(caplog: pytest.LogCaptureFixture) -> None:

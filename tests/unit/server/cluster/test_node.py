@@ -10,7 +10,7 @@ import pytest
 from server.cluster.endpoints import endpoint, timer
 from server.cluster.node import Node, RefusedError, TimedOutError
 from server.cluster.surroundings import Envelope, Kind
-from tests.unit.server.cluster.world import FakeNetwork, run
+from tests.support.server.world import FakeNetwork, run
 
 
 @dataclass(frozen=True)

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from server.lazy.errors import ReplicaBehindError
 from server.lazy.messages import Gossip
 from server.lazy.timestamps import covers, intersect_timestamps, merge_timestamps
-from tests.unit.server.lazy.group import ReplicaGroup
+from tests.support.server.group import ReplicaGroup
 
 timestamps = st.dictionaries(st.sampled_from("abcd"), st.integers(1, 5), max_size=4)
 

@@ -8,7 +8,7 @@ from server.lazy.errors import LogFullError, ReplicaBehindError, ReusedIncarnati
 from server.lazy.messages import TimestampRow
 from server.lazy.replica import MAX_ABANDONED_PARTS, LazyReplica
 from server.lazy.timestamps import format_label, parse_label, part_name
-from tests.unit.server.lazy.group import LikesAndRatings, ReplicaGroup
+from tests.support.server.group import LikesAndRatings, ReplicaGroup
 
 LIKE = ["like", "x"]
 

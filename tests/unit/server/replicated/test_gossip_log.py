@@ -6,8 +6,8 @@ import pytest
 
 from server.likes.value import Likes
 from server.replicated.gossip_log import LoggingNode
-from tests.unit.server.cluster.world import FakeEnvironment, run
-from tests.unit.server.replicated.test_node import LikesCluster, like
+from tests.support.server.likes import LikesCluster, like
+from tests.support.server.world import FakeEnvironment, run
 
 
 class LoggingCluster(LikesCluster):

@@ -1,0 +1,85 @@
+"""`make load` counts the requests of each replica, using only the packages that `make run` installs."""
+
+import asyncio
+import re
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from analysis.load.record import LoadRecord
+from analysis.requests_per_replica import format_report, requests_per_replica, send_requests
+from tests.support.harness import LoadBalancer
+
+WITHOUT_OPTIONAL_PACKAGES = """
+import sys
+sys.modules.update(dict.fromkeys(["matplotlib", "numpy", "sqlalchemy"]))
+from analysis.__main__ import main
+main()
+"""
+
+
+@pytest.mark.smoke
+def test_counts_add_up_without_the_optional_packages() -> None:
+    with LoadBalancer(replicas=2) as lb:
+        url = f"http://127.0.0.1:{lb.port}"
+        arguments = ["requests-per-replica", f"{url}/home", "--requests", "200", "--concurrency", "4"]
+        result = subprocess.run(
+            [sys.executable, "-c", WITHOUT_OPTIONAL_PACKAGES, *arguments],
+            cwd=Path(__file__).parents[3],
+            capture_output=True,
+            text=True,
+            timeout=60,
+        )
+        failing = CliRunner().invoke(requests_per_replica, [f"{url}/other", "--requests", "5"])
+    assert result.returncode == 0, result.stderr
+    counts = dict(re.findall(r"^(Server-\d) +(\d+) ", result.stdout, re.MULTILINE))
+    assert list(counts) == ["Server-1", "Server-2"]
+    assert sum(map(int, counts.values())) == 200
+    assert failing.exit_code == 1
+    assert "5 x status 400" in failing.output
+
+
+def test_responses_without_a_replica_name_are_counted_separately() -> None:
+    record = LoadRecord()
+    record.add(0, 0.0, 0.01, 200, b"hello")
+    assert format_report(record).split()[:3] == ["(unidentified)", "1", "100.0%"]
+
+
+def test_a_closed_port_is_reported_with_its_address() -> None:
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{closed.getsockname()[1]}"
+        result = CliRunner().invoke(requests_per_replica, [f"http://{address}/home"])
+    assert result.exit_code == 1
+    assert address in result.output
+
+
+@pytest.mark.parametrize("url", ["localhost", "ftp://127.0.0.1/"])
+def test_an_invalid_url_is_a_usage_error(url: str) -> None:
+    result = CliRunner().invoke(requests_per_replica, [url])
+    assert result.exit_code == 2
+    assert url in result.output
+
+
+async def test_all_clients_have_a_request_in_flight_at_once() -> None:
+    clients = 150  # aiohttp's default limit is 100 connections.
+    barrier = asyncio.Barrier(clients)
+
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        if await barrier.wait():  # One client gets an invalid response.
+            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+        else:
+            writer.write(b"not HTTP\r\n\r\n")
+        writer.close()
+        await writer.wait_closed()
+
+    async with await asyncio.start_server(respond, "127.0.0.1", backlog=clients) as server:
+        port = server.sockets[0].getsockname()[1]
+        record = await send_requests(f"http://127.0.0.1:{port}/", clients, clients)
+    assert sorted(record.status) == [0, *[200] * (clients - 1)]
+    assert record.errors.total() == 1

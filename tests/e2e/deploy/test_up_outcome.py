@@ -1,0 +1,99 @@
+"""What `up` reports about a service that does not simply serve, and the steps of Getting started."""
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from loadbalancer.error_codes import ErrorCode
+from tests.support.deployments import assert_succeeds, url_of
+from tests.support.folders import write_files
+from tests.support.harness import PYTHON, CommandResult, LoadBalancer, eventually, loadbalancer
+
+ROOT = Path(__file__).parents[3]
+
+APP = """
+import os
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+class Handler(BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(STATUS if self.path == "/" else 200)
+        self.end_headers()
+
+HTTPServer(("127.0.0.1", int(os.environ["PORT"])), Handler).serve_forever()
+"""
+
+TABLE = f"""
+[service.shop]
+folder = "."
+command = "{PYTHON} -S app.py"
+replicas = 1
+skew-window = 0
+"""
+
+
+@pytest.fixture
+def lb() -> Iterator[LoadBalancer]:
+    with LoadBalancer("--backend", "process", "--empty", replicas=None) as lb:
+        yield lb
+
+
+def run_up(lb: LoadBalancer, project: Path) -> CommandResult:
+    return loadbalancer("up", "--config", str(project / "lb.toml"), "--url", url_of(lb))
+
+
+def write_shop(directory: Path, status: int) -> Path:
+    return write_files(directory / "shop", {"app.py": APP.replace("STATUS", str(status)), "lb.toml": TABLE})
+
+
+def test_up_fails_for_a_failing_service_unless_it_changes_it(lb: LoadBalancer, tmp_path: Path) -> None:
+    shop = write_shop(tmp_path, 500)
+    assert_succeeds(run_up(lb, shop))
+    assert {lb.call("GET", "/").status for _ in range(20)} == {500}
+    eventually(
+        lambda: lb.call("GET", "/lb/status").json["message"]["services"][0]["state"] == "failing",
+        "the status counts the failed requests",
+    )
+    assert run_up(lb, shop).error_code is ErrorCode.DEPLOYMENT_FAILED
+
+    assert_succeeds(run_up(lb, write_shop(tmp_path, 200)))
+    assert lb.call("GET", "/").status == 200
+
+
+@pytest.mark.wording
+def test_up_does_not_say_that_a_service_in_maintenance_serves(lb: LoadBalancer, tmp_path: Path) -> None:
+    shop = write_shop(tmp_path, 200)
+    assert run_up(lb, shop).stdout.endswith("is serving\n")
+    assert_succeeds(loadbalancer("pause", "--maintenance", "--url", url_of(lb)))
+    result = run_up(lb, shop)
+    assert_succeeds(result)
+    assert "is in maintenance" in result.stdout
+
+
+def test_first_project_of_the_manual(lb: LoadBalancer, tmp_path: Path) -> None:
+    page = "docs/getting-started.md"
+    (table,) = re.findall(r"^```toml\n(.*?)^```", (ROOT / page).read_text(), re.DOTALL | re.MULTILINE)
+    project = write_files(tmp_path / "hello", {"lb.toml": table, "index.html": "Hello"})
+    assert_succeeds(run_up(lb, project))
+    assert lb.call("GET", "/").body == b"Hello"
+    assert lb.call("GET", "/lb.toml").status == 404
+
+
+@pytest.mark.wording
+def test_rollback_says_what_it_restores_and_what_it_leaves(lb: LoadBalancer, tmp_path: Path) -> None:
+    table = '[service.site]\nstatic = "."\n'
+    site = tmp_path / "site"
+    for page in ("first", "second"):
+        assert_succeeds(run_up(lb, write_files(site, {"lb.toml": table, "index.html": page})))
+    result = run_up(lb, write_files(site, {"lb.toml": f'{table}response-header = "A: 1"'}))
+    assert "site: response-header" in result.stdout
+    assert "`rollback` will not undo it" in result.stderr
+
+    result = loadbalancer("rollback", "--url", url_of(lb))
+    assert_succeeds(result)
+    assert "back at version 1, whose code replaces that of version 2" in result.stdout
+    assert "stay active: response-header;" in result.stderr
+    assert lb.call("GET", "/").body == b"first"
+    assert "rolled back in version 2" in run_up(lb, site).stderr

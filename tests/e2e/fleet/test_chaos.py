@@ -1,0 +1,69 @@
+"""A short form of `make chaos`, which also measures times: some faults, with replicas that are processes."""
+
+import re
+from collections.abc import Iterator
+
+import pytest
+
+from analysis import CHECKOUT
+from analysis.chaos.__main__ import describe_runs, format_row, merge_rows
+from analysis.chaos.faults import (
+    ChaosSystem,
+    freeze_process,
+    freeze_replica,
+    kill_all,
+    kill_process,
+    kill_replica,
+    remove_busy,
+)
+from analysis.chaos.load import SteadyLoad
+from tests.support.harness import LoadBalancer, replica_command
+
+
+class LightlyLoadedSystem(ChaosSystem):
+    """A system under a load that leaves processor time for other tests."""
+
+    def make_load(self) -> SteadyLoad:
+        return SteadyLoad(f"http://127.0.0.1:{self.lb.port}/home", 40.0)
+
+
+@pytest.fixture(scope="module")
+def system() -> Iterator[ChaosSystem]:
+    """Run three replicas. Each fault ends with all of them up again."""
+    # A busy machine needs any time for a replica. Requests wait for it as long as their clients do.
+    long_timeouts = ("--queue-timeout", "60", "--drain-timeout", "60")
+    with LoadBalancer("--command", replica_command("odd"), *long_timeouts) as lb:
+        yield LightlyLoadedSystem(lb, kill_process, freeze_process)
+
+
+async def test_no_request_fails_when_a_replica_is_killed(system: ChaosSystem) -> None:
+    outcome = await kill_replica(system)
+    assert not outcome.failed
+    assert outcome.recovery is not None
+
+
+async def test_no_request_fails_after_a_hanging_replica_is_detected(system: ChaosSystem) -> None:
+    outcome = await freeze_replica(system)
+    assert not outcome.failed
+    assert outcome.recovery is not None
+
+
+async def test_no_request_fails_when_a_busy_replica_is_removed(system: ChaosSystem) -> None:
+    outcome = await remove_busy(system)
+    assert not outcome.failed
+    assert outcome.requests["200"] > 40
+
+
+async def test_requests_wait_when_all_replicas_are_killed(system: ChaosSystem) -> None:
+    outcome = await kill_all(system)
+    assert not outcome.failed
+    assert outcome.recovery is not None
+
+
+def test_the_page_states_its_runs_and_commits() -> None:
+    page = CHECKOUT / "docs/reference/fault-tolerance.md"
+    rows = merge_rows(page, [])
+    assert describe_runs(rows) in page.read_text()
+    new_row = format_row("none", {}, "1234abcd")
+    assert {row.count("|") for row in rows} == {new_row.count("|")}
+    assert all(re.search(r"\| [0-9a-f]{8}(-dirty)? \|$", row) for row in [*rows, new_row])

@@ -1,0 +1,28 @@
+"""The `HEALTHCHECK` of the load balancer's image tests liveness, because a Swarm kills what fails it."""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+from loadbalancer.app import URL_FILE_VARIABLE
+from tests.support.harness import LoadBalancer
+
+DOCKERFILE = Path(__file__).parents[3] / "Dockerfile.lb"
+
+
+def run_health_check(url_file: Path) -> int:
+    instructions = DOCKERFILE.read_text().replace("\\\n", "").splitlines()
+    (check,) = [line for line in instructions if line.startswith("HEALTHCHECK")]
+    _, *arguments = json.loads(check.partition(" CMD ")[2])
+    environment = {URL_FILE_VARIABLE: str(url_file)}
+    return subprocess.run([sys.executable, *arguments], env=environment, capture_output=True).returncode
+
+
+def test_passes_without_replicas_and_fails_without_load_balancer(tmp_path: Path) -> None:
+    url_file = tmp_path / "url"
+    with LoadBalancer(replicas=0) as lb:
+        url_file.write_text(f"http://127.0.0.1:{lb.port}")
+        assert lb.call("GET", "/lb/health").status == 503
+        assert run_health_check(url_file) == 0
+    assert run_health_check(url_file) != 0

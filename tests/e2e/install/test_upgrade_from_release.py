@@ -1,0 +1,250 @@
+"""Option files, env files, stored state and simulator programs of each release work with the current code.
+
+Each test unpacks the release from the history, so what the release accepted is observed instead of assumed.
+"""
+
+import json
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+
+from analysis.simulation import command
+from loadbalancer.config.loader.last_good import load_with_fallback
+from loadbalancer.log_codes import LogCode
+from tests.support.harness import HEARTBEAT_TIMEOUT, LoadBalancer, replica_command
+from tests.support.releases import BEFORE_GLOBAL_STATE, WITH_MIDDLEWARE, WITH_SERVICES, extract_release
+
+OPTION_FILES = {
+    "private-admin-path": 'private = ["/internal", "/lb/metrics"]',
+    "overlapping-paths": '[service.a]\npath = ["/a", "/a/*"]',
+    "underscores": 'heartbeat_path = "/up"\nmax_replicas = 9\nenv = ["A=1"]',
+}
+"""Files that are tried beside the examples of a release's manual. Each was accepted by some release."""
+
+ENV_FILE = """
+# a comment
+PLAIN=two words # note
+export QUOTED="a\\nb # c"
+LITERAL='$PLAIN ${PLAIN}'
+REFERENCE=${PLAIN}/$PLAIN
+DEFAULT=${UNSET_IN_TEST:-fallback}
+DOLLAR=pa$$word
+"""
+ENV_LINES = {BEFORE_GLOBAL_STATE: "EMPTY=${UNSET_IN_TEST}\n", WITH_MIDDLEWARE: "PASSWORD=pa$unset_in_test\n"}
+"""The two releases disagree about unset variables. These are the readings that each of them keeps."""
+
+PRINT_OPTIONS = """
+import json, sys
+from pathlib import Path
+from loadbalancer.cli.sources import SettingsError, load_all
+
+accepted = {}
+for file in sys.argv[1:]:
+    try:
+        services = load_all({}, Path(file), {}).services
+    except SettingsError:
+        continue
+    accepted[file] = {one.name: one.settings.model_dump(mode="json") for one in services}
+print(json.dumps(accepted))
+"""
+"""Runs under an earlier release. It uses the oldest names, which later releases keep as aliases."""
+
+READ_ONLY_REGISTER = """
+from analysis.simulation import Register
+
+class Mine(Register):
+    def read(self):
+        return self.storage.get("value")
+"""
+
+COUNTER_ON_REGISTER = """
+from dataclasses import dataclass
+from analysis.simulation import Read, Register, endpoint
+from analysis.simulation.checkers.models import Counter
+from analysis.simulation.clients import Client
+
+@dataclass(frozen=True)
+class Add:
+    amount: int
+
+class Adder(Client):
+    model = Counter()
+
+    async def operate(self):
+        if self.reads_next():
+            await self.call("read", Read())
+        else:
+            await self.call("add", Add(1), argument=1, result=lambda answer: None)
+
+class Mine(Register):
+    client = Adder
+
+    @endpoint(Add)
+    def add(self, message, sender):
+        self.storage["count"] = self.read() + message.amount
+
+    def read(self):
+        return self.storage.get("count", 0)
+"""
+
+
+@pytest.mark.parametrize("commit", WITH_SERVICES)
+def test_option_files_keep_their_meaning(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, commit: str
+) -> None:
+    release = extract_release(commit, tmp_path, ("loadbalancer", "server", "docs"))
+    monkeypatch.chdir(release)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    examples = {
+        f"{page.stem}-{number}": text
+        for page in release.glob("docs/**/*.md")
+        for number, text in enumerate(re.findall(r"```toml\n(.*?)```", page.read_text(), re.DOTALL))
+    }
+    # The examples refer to these.
+    Path("shop.env").write_text(ENV_FILE + ENV_LINES.get(commit, ""))
+    files = {**examples, **OPTION_FILES, "env-file": 'env-file = "shop.env"'}
+    for name, text in files.items():
+        Path(f"{name}.toml").write_text(text)
+
+    argv = [sys.executable, "-c", PRINT_OPTIONS, *(f"{name}.toml" for name in files)]
+    accepted = json.loads(subprocess.run(argv, stdout=subprocess.PIPE, check=True).stdout)
+    required = {*OPTION_FILES, "env-file"} if commit == BEFORE_GLOBAL_STATE else {"underscores", "env-file"}
+    assert {f"{name}.toml" for name in required} < accepted.keys()
+
+    for file, old_services in accepted.items():
+        services = load_with_fallback({}, Path(file), {}, []).services
+        assert [entry.name for entry in services] == list(old_services), file
+        for service in services:
+            old, new = old_services[service.name], service.settings.model_dump(mode="json")
+            assert select_known(new, old) == old, file
+
+
+def select_known(new: dict[str, Any], old: dict[str, Any]) -> dict[str, Any]:
+    """Return the options of `new` that `old` has, also within tables. An unset `update-order` used to be
+    shown as `start-first`.
+    """
+    known = {
+        name: select_known(new[name], value) if value and isinstance(value, dict) else new[name]
+        for name, value in old.items()
+    }
+    if "update_order" in known:
+        known["update_order"] = known["update_order"] or "start-first"
+    return known
+
+
+def get_message(lb: LoadBalancer, path: str) -> Any:
+    return lb.call("GET", f"/lb/services/shop/{path}").json["message"]
+
+
+def get_replicas(lb: LoadBalancer) -> dict[str, tuple[int, dict[str, str]]]:
+    """Return the version of each replica, and the variables of this test in its environment."""
+    names = {"MARK", *re.findall(r"(\w+)=", ENV_FILE + "".join(ENV_LINES.values()))}
+    found = {}
+    for entry in get_message(lb, "replicas")["replicas"]:
+        environ = os.fsdecode(Path(f"/proc/{entry['id']}/environ").read_bytes())
+        pairs = (entry.partition("=") for entry in environ.split("\0"))
+        found[entry["hostname"]] = (
+            entry["version"],
+            {name: value for name, _, value in pairs if name in names},
+        )
+    return found
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the environment of replicas is read from /proc")
+@pytest.mark.parametrize("commit", WITH_SERVICES)
+def test_an_upgrade_keeps_the_stored_state_and_deploys_nothing(tmp_path: Path, commit: str) -> None:
+    (tmp_path / "shop.env").write_text(ENV_FILE + ENV_LINES.get(commit, ""))
+    (tmp_path / "lb.toml").write_text(
+        f"[service.shop]\ncommand = {json.dumps(replica_command('plain'))}\n"
+        "host = 'shop.example'\nreplicas = 1\n"
+        f"env-file = '{tmp_path / 'shop.env'}'\nheartbeat-timeout = {HEARTBEAT_TIMEOUT}\n"
+    )
+    options, env = ("--config", str(tmp_path / "lb.toml")), {"XDG_STATE_HOME": str(tmp_path / "state")}
+    old = LoadBalancer(*options, replicas=None, env=env)
+    old.wrap("env", "--chdir", str(extract_release(commit, tmp_path / "release")))
+    with old:
+        old.wait_for(LogCode.REPLICA_UP)
+        assert old.call("POST", "/lb/services/shop/deploy", {"env": {"MARK": "2"}, "bake": 0}).status == 202
+        old.wait_for(LogCode.DEPLOYMENT_DONE)
+        assert old.call("POST", "/lb/services/shop/add", {"n": 1, "hostnames": ["extra"]}).status == 200
+        old.wait_for(LogCode.REPLICA_UP, replica="extra")
+        replicas, deployment = get_replicas(old), get_message(old, "deploy")
+    assert replicas["extra"][1].items() >= {"MARK": "2", "PLAIN": "two words"}.items()
+
+    lb = LoadBalancer(*options, "--port", str(old.port), replicas=None, env=env)
+    lb.port = old.port
+    with lb:
+        lb.wait_for(LogCode.REPLICA_UP, 2)
+        assert get_replicas(lb) == replicas
+        assert get_message(lb, "deploy").items() >= {"id": deployment["id"], "state": "done"}.items()
+        assert [entry["version"] for entry in get_message(lb, "versions")["versions"]] == [2, 1]
+        assert lb.call("GET", "/home", None, {"Host": "shop.example"}).status == 200
+
+        assert lb.call("DELETE", "/lb/services/shop/deploy").status == 202
+        lb.wait_for(LogCode.DEPLOYMENT_ROLLED_BACK)
+        version_1 = {name: value for name, value in replicas["extra"][1].items() if name != "MARK"}
+        assert get_replicas(lb) == dict.fromkeys(replicas, (1, version_1))
+
+
+def simulate(program: Path, *options: str) -> tuple[int, str]:
+    result = CliRunner().invoke(command.simulate, [str(program), "--no-shrink", *options])
+    return result.exit_code, result.output
+
+
+# The copies use old names. For users that is a warning, which pytest would turn into an error.
+@pytest.mark.filterwarnings(r"ignore:\S+ is deprecated; use \S+$:DeprecationWarning")
+@pytest.mark.parametrize("commit", WITH_SERVICES)
+def test_copies_of_shipped_simulator_programs_still_pass(tmp_path: Path, commit: str) -> None:
+    simulation = extract_release(commit, tmp_path, ("analysis/simulation",)) / "analysis/simulation"
+    programs = [*simulation.glob("algorithms/[!_]*.py"), *simulation.glob("exercises/solutions/[!_]*.py")]
+    assert programs
+    for program in programs:
+        status, output = simulate(program, "--clients", "1", "--steps", "600")
+        assert status == 0, output
+
+
+@pytest.mark.parametrize(
+    ("source", "options"),
+    [(READ_ONLY_REGISTER, ("--roles", "reader")), (COUNTER_ON_REGISTER, ("--nodes", "1"))],
+    ids=["readers", "own client"],
+)
+def test_a_register_needs_no_write_method_if_no_client_writes(
+    tmp_path: Path, source: str, options: tuple[str, ...]
+) -> None:
+    (tmp_path / "mine.py").write_text(source)
+    status, output = simulate(tmp_path / "mine.py", "--steps", "200", *options)
+    assert status == 0, output
+
+
+@pytest.mark.parametrize("options", [("--steps", "200"), ("--script", "n1:write", "--complete")])
+def test_a_write_to_a_register_without_the_method_is_an_error(
+    tmp_path: Path, options: tuple[str, ...]
+) -> None:
+    (tmp_path / "mine.py").write_text(READ_ONLY_REGISTER)
+    status, output = simulate(tmp_path / "mine.py", *options)
+    assert (status, "write(self, value)" in output) == (2, True)
+
+
+def test_a_missing_release_is_a_failure_in_ci(tmp_path: Path) -> None:
+    test = (
+        f"{__file__}::{test_copies_of_shipped_simulator_programs_still_pass.__name__}[{BEFORE_GLOBAL_STATE}]"
+    )
+    env = {**os.environ, "CI": "true", "PYTEST_ADDOPTS": "", "GIT_DIR": str(tmp_path)}
+    argv = [
+        sys.executable,
+        "-m",
+        "pytest",
+        "-p",
+        "no:cacheprovider",
+        f"--basetemp={tmp_path / 'inner'}",
+        test,
+    ]
+    result = subprocess.run(argv, env=env, capture_output=True, text=True)
+    assert result.returncode == pytest.ExitCode.TESTS_FAILED, result.stdout
+    assert f"commit {BEFORE_GLOBAL_STATE}" in result.stdout

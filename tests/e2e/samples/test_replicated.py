@@ -1,0 +1,398 @@
+"""Likes and ratings as real processes: the HTTP interface, and consistency under faults."""
+
+import asyncio
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from analysis import scenarios
+from analysis.scenarios import ScenarioOptions
+from server.replicated.settings import load_settings
+from server.replicated.signed_labels import LabelSigner
+from server.services import ServiceConfigError
+from tests.support.harness import WAIT_TIMEOUT, HttpResponse, eventually, free_port, request
+from tests.support.messages import find_numbers
+
+TOKEN = {"Authorization": "Bearer secret"}
+
+
+class ReplicaProcess:
+    """One process of a service."""
+
+    def __init__(self, service: str, name: str, *arguments: str, **variables: str) -> None:
+        self.name, self.port = name, free_port()
+        environment = {**os.environ, "PORT": str(self.port), "SERVER_ID": name, **variables}
+        self.process = subprocess.Popen(
+            [sys.executable, "-m", "server", service, *arguments], env=environment, stderr=subprocess.PIPE
+        )
+
+    def send(self, method: str, path: str, body: object = None, **headers: str) -> HttpResponse:
+        named = {name.replace("_", "-"): value for name, value in headers.items()}
+        return request(self.port, method, path, body, named)
+
+    def heartbeat(self) -> int:
+        try:
+            return self.send("GET", "/heartbeat").status
+        except OSError:
+            return 0
+
+    def statuses(self) -> dict[str, str]:
+        """Return the status of each member, by its name."""
+        rows = self.send("GET", "/replicas").json["message"]["replicas"]
+        return {row["replica"]: row["status"] for row in rows}
+
+    def has_status(self, status: int) -> Callable[[], bool]:
+        """Return a check that is true when the health check returns this status."""
+        return lambda: self.heartbeat() == status
+
+    @property
+    def member(self) -> dict[str, object]:
+        return {
+            "hostname": self.name,
+            "number": 1,
+            "incarnation": str(self.process.pid),
+            "address": f"127.0.0.1:{self.port}",
+            "state": "up",
+        }
+
+
+def set_status(through: ReplicaProcess, name: str, status: str) -> None:
+    """Set the status of a replica once, and wait until the replica reports it."""
+    assert through.send("PUT", f"/replicas/{name}", {"status": status}).status == 200
+    eventually(lambda: through.statuses()[name] == status, f"{name} is {status}")
+
+
+@contextmanager
+def run_replicas(service: str, count: int, **variables: str) -> Iterator[list[ReplicaProcess]]:
+    """Run replicas that know each other, and wait until they are ready."""
+    started = [
+        ReplicaProcess(service, f"Server-{n + 1}", FLEET_TOKEN="secret", **variables) for n in range(count)
+    ]
+    try:
+        for replica in started:
+            eventually(replica.has_status(503), f"{replica.name} waits for the list of members")
+        members = [replica.member for replica in started]
+        for replica in started:
+            body = {"version": 1, "you": replica.name, "members": members}
+            assert request(replica.port, "PUT", "/cluster/members", body, TOKEN).status == 200
+        for replica in started:
+            eventually(replica.has_status(200), f"{replica.name} is ready")
+        yield started
+    finally:
+        for replica in started:
+            replica.process.kill()
+            replica.process.communicate()
+
+
+@pytest.fixture(scope="module")
+def pair() -> Iterator[list[ReplicaProcess]]:
+    """Run two replicas. A request that waited for the updates of a label would take 60 s."""
+    with run_replicas("likes", 2, WAIT="60") as running:
+        yield running
+
+
+@pytest.fixture
+def unused_pair() -> Iterator[list[ReplicaProcess]]:
+    """Run two replicas that have no likes from other tests."""
+    with run_replicas("likes", 2, WAIT="60") as running:
+        yield running
+
+
+@pytest.mark.smoke
+def test_likes_over_http(unused_pair: list[ReplicaProcess]) -> None:
+    a, b = unused_pair
+    assert a.send("GET", "/").json["message"].startswith("Hello. This is ")
+    assert "<title>Likes</title>" in a.send("GET", "/page").body.decode()
+    first = a.send("POST", "/likes/cats", Idempotency_Key="k1")
+    assert (first.status, first.json["message"]) == (201, {"topic": "cats", "likes": 1})
+    label = first.headers["X-Causal-Label"]
+    assert label in first.headers["Set-Cookie"]
+    again = b.send("POST", "/likes/cats", Idempotency_Key="k1", Cookie=f"likes-label={label}")
+    assert (again.status, again.json["message"]["likes"]) == (201, 1)
+    assert b.send("DELETE", "/likes/cats", Idempotency_Key="k1").status == 422
+    assert b.send("GET", "/likes/cats", X_Causal_Label=label).json["message"]["likes"] == 1
+    assert b.send("DELETE", "/likes/cats").json["message"]["likes"] == 0
+    refused = b.send("DELETE", "/likes/cats")
+    assert (refused.status, refused.json["status"]) == (409, "failure")
+    assert a.send("GET", "/likes").json["message"]["topics"] in ([], [{"topic": "cats", "likes": 1}])
+    for topic in ("birds", "dogs", "dogs"):
+        assert a.send("POST", f"/likes/{topic}").status == 201
+    sent_again = {
+        "X_Request_Id": "one",
+        "traceparent": "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
+    }
+    for topic, likes in (("birds", 0), ("dogs", 1), ("birds", 0), ("dogs", 1)):
+        unliked = a.send("DELETE", f"/likes/{topic}", **sent_again)
+        assert (unliked.status, unliked.json["message"]["likes"]) == (200, likes)
+    for path, headers, status in (
+        ("/likes/" + "x" * 201, {}, 400),
+        ("/likes/%ff", {}, 400),
+        ("/likes/%ff/stream", {}, 400),
+        ("/likes/cats?x=%fe", {}, 400),
+        ("/likes/%EF%BF%BD", {}, 200),
+        ("/%ff", {}, 400),
+        ("/likes/cats", {"X_Causal_Label": "nonsense"}, 400),
+        ("/likes/cats", {"Cookie": "likes-label=nonsense"}, 200),
+        ("/other", {}, 404),
+    ):
+        assert a.send("GET", path, **headers).status == status
+    assert a.send("POST", "/likes/cats", Idempotency_Key="two words").status == 400
+
+
+def test_interactive_likes_client(pair: list[ReplicaProcess]) -> None:
+    lines = [
+        "like tea",
+        "like tea 2",
+        "unlike tea",
+        "show tea",
+        "most",
+        "unlike nothing",
+        "like",
+        "x",
+        "exit",
+    ]
+    done = subprocess.run(
+        [
+            sys.executable,
+            "-m",
+            "loadbalancer",
+            "client",
+            "likes",
+            "--url",
+            f"http://127.0.0.1:{pair[0].port}",
+        ],
+        input="\n".join(lines) + "\n",
+        capture_output=True,
+        text=True,
+        timeout=WAIT_TIMEOUT,
+    )
+    assert (done.returncode, done.stderr) == (0, "")
+    found = re.findall(r"tea: (\d)", done.stdout)
+    assert found == ["1", "2", "3", "2", "2", "2"]
+    for part in ("'nothing'", "nothing: 1", "'x'"):  # A bare `like` repeats the previous topic.
+        assert part in done.stdout
+
+
+@pytest.mark.smoke
+def test_ratings_over_http(tmp_path: Path) -> None:
+    file = tmp_path / "ratings.csv"
+    file.write_text("userId,movieId,rating,timestamp\n1,31,2.5,1260759144\n2,31,4.0,1260759179\n")
+    with run_replicas("ratings", 2, RATINGS_FILE=str(file), WAIT="60") as (a, b):
+        assert a.send("GET", "/movies/31").json["message"] == {"movie": "31", "average": 3.25, "count": 2}
+        assert a.send("POST", "/ratings/1/31", {"rating": 3}).status == 409
+        made = a.send("POST", "/ratings/3/31", {"rating": 4.5})
+        assert (made.status, made.json["message"]) == (201, {"user": "3", "movie": "31", "rating": 4.5})
+        label = made.headers["X-Causal-Label"]
+        assert b.send("GET", "/ratings/3", X_Causal_Label=label).json["message"] == {
+            "ratings": [{"movie": "31", "rating": 4.5}]
+        }
+        assert b.send("PUT", "/ratings/3/31", {"rating": 1.0}, X_Causal_Label=label).status == 200
+        assert b.send("PUT", "/ratings/3/32", {"rating": 1.0}).status == 201
+        assert b.send("DELETE", "/ratings/3/31").json["message"]["rating"] == 1.0
+        missing = b.send("GET", "/ratings/3/31")
+        assert missing.status == 404
+        assert missing.headers["X-Causal-Label"]
+        assert b.send("DELETE", "/ratings/3/31").status == 404
+        assert b.send("GET", "/movies/none").json["message"] == {"movie": "none", "average": None, "count": 0}
+        for path in ("/ratings/%ff/31", "/ratings/1/%fe", "/ratings/%ff", "/movies/%c3"):
+            refused = a.send("GET", path)
+            assert refused.status == 400
+            assert "UTF-8" in refused.json["message"]
+        assert a.send("PUT", "/ratings/1/%ff", {"rating": 4.0}).status == 400
+        for wrong in (0.0, 0.7, 5.5, "4", True, None):
+            assert a.send("PUT", "/ratings/1/31", {"rating": wrong}).status == 400
+        for unreadable in (b"{", b"[" * 30_000, b'{"a":' * 10_000, b'{"rating": 4.5, "x": "\xff\xfe"}'):
+            assert a.send("PUT", "/ratings/1/31", unreadable).status == 400
+
+
+def test_invalid_label_is_rejected_or_reset(pair: list[ReplicaProcess]) -> None:
+    a, b = pair
+    label = a.send("POST", "/likes/fish").headers["X-Causal-Label"]
+    raised = re.sub(r":\d+@", ":999999999@", label)
+    assert raised != label
+    foreign = LabelSigner("another fleet").sign({"Server-1~000000000000": 5})
+    for method, path in (("GET", "/likes/fish"), ("POST", "/likes/x")):
+        for replica in pair:
+            for wrong in (raised, foreign, "nonsense", f"{label}, {raised}", "x" * 5000):
+                refused = replica.send(method, path, X_Causal_Label=wrong)
+                assert refused.status == 400
+                assert "X-Causal-Label" in refused.json["message"]
+                reset = replica.send(method, path, Cookie=f"likes-label={wrong}")
+                assert reset.status in (200, 201)
+                kept = reset.headers["Set-Cookie"].partition(";")[0]
+                assert wrong not in kept
+                assert replica.send("GET", path, Cookie=kept).status == 200
+    # Multiple labels from one client are merged, both in headers and in cookies.
+    other = b.send("GET", "/likes/fish", X_Causal_Label=f"{label}, {label}").headers["X-Causal-Label"]
+    both = b.send("GET", "/likes/fish", X_Causal_Label=label, Cookie=f"likes-label=x; likes-label={other}")
+    assert both.status == 200
+
+
+def test_cluster_api_requires_token_and_valid_lists() -> None:
+    with run_replicas("likes", 1) as (a,):
+        for method, path in (
+            ("GET", "/cluster/state"),
+            ("PUT", "/cluster/members"),
+            ("POST", "/cluster/messages"),
+        ):
+            assert a.send(method, path).status == 401
+            assert a.send(method, path, Authorization="Bearer wrong").status == 401
+        for body in (
+            b"",
+            b"[]",
+            {"version": 2},
+            {"version": 2, "you": "Server-1", "members": [{"hostname": 1}]},
+        ):
+            assert request(a.port, "PUT", "/cluster/members", body, TOKEN).status == 400
+        twice = {"version": 2, "you": "Server-1", "members": [a.member, a.member]}
+        assert request(a.port, "PUT", "/cluster/members", twice, TOKEN).status == 400
+        assert request(a.port, "PUT", "/cluster/members", b"[" * 30_000, TOKEN).status == 400
+        for junk in (b"junk", b"\x91" * 30_000):
+            assert request(a.port, "POST", "/cluster/messages", junk, TOKEN).status == 400
+        # A list with an older version is ignored.
+        old = {"version": 0, "you": "Server-1", "members": []}
+        assert request(a.port, "PUT", "/cluster/members", old, TOKEN).status == 200
+        assert a.heartbeat() == 200
+        gone = {"version": 3, "you": "Server-1", "members": []}
+        assert request(a.port, "PUT", "/cluster/members", gone, TOKEN).status == 200
+        assert a.heartbeat() == 503
+        assert a.send("POST", "/likes/x").status == 503
+
+
+def test_update_without_quorum_is_503_and_hidden() -> None:
+    with run_replicas("likes", 2, WAIT="0.3") as (a, b):
+        b.process.kill()
+        b.process.wait()
+        answer = a.send("POST", "/likes/x", Idempotency_Key="k")
+        assert (answer.status, answer.headers["Retry-After"]) == (503, "1")
+        assert 2 in find_numbers(answer.json["message"])
+        assert a.send("GET", "/likes/x").json["message"]["likes"] == 0
+
+
+def test_replica_without_token_runs_standalone() -> None:
+    alone = ReplicaProcess("likes", "alone", FLEET_TOKEN="")
+    try:
+        eventually(alone.has_status(200), "the replica is ready")
+        assert alone.send("POST", "/likes/x").status == 201
+        assert alone.send("PUT", "/cluster/members", {}, Authorization="Bearer ").status == 401
+    finally:
+        alone.process.kill()
+        alone.process.communicate()
+
+
+def test_manually_started_replicas_join() -> None:
+    first = ReplicaProcess("likes", "first", FLEET_TOKEN="", WAIT="60")
+    started = [first]
+    try:
+        eventually(first.has_status(200), "the first replica is ready")
+        assert first.send("POST", "/likes/early").json["message"]["likes"] == 1
+        for name in ("Server-2", "Server-3"):
+            url = f"http://127.0.0.1:{first.port}"
+            started.append(ReplicaProcess("likes", name, "--join", url, FLEET_TOKEN="", WAIT="60"))
+            eventually(started[-1].has_status(200), f"{name} is ready")
+
+        def shows(replica: ReplicaProcess, topic: str) -> bool:
+            likes: int = replica.send("GET", f"/likes/{topic}").json["message"]["likes"]
+            return likes == 1
+
+        eventually(lambda: shows(started[2], "early"), "a newcomer has what was there")
+        statuses = {"first": "active", "Server-2": "active", "Server-3": "active"}
+        eventually(lambda: all(each.statuses() == statuses for each in started), "all know each other")
+        started[1].process.kill()
+        eventually(lambda: len(first.statuses()) == 2, "the list leaves out who has ended")
+        assert started[2].send("POST", "/likes/late").status == 201
+        eventually(lambda: shows(first, "late"), "the first has what comes later")
+        for body, status in ((b"{}", 403), ({"port": 1}, 403)):
+            assert first.send("POST", "/cluster/join", body).status == status, "a page of another site"
+        json = {"Content_Type": "application/json"}
+        assert first.send("POST", "/cluster/join", {"port": "x"}, **json).status == 400
+        assert first.send("POST", "/cluster/join", {"port": 1}, Via="1.1 proxy", **json).status == 403
+    finally:
+        for replica in started:
+            replica.process.kill()
+            replica.process.communicate()
+
+
+def test_failed_join_exits_2(pair: list[ReplicaProcess]) -> None:
+    for service, url, reason in (
+        ("likes", f"http://127.0.0.1:{pair[0].port}", " 403"),
+        ("likes", f"http://127.0.0.1:{free_port()}", "Connection refused"),
+        ("bookings", "http://127.0.0.1:1", "ratings"),
+    ):
+        argv = [sys.executable, "-m", "server", service, "--join", url]
+        ended = subprocess.run(argv, capture_output=True, text=True, timeout=WAIT_TIMEOUT)
+        assert ended.returncode == 2
+        assert ended.stderr.startswith("server: ")
+        assert "--join" in ended.stderr
+        assert reason in ended.stderr
+
+
+def test_a_status_is_set_through_any_replica(pair: list[ReplicaProcess]) -> None:
+    a, b = pair
+    set_status(a, "Server-2", "overloaded")
+    assert b.send("GET", "/heartbeat").headers["X-Load"] == "overloaded"
+    set_status(a, "Server-2", "offline")
+    assert (b.heartbeat(), b.send("GET", "/likes/x").status) == (503, 503)
+    assert a.send("POST", "/likes/offline").status == 201, "it goes on to keep copies"
+    refused = a.send("PUT", "/replicas/Server-1", {"status": "offline"})
+    assert refused.status == 409
+    assert "Server-1" in refused.json["message"]
+    set_status(a, "Server-2", "active")
+    eventually(lambda: a.statuses() == {"Server-1": "active", "Server-2": "active"}, "both are active")
+    assert b.heartbeat() == 200
+    assert a.send("PUT", "/replicas/Server-9", {"status": "active"}).status == 404
+    impossible: tuple[object, ...] = ({"status": "away"}, {}, [], b"{")
+    for wrong in impossible:
+        assert a.send("PUT", "/replicas/Server-2", wrong).status == 400
+
+
+def test_status_names_keep_their_underscores() -> None:
+    replica = ReplicaProcess("likes", "server_1")
+    try:
+        eventually(replica.has_status(200), "the replica is ready")
+        set_status(replica, "server_1", "overloaded")
+    finally:
+        replica.process.kill()
+        replica.process.communicate()
+
+
+def test_partitioned_replica_catches_up() -> None:
+    with run_replicas("likes", 2, WAIT="0.3") as (a, b):
+        set_status(a, "Server-2", "cut off")
+        assert a.send("POST", "/likes/x", Idempotency_Key="k").status == 503, "there is one copy"
+        assert b.send("GET", "/likes/x").json["message"]["likes"] == 0
+        set_status(a, "Server-2", "active")
+        eventually(lambda: b.send("GET", "/likes/x").json["message"]["likes"] == 1, "it has caught up")
+
+
+def test_rejects_invalid_environment() -> None:
+    for variable, value in (("FAULTS", "x"), ("WAIT", "0"), ("KEYS_KEPT", "nan")):
+        with pytest.raises(ServiceConfigError, match=variable):
+            load_settings({variable: value})
+    environment = {**os.environ, "RATINGS_FILE": "/nowhere", "PORT": "1"}
+    ended = subprocess.run(
+        [sys.executable, "-m", "server", "ratings"],
+        env=environment,
+        capture_output=True,
+        timeout=WAIT_TIMEOUT,
+    )
+    assert ended.returncode == 2
+    assert ended.stderr.decode().startswith("server: RATINGS_FILE: ")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("service", ["likes", "ratings"])
+def test_consistency_holds_when_replica_is_killed(service: str) -> None:
+    plan = ScenarioOptions(clients=6, seconds=5.0, pause=0.05, replicas=3, faults=("kill",), every=1.5)
+    scenario = scenarios.load_scenario(service)
+    result = asyncio.run(scenario.run(plan))
+    assert scenario.guarantees_hold(result), scenario.format_result(result)
+    assert result["acknowledged"] > 20
+    assert result["faults"]
+    assert result["seconds until quiet"] is not None

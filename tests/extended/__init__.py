@@ -1,1 +1,0 @@
-"""End-to-end tests that are expensive or need a program besides Python."""

@@ -1,0 +1,46 @@
+"""Operates the dashboard in a browser."""
+
+from playwright.async_api import Locator, Page, expect
+
+from tests.support.browser.pages import in_order
+from tests.support.harness import LoadBalancer
+
+
+async def expect_connection(page: Page, state: str) -> None:
+    await expect(page.locator("#connection")).to_have_attribute("data-state", state)
+
+
+async def open_dashboard(page: Page, lb: LoadBalancer) -> None:
+    await page.goto(f"http://127.0.0.1:{lb.port}/lb/")
+    await expect_connection(page, "live")
+
+
+def action_button(page: Page, action: str) -> Locator:
+    return page.locator(f"header [data-action={action}]")
+
+
+def replica_row(page: Page, hostname: str) -> Locator:
+    return page.locator(f'tr[data-hostname="{hostname}"]')
+
+
+async def run_action(page: Page, action: str, **fields: str) -> None:
+    """Click an action button in the header, fill in its dialog, and confirm."""
+    await action_button(page, action).click()
+    await confirm_dialog(page, **fields)
+
+
+async def confirm_dialog(page: Page, **fields: str) -> None:
+    dialog = page.get_by_role("dialog")
+    for label, value in fields.items():
+        await dialog.locator(f"[name={label}]").fill(value)
+    await dialog.locator("button[type=submit]").click()
+    await expect(dialog).to_be_hidden()
+
+
+async def expect_success(page: Page, *values: object) -> None:
+    """Wait for a success notification with these values, and dismiss it."""
+    newest = page.locator("#outcomes li").first
+    await expect(newest).to_have_class("good")
+    if values:
+        await expect(newest).to_contain_text(in_order(*values))
+    await newest.get_by_role("button").dispatch_event("click")

@@ -1,0 +1,47 @@
+"""Responses of the admin API, and their rendering by the CLI."""
+
+from typing import Any
+
+from rich.console import Console
+
+from loadbalancer.cli.output.status_render import render_status as picture
+
+
+def make_deployment(stage: str, replaced: int = 0, reason: str | None = None) -> dict[str, object]:
+    return {
+        "id": 7,
+        "state": stage,
+        "from": {"version": 1, "image": "shop:1", "image_id": "sha256:1"},
+        "to": {"version": 2, "image": "shop:2", "image_id": "sha256:2"},
+        "replaced": replaced,
+        "total": 3,
+        "reason": reason,
+        "since": "2026-11-25T09:00:00Z",
+    }
+
+
+def make_row(hostname: str, requests: int, identifier: str | None = "a") -> dict[str, Any]:
+    return {
+        "hostname": hostname,
+        "state": "up",
+        "load": "normal",
+        "version": 2,
+        "image": "shop:2",
+        "in_flight": 3,
+        "requests": requests,
+        "failures": 1,
+        "restarts": 0,
+        "reason": None,
+        "id": identifier,
+    }
+
+
+def render_status(seen: dict[str, Any], named: bool = False) -> str:
+    console = Console(width=80, color_system=None)
+    with console.capture() as captured:
+        console.print(
+            picture(
+                seen, {each["hostname"]: 2057 for each in seen["fleet"]["replicas"]}, is_service_named=named
+            )
+        )
+    return captured.get()

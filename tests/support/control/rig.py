@@ -1,0 +1,373 @@
+"""Runs a complete control plane on simulated engines, in virtual time.
+
+The image name selects a container's behavior: `nosuch` does not exist, and `bad…` exits immediately.
+A worker whose command is `crash` exits after a second.
+A `--before` command is a number: the seconds that it runs.
+"""
+
+import asyncio
+import json
+import random
+import signal
+import tomllib
+from collections import defaultdict
+from collections.abc import Callable, Coroutine, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from contextvars import copy_context
+from functools import partial, wraps
+from inspect import signature
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, TypeVar
+from unittest import mock
+
+from structlog.testing import capture_logs
+from werkzeug.routing import Rule
+
+from analysis.product_simulation.balancer import CANCEL_ROUNDS, EPOCH, current_run, make_task
+from analysis.product_simulation.connections import (
+    RecordingDispatcher,
+    SimulatedDownstreamSession,
+    SimulatedProxyContext,
+)
+from analysis.product_simulation.engine import SimulatedContainer, SimulatedEngine, SimulatedRequest
+from analysis.simulation.loop import VirtualTimeLoop
+from loadbalancer.config.loader.last_good import load_with_fallback
+from loadbalancer.config.services import ServiceSettings
+from loadbalancer.control import process_context, service_controller
+from loadbalancer.control.control_plane import ControlPlane
+from loadbalancer.error_codes import ERROR_CODE_HEADER, ErrorCode
+from loadbalancer.fleet.autoscaler import RequestDemand
+from loadbalancer.fleet.fleet import Fleet
+from loadbalancer.fleet.health.probe import HeartbeatOutcome
+from loadbalancer.fleet.health.probe_http2 import MultiProtocolProber
+from loadbalancer.fleet.member_list_announcer import MemberListClient
+from loadbalancer.fleet.model.exit_reasons import describe_exit
+from loadbalancer.fleet.model.instance import Instance, InstanceInspector
+from loadbalancer.log_codes import LogCode
+from loadbalancer.proxy.services.accounting import RequestAccounting
+from loadbalancer.proxy.services.registry import ServiceRegistry
+from loadbalancer.util.shutdown import ShutdownController
+from loadbalancer.util.tasks import TaskCancelledError
+from tests.support.fleet.fakes import FakeBackend, advance_time, now
+
+T = TypeVar("T")
+
+
+class ServiceBackend(FakeBackend):
+    """Runs the replicas of one service. Their host is its name."""
+
+    def __init__(self, world: "ControlPlaneRig", service: str) -> None:
+        super().__init__(engine=world.engines[service])
+        self._world, self._service = world, service
+
+    async def start(self, instance: Instance) -> None:
+        if instance.identity.is_job:
+            one = self.engine.create(instance.identity.hostname, instance.identity, instance.version)
+            self._world.migrations.append(one)
+            self._watch(instance, one)
+            seconds = float(instance.version.spec.command)
+            asyncio.get_running_loop().call_later(seconds, self.engine.terminate, one, describe_exit(0))
+            return
+        await super().start(instance)
+        if instance.version.spec.image.startswith("bad") and not self._world.is_bad_image_fixed:
+            self.engine.terminate(self.engine.containers[instance.id], describe_exit(1))
+        elif instance.version.spec.command == "crash":
+            container = self.engine.containers[instance.id]
+            asyncio.get_running_loop().call_later(1, self.engine.terminate, container, describe_exit(1))
+
+    def _watch(self, instance: Instance, container: SimulatedContainer) -> None:
+        super()._watch(instance, container)
+        instance.host = self._service
+        if instance.identity.is_worker:
+            instance.attach(InstanceInspector(instance.output, check_health=partial(self._check, instance)))
+
+    async def _check(self, instance: Instance) -> str:
+        return describe_exit(1) if instance.identity.hostname in self._world.unhealthy else ""
+
+
+class SimulatedLoadBalancer:
+    """One run of a load balancer. `make_task` notes its tasks, so that it can be killed."""
+
+    def __init__(self, world: "ControlPlaneRig", options: dict[str, Any]) -> None:
+        self.killed = False
+        self.tasks: dict[asyncio.Task[Any], None] = {}
+        self.remains: list[asyncio.Task[Any]] = []
+        self.backends: dict[str, ServiceBackend] = {}
+        self.lanes: dict[str, SimulatedProxyContext] = {}
+        self._world, self._context = world, copy_context()
+        self._context.run(current_run.set, self)  # type: ignore[arg-type]
+        self.signals: dict[int, Callable[[], None]] = {}
+        with mock.patch.object(asyncio.get_running_loop(), "add_signal_handler", self.signals.__setitem__):
+            shutdown = ShutdownController()
+        read = load_with_fallback({"backend": "swarm", **options}, world.file, {}, [])
+        self.directory = ServiceRegistry((), world.rng)
+        self.basis = process_context.BalancerProcessContext(
+            read, read.settings, self.directory, shutdown, world.rng
+        )
+        self.standby_demand: dict[str, RequestDemand] = {}
+        self.active = ControlPlane(
+            self.basis,
+            self._backend,
+            standby_demand=lambda service: self.standby_demand.get(service, RequestDemand()),
+        )
+
+    def _backend(self, service: ServiceSettings) -> ServiceBackend:
+        made = self.backends[service.name] = ServiceBackend(self._world, service.name)
+        return made
+
+    def discard_task(self, task: "asyncio.Task[Any]") -> None:
+        self.tasks.pop(task, None)
+
+    def spawn(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
+        return asyncio.get_running_loop().create_task(work, context=self._context.copy())
+
+    def signal(self, number: int) -> None:
+        self._context.copy().run(self.signals[number])
+
+    async def kill(self) -> None:
+        self.killed = True
+        for backend in self.backends.values():
+            backend.kill()
+        for _ in range(CANCEL_ROUNDS):
+            for task in [*self.tasks]:
+                task.cancel()
+            await asyncio.sleep(0)
+
+
+class ControlPlaneRig:
+    """An engine for each service, the file of `--config`, and the load balancer that is active."""
+
+    def __init__(self, folder: Path, log: list[Any], seed: int) -> None:
+        self.file, self.log, self.rng = folder / "lb.toml", log, random.Random(seed)
+        self.engines: dict[str, SimulatedEngine] = defaultdict(
+            lambda: SimulatedEngine(partial(self.rng.uniform, 0.0))
+        )
+        self.migrations: list[SimulatedContainer] = []
+        self.heartbeats: list[float] = []
+        self.unhealthy: set[str] = set()
+        """The hostnames of the workers whose health command fails."""
+        self.is_bad_image_fixed = False
+        """Whether bad images work."""
+        self.processes: list[SimulatedLoadBalancer] = []
+        self.lb: SimulatedLoadBalancer
+        self.last_error_code: ErrorCode | None = None
+        self._requests = 0
+
+    async def start_standby(self, text: str | None = None, **options: Any) -> SimulatedLoadBalancer:
+        """Start a load balancer that is not active yet, with another file or with the same."""
+        if text is not None:
+            self.file.write_text(text)
+        process = SimulatedLoadBalancer(self, options)
+        self.processes.append(process)
+        await process.spawn(process.basis.open())
+        return process
+
+    async def start(self, text: str | None = None, **options: Any) -> None:
+        """Start a load balancer, and give its replicas the time to come up."""
+        self.lb = await self.start_standby(text, **options)
+        await self.lb.spawn(self.lb.active.start())
+        self.lb.basis.configuration.save_last_good()
+        await advance_time(2)
+
+    async def take_over(self, successor: SimulatedLoadBalancer) -> None:
+        serving = self.lb.directory.list_upstream_addresses()
+        successor.directory.set_services(service.service for service in self.lb.directory.services.values())
+        await self.lb.kill()
+        self.lb, successor.basis.has_started = successor, True
+        await successor.spawn(successor.active.start(serving))
+
+    async def restart(self, how: str, text: str | None = None, **options: Any) -> None:
+        """Come to the next load balancer by a `stop`, a `kill`, a `reboot` or a `takeover`."""
+        if how == "takeover":
+            await self.take_over(await self.start_standby(text, **options))
+            return
+        if how == "stop":
+            self.lb.signal(signal.SIGTERM)
+            await self.lb.spawn(self.lb.active.close())
+            assert not self.running_images(), "an orderly end leaves nothing behind"
+        await self.lb.kill()
+        for engine in self.engines.values() if how == "reboot" else ():
+            for container in [*engine.running.values()]:
+                engine.terminate(container, "the machine has lost its power")
+        await self.start(text, **options)
+
+    def send(
+        self, method: str, path: str, body: Any, sent: list[Any], headers: Mapping[str, str] | None = None
+    ) -> "asyncio.Task[None]":
+        """Send a request for an admin path. The parts of its answer come into a list."""
+        target, _, query = path.partition("?")
+        scope: Any = {
+            "type": "http",
+            "asgi": {"version": "3.0"},
+            "http_version": "1.1",
+            "method": method,
+            "scheme": "http",
+            "path": target,
+            "raw_path": target.encode(),
+            "query_string": query.encode(),
+            "root_path": "",
+            "headers": [
+                (name.lower().encode(), value.encode())
+                for name, value in {"host": "x", **(headers or {})}.items()
+            ],
+            "client": ("127.0.0.1", 1),
+            "server": ("x", 80),
+            "state": {},
+            "extensions": {},
+        }
+        messages = iter(
+            [{"type": "http.request", "body": b"" if body is None else json.dumps(body).encode()}]
+        )
+
+        async def receive() -> Any:
+            return next(messages, None) or await asyncio.Event().wait()
+
+        async def send(part: Any) -> None:
+            sent.append(part)
+
+        return self.lb.spawn(self.lb.active.admin(scope, receive, send))
+
+    async def admin_request(self, method: str, path: str, body: Any = None) -> tuple[int, Any]:
+        """Send an admin request, and return the status and the message. Sets `last_error_code`."""
+        sent: list[Any] = []
+        async with asyncio.timeout(900):
+            await self.send(method, path, body, sent)
+        code = dict(sent[0]["headers"]).get(ERROR_CODE_HEADER.lower().encode())
+        self.last_error_code = ErrorCode(code.decode()) if code else None
+        return sent[0]["status"], json.loads(b"".join(part.get("body", b"") for part in sent))["message"]
+
+    async def call(self, method: str, path: str, body: Any = None) -> Any:
+        """Call a path below `/lb/services`, which has to succeed."""
+        status, message = await self.admin_request(method, f"/lb/services{path}", body)
+        assert status < 300, message
+        return message
+
+    async def apply(self, text: str, query: str = "") -> Any:
+        return await self.call("PUT", query, tomllib.loads(text))
+
+    async def get_config_errors(self) -> str:
+        return "\n".join((await self.call("GET", ""))["mistakes"])
+
+    async def settle(self) -> None:
+        """Let time pass until no deployment runs, and replicas have come and gone."""
+        async with asyncio.timeout(900):
+            await advance_time(2)
+            while any(controller.fleet.is_deploying for controller in self.controllers.values()):
+                await advance_time(1)
+            await advance_time(4)
+
+    @property
+    def controllers(self) -> dict[str, service_controller.ServiceController]:
+        return self.lb.active._manager.controllers
+
+    def running_images(self) -> dict[str, list[str]]:
+        """Return the images of the containers of each service that has any."""
+        return {
+            name: [container.version.spec.image for container in engine.running.values()]
+            for name, engine in self.engines.items()
+            if engine.running
+        }
+
+    async def request(self, host: str, path: str = "/", seconds: float = 0.05) -> str | int:
+        """Send a GET as a client. Return the service that has answered it, or the status of a failure."""
+        lb = self.lb
+        if (service := lb.directory.build_route_table(None).find(host.encode(), path.encode())) is None:
+            return 404
+        if service.name not in lb.lanes:
+            served = lb.directory.services[service.name]
+            router = RecordingDispatcher.from_settings(served.switch, served.service.settings, served.metrics)
+            accounting = RequestAccounting(served.metrics, clock=now)
+            lb.lanes[service.name] = SimulatedProxyContext(
+                router, accounting, self.engines[service.name], lambda *_: None
+            )
+        self._requests += 1
+        request = SimulatedRequest(self._requests, str(self._requests), seconds, idempotent=True)
+        status = await lb.spawn(SimulatedDownstreamSession(lb.lanes[service.name], request).wait_for_status())
+        return service.name if status == 200 else status
+
+    def logged(self, code: LogCode) -> list[Any]:
+        return [line for line in self.log if line.get("code") == LogCode(code)]
+
+    def logged_exceptions(self) -> list[Any]:
+        """Return the log records of unexpected exceptions. Killing a load balancer cancels its tasks."""
+        records = (record for record in self.log if "exc_info" in record)
+        return [record for record in records if not isinstance(record["exc_info"], TaskCancelledError)]
+
+    async def probe(self, host: str, port: int, spec: Any) -> HeartbeatOutcome:
+        self.heartbeats.append(now())
+        return await self.engines[host].probe(host, port)
+
+
+_compile_url_builder = Rule._compile_builder
+_url_builders: dict[tuple[str, bool], Any] = {}
+
+
+def _get_url_builder(rule: Rule, append_unknown: bool = True) -> Any:
+    """Reuse Werkzeug's URL builders. Compiling them takes most of the time of a simulated start."""
+    if (key := (rule.rule, append_unknown)) not in _url_builders:
+        _url_builders[key] = _compile_url_builder(rule, append_unknown)
+    return _url_builders[key]
+
+
+@contextmanager
+def open_rig(seed: int = 1) -> Iterator[tuple[ControlPlaneRig, asyncio.Runner]]:
+    """Yield a rig and the runner of its event loop. Virtual time stands still between calls of the runner."""
+
+    def wall() -> float:
+        return EPOCH + now()
+
+    clients: list[MemberListClient] = []
+
+    def make_client(*args: Any) -> MemberListClient:
+        clients.append(MemberListClient(*args))
+        return clients[-1]
+
+    async def close() -> None:
+        for process in world.processes:
+            await process.kill()
+        for client in clients:  # A killed load balancer does not close its sessions.
+            await client.close()
+
+    with ExitStack() as stack:
+        folder = stack.enter_context(TemporaryDirectory())
+        world = ControlPlaneRig(Path(folder), stack.enter_context(capture_logs()), seed)
+        stack.enter_context(mock.patch.dict("os.environ", XDG_STATE_HOME=folder))
+        stack.enter_context(mock.patch.object(MultiProtocolProber, "probe", world.probe))
+        stack.enter_context(mock.patch.object(process_context, "wall_time", wall))
+        stack.enter_context(mock.patch.object(service_controller, "Fleet", partial(Fleet, wall_clock=wall)))
+        stack.enter_context(mock.patch.object(service_controller, "MemberListClient", make_client))
+        stack.enter_context(mock.patch.object(Rule, "_compile_builder", _get_url_builder))
+        runner = stack.enter_context(asyncio.Runner(loop_factory=VirtualTimeLoop))
+        runner.get_loop().set_task_factory(make_task)  # type: ignore[arg-type]
+        try:
+            yield world, runner
+        finally:
+            runner.run(close())
+
+
+def run_scenario(body: Callable[[ControlPlaneRig], Coroutine[Any, Any, None]], seed: int = 1) -> list[Any]:
+    """Run a scenario, and return its log."""
+    with open_rig(seed) as (world, runner):
+        runner.run(body(world))
+        assert not world.logged_exceptions()
+        return [*world.log]
+
+
+def scenario(body: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
+    """Make a test of a coroutine whose first argument is a world."""
+
+    @wraps(body)
+    def test(**parameters: Any) -> None:
+        run_scenario(partial(body, **parameters))
+
+    whole = signature(body)
+    vars(test)["__signature__"] = whole.replace(parameters=[*whole.parameters.values()][1:])
+    del test.__wrapped__
+    return test
+
+
+def service_table(name: str, **options: Any) -> str:
+    """Write the table of a service: one replica of the image `NAME:1` at the host NAME, by default."""
+    values = {"image": f"{name}:1", "host": name, "replicas": 1, **options}
+    return f"[service.{name}]\n" + "".join(f"{key} = {json.dumps(value)}\n" for key, value in values.items())

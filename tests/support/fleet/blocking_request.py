@@ -1,0 +1,22 @@
+"""A request that keeps a simulated replica busy."""
+
+from unittest import mock
+
+from loadbalancer.fleet.fleet import Fleet
+from tests.support.fleet.fakes import FakeBackend, now
+
+
+class BlockingRequest:
+    """A request that blocks the replica in rotation with a hostname."""
+
+    def __init__(self, fleet: Fleet, backend: FakeBackend, hostname: str = "Server-1") -> None:
+        self.upstream = next(
+            upstream for upstream in fleet.snapshot.upstreams if upstream.hostname == hostname
+        )
+        self.engine, self.container = backend.engine, backend.container(hostname).id
+        self.upstream.work.held[mock.Mock()] = now()
+        backend.hang(hostname)
+
+    def finish(self) -> None:
+        self.upstream.work.held.clear()
+        self.engine.hung.discard(self.container)

@@ -1,0 +1,48 @@
+"""The code of earlier releases, from the history of this clone."""
+
+import subprocess
+import tarfile
+from io import BytesIO
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+
+BEFORE_1_0 = "4f5ee20"
+"""0.2.0, the last release that stored its deployments in containers that are never started."""
+
+BEFORE_GLOBAL_STATE = "00453e4"
+"""1.0.0, the last release that stored the state of each service, but not the list of services."""
+
+FIRST_RELEASE = "6762202"
+"""0.1.0, the first release. It has no deployments."""
+
+WITH_MIDDLEWARE = "dea37d5"
+"""1.0.1, the first release with middleware and HTTP/3."""
+
+WITH_PROCESS_TYPES = "6d56b850"
+"""1.0.2, the first release with process types, cron jobs and static files."""
+
+WITH_IMPORT_ALIASES = (WITH_MIDDLEWARE, WITH_PROCESS_TYPES)
+"""The releases whose internal names stay importable, oldest first. Append the commit of each new release."""
+
+WITH_SERVICES = (BEFORE_GLOBAL_STATE, *WITH_IMPORT_ALIASES)
+"""The releases that run several services, oldest first."""
+
+
+def extract_release(commit: str, folder: Path, paths: tuple[str, ...] = ("loadbalancer", "server")) -> Path:
+    """Write files of a release into a folder, and return the folder.
+
+    If the clone lacks the commit, the test is skipped, which counts as a failure in CI.
+    """
+    try:
+        packed = subprocess.run(["git", "-C", ROOT, "archive", commit, *paths], capture_output=True)
+    except FileNotFoundError:
+        pytest.skip("Git is not installed")
+    if packed.returncode:
+        reason = packed.stderr.decode(errors="replace").strip()
+        pytest.skip(f"commit {commit} cannot be read ({reason}); try `git fetch --unshallow`")
+    with tarfile.open(fileobj=BytesIO(packed.stdout)) as archive:
+        archive.extractall(folder, filter="data")
+    return folder
