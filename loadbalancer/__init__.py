@@ -7,8 +7,9 @@ snapshots. The data plane (`proxy`, `routing`) reads those snapshots to forward 
 The modules, in reading order:
 
 - `app`: builds the components from the settings, runs them and shuts them down.
+- `control_session`: builds the control plane and failover for the chosen backend.
 - `frontend`: runs the proxy on the listening sockets, in this process or in proxy processes.
-- `internal_server`: Hypercorn on the private admin socket and on the standby port.
+- `internal_server`: Hypercorn on the private admin socket and on the peer port.
 - `snapshot_publisher`: passes routing snapshots, pauses and maintenance mode to the data plane.
 - `errors`: the exceptions that users may see.
 - `advice`: the commands and remedies that messages suggest.

@@ -13,8 +13,8 @@ There is never more than one control plane. While there is none, the old proxy k
 admin requests wait. If the new process fails before `Committed`, it leaves the replicas running, and the old
 process opens a new control plane.
 
-While it drains, the old process is a standby of the new one (see `standby`): it follows the rotation and
-forwards admin requests. The two processes may be of different releases, so the messages only ever grow.
+While it drains, the old process is a client of the new one's `standby.peer_server`: it follows the rotation
+and forwards admin requests. The two processes may be of different releases, so the messages only ever grow.
 
 A service manager, a container or a shell waits for the process ID that it has started. That first process
 therefore stays, as a small `relay` for signals and the exit status.

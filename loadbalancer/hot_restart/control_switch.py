@@ -10,7 +10,6 @@ from functools import partial
 from hypercorn.typing import ASGIFramework, ASGIReceiveCallable, ASGISendCallable, HTTPScope, Scope
 
 from loadbalancer.admin.auth.csrf import is_mutating
-from loadbalancer.backends.docker.leader_lock import LockHolder
 from loadbalancer.control.control_plane import ControlPlane
 from loadbalancer.control.process_context import BalancerProcessContext
 from loadbalancer.fleet.model.instance import InstancePhase
@@ -20,6 +19,7 @@ from loadbalancer.routing.upstream import Upstream
 from loadbalancer.snapshot_publisher import SnapshotPublisher
 from loadbalancer.standby.admin_proxy import AdminProxy
 from loadbalancer.standby.failover import LOCAL_ADMIN_PATHS
+from loadbalancer.standby.messages import Peer
 from loadbalancer.util.waiting import WakeupEvent
 
 READ_GRACE_SECONDS = 1.0
@@ -82,7 +82,7 @@ class ControlSwitch:
         self.session: ControlSession | None = None
         self.released = Released()
         """What the last session has left behind."""
-        self.remote_leader: LockHolder | None = None
+        self.remote_leader: Peer | None = None
         """The process that has replaced this one."""
         self._frozen: list[Upstream] = []
         """The upstreams that the proxy has used since the last session closed."""
@@ -159,7 +159,7 @@ class ControlSwitch:
                     await self._request_ended.wait()
         await self._stack.aclose()
 
-    def forward_to(self, successor: LockHolder) -> None:
+    def forward_to(self, successor: Peer) -> None:
         """Send all admin requests, including those that wait, to the process that has replaced this one."""
         self.remote_leader = successor
         self._stop_holding()

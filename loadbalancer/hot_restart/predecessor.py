@@ -4,8 +4,7 @@ import asyncio
 import os
 import signal
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, closing, suppress
-from dataclasses import dataclass
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 
 from hypercorn.typing import ASGIFramework
 
@@ -16,22 +15,13 @@ from loadbalancer.errors import BackendError
 from loadbalancer.fleet.autoscaler import RequestDemand
 from loadbalancer.hot_restart.inheritance import Inheritance
 from loadbalancer.hot_restart.messages import Committed, Prepared, Released, Serving, receive_message
-from loadbalancer.internal_server import create_internal_server
 from loadbalancer.net.listeners import listen_for_peers
 from loadbalancer.routing.upstream import Upstream, authority
 from loadbalancer.standby.leader_server import LeaderServer
+from loadbalancer.standby.peer_server import PeerServer
 from loadbalancer.util.clock_and_random import new_token
 from loadbalancer.util.tasks import BackgroundTasks
 from loadbalancer.workers.messages import MAX_MESSAGE_BYTES, encode_message
-
-
-@dataclass(slots=True)
-class _LocalLeader:
-    """A `LeaderLocator` that always names this process."""
-
-    admin: ASGIFramework | None
-    takeover: "asyncio.Future[None]"
-    remote_leader: None = None
 
 
 class Predecessor:
@@ -48,16 +38,14 @@ class Predecessor:
         self._inheritance = inheritance
         self._reader = reader
         self._writer = writer
-        self._key = new_token()
-        self._leader = _LocalLeader(None, asyncio.get_running_loop().create_future())
         # It must exist before the control plane sets the services, in order to send those.
-        self._server = LeaderServer(self._key, self._leader, context.registry, lambda _: None)
+        self._leader_server = LeaderServer(context.registry, is_leader=lambda: True)
         self._tasks = BackgroundTasks()
         self._leased: list[Upstream] = []
 
     def get_demand(self, service: str) -> RequestDemand:
         """Return the load that the old process still sends to a service. It wakes one that is asleep."""
-        return self._server.get_demand(service)
+        return self._leader_server.get_demand(service)
 
     async def request_release(self) -> Released:
         """Ask the old process to close its control plane, and wait until it has. May raise `BackendError`."""
@@ -82,35 +70,16 @@ class Predecessor:
         Args:
             admin: Handles the admin requests that the old process forwards.
         """
-        self._leader.admin = admin
-        listener = listen_for_peers(in_container=False)
-        address = authority(*listener.getsockname())
-        closed = asyncio.Event()
-        server = create_internal_server(
-            self._context.settings, self._server, listener, closed.wait, "server for the previous process"
-        )
-        server.start()
-
-        async def wait_for_exit() -> None:
-            try:
-                with suppress(ConnectionError):
-                    await self._reader.read()
-            finally:
-                self._end_leases()
-                closed.set()
-                await server.stop()
-                listener.close()
-                self._writer.close()
-
-        try:
-            self._writer.write(encode_message(Serving(address=address, key=self._key)))
+        key = new_token()
+        server = PeerServer(key, lambda: admin)
+        self._leader_server.register(server)
+        async with AsyncExitStack() as stack:
+            listener = stack.enter_context(listen_for_peers(in_container=False))
+            await stack.enter_async_context(server.serve(listener, self._context.settings))
+            self._writer.write(encode_message(Serving(address=authority(*listener.getsockname()), key=key)))
             if await receive_message(self._reader, Committed) is None:
                 raise _make_abandoned_error()
-        except BaseException:
-            await server.stop()
-            listener.close()
-            raise
-        self._tasks.start(wait_for_exit(), "previous process")
+            self._tasks.start(self._serve_until_exit(stack.pop_all()), "previous process")
         asyncio.get_running_loop().add_reader(self._inheritance.relay, self._read_signals)
 
     def stop_reading_signals(self) -> None:
@@ -125,6 +94,15 @@ class Predecessor:
         """Disconnect, which makes the old process cut off its remaining requests."""
         await self._tasks.cancel()
         self._end_leases()
+
+    async def _serve_until_exit(self, server_stack: AsyncExitStack) -> None:
+        try:
+            with suppress(ConnectionError):
+                await self._reader.read()
+        finally:
+            self._end_leases()
+            await server_stack.aclose()
+            self._writer.close()
 
     def _end_leases(self) -> None:
         while self._leased:

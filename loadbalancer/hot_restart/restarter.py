@@ -16,7 +16,6 @@ from typing import IO
 
 import structlog
 
-from loadbalancer.backends.docker.leader_lock import HOLDER_PROCESS, LockHolder
 from loadbalancer.control.process_context import BalancerProcessContext
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, ConflictError, LoadBalancerError, ShuttingDownError
@@ -26,8 +25,7 @@ from loadbalancer.hot_restart.messages import Committed, MessageT, Prepared, Ser
 from loadbalancer.hot_restart.relay import forward_signal
 from loadbalancer.log_codes import LogCode
 from loadbalancer.net import fd_limit
-from loadbalancer.standby.election import LeaderElection
-from loadbalancer.standby.leader_client import LeaderClient
+from loadbalancer.standby.rotation_client import follow_rotations
 from loadbalancer.util.libc import create_memory_file
 from loadbalancer.util.subscribers import Subscribers
 from loadbalancer.util.tasks import BackgroundTasks, retry_attempts
@@ -321,17 +319,11 @@ class HotRestarter:
         self.relay = relay
         on_signal: Callable[[int], None] = partial(forward_signal, relay) if relay else lambda _: None
         self._context.shutdown.mark_replaced(on_signal)
-        leader = LockHolder(HOLDER_PROCESS, "", str(successor.process.pid), "", serving.address, serving.key)
-        self._switch.forward_to(leader)
-        self._tasks.start(self._follow(leader), "rotation follower")
-        self._tasks.start(self._watch(successor), "new process")
-
-    async def _follow(self, leader: LockHolder) -> None:
-        election = LeaderElection(leader)
-        election.is_candidate = False
-        await LeaderClient(self._context.registry, election, lambda: self._context.settings, str).follow(
-            leader
+        self._switch.forward_to(serving)
+        self._tasks.start(
+            follow_rotations(serving, self._context.registry, self._context.settings), "rotation follower"
         )
+        self._tasks.start(self._watch(successor), "new process")
 
     async def _watch(self, successor: _Successor) -> None:
         """Cut the drain short if the new process exits, because a service manager then waits for this one."""

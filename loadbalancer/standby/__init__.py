@@ -35,8 +35,10 @@ The modules, in reading order:
 - `election`: the leader election state machine. No I/O.
 - `failover`: runs the election and switches between the roles.
 - `messages`: the messages between the leader and a standby.
-- `leader_server`: the leader's end of the peer connection.
-- `leader_client`: the standby's end of the peer connection.
+- `peer_server`: authenticates and routes all requests on the peer port.
+- `leader_server`: sends the replicas in rotation to the standbys, and receives their reports.
+- `rotation_client`: the other end of that connection, which a hot restart uses too.
+- `leader_client`: extends that client with what the election needs.
 - `static_files`: copies the static files that the leader serves.
 - `engine_tunnel`: gives the leader of a Swarm access to the Docker Engine of each standby.
 - `fallback_discovery`: finds replicas through the engine while the leader is unreachable.

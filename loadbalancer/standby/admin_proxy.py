@@ -6,7 +6,7 @@ sent, only GET and HEAD requests are retried.
 """
 
 import asyncio
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 import aiohttp
 import structlog
@@ -20,14 +20,13 @@ from hypercorn.typing import (
 from yarl import URL
 
 from loadbalancer.admin.common.body_limits import MAX_BODY_BYTES, get_body_limit
-from loadbalancer.backends.docker.leader_lock import LockHolder
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import LoadBalancerError, ResourcesExhaustedError, ShuttingDownError, UpstreamError
 from loadbalancer.local_response import encode_response_headers, response_for_error
 from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.message.header_forwarding import HOP_BY_HOP
-from loadbalancer.standby.leader_client import CONNECT_TIMEOUT_SECONDS
-from loadbalancer.standby.messages import KEY_HEADER, NOT_ACTIVE_STATUS
+from loadbalancer.standby.messages import KEY_HEADER, NOT_ACTIVE_STATUS, Peer
+from loadbalancer.standby.rotation_client import CONNECT_TIMEOUT_SECONDS
 from loadbalancer.util.tasks import run_with_helpers
 from loadbalancer.util.waiting import wait_for_first
 
@@ -42,21 +41,21 @@ MAX_LARGE_REQUESTS = 8
 memory use, because a body is buffered before the leader checks the admin token.
 """
 
+PeerT_co = TypeVar("PeerT_co", bound=Peer, covariant=True)
+
 log = structlog.get_logger(__name__)
 
 
-class LeaderLocator(Protocol):
-    """Tells which load balancer is currently the leader. `FailoverManager` implements this protocol."""
+class LeaderLocator(Protocol[PeerT_co]):
+    """Tells which load balancer is currently the leader."""
 
     @property
     def admin(self) -> ASGIFramework | None:
         """The admin application if this load balancer is the leader, otherwise None."""
 
     @property
-    def remote_leader(self) -> LockHolder | None:
-        """The load balancer that holds the leader lock, or None if the lock is free or held by this load
-        balancer.
-        """
+    def remote_leader(self) -> PeerT_co | None:
+        """The leader if that is another load balancer, otherwise None."""
 
     @property
     def takeover(self) -> "asyncio.Future[None]":
@@ -66,7 +65,7 @@ class LeaderLocator(Protocol):
 class AdminProxy:
     """Reverse proxy for admin requests to the current leader. The caller must close it."""
 
-    def __init__(self, leader: LeaderLocator) -> None:
+    def __init__(self, leader: LeaderLocator[Peer]) -> None:
         self._leader = leader
         self._large_requests: set[_ForwardedRequest] = set()
         self._clock = asyncio.get_running_loop().time
@@ -108,14 +107,15 @@ class AdminProxy:
     async def _forward_with_retry(self, request: "_ForwardedRequest", scope: HTTPScope) -> None:
         deadline = self._clock() + LEADER_WAIT_SECONDS
         while self._clock() < deadline:
-            takeover, holder = self._leader.takeover, self._leader.remote_leader
+            takeover = self._leader.takeover
+            leader = self._leader.remote_leader
             if (admin := self._leader.admin) is not None:
                 await admin(scope, request.replay, request.send)
                 return
             # A frozen leader would never respond, so a takeover also ends the wait.
             if (
-                holder is not None
-                and await wait_for_first(takeover, work=request.run(holder))
+                leader is not None
+                and await wait_for_first(takeover, work=request.run(leader))
                 and request.has_responded
             ):
                 return
@@ -181,13 +181,12 @@ class _ForwardedRequest:
         self._was_replayed = True
         return {"type": "http.request", "body": self._body, "more_body": False}
 
-    async def run(self, holder: LockHolder) -> None:
-        """Send the request to the load balancer that holds the leader lock, and relay its response to the
-        client.
+    async def run(self, leader: Peer) -> None:
+        """Send the request to the leader, and relay its response to the client.
 
         Nothing is sent to the client if that load balancer is unreachable or is not the active leader.
         """
-        await run_with_helpers(self._send_request(holder), self._wait_for_disconnect())
+        await run_with_helpers(self._send_request(leader), self._wait_for_disconnect())
 
     async def send_error(self, error: LoadBalancerError) -> None:
         response = response_for_error(error)
@@ -205,16 +204,16 @@ class _ForwardedRequest:
             pass
         raise _ClientDisconnectedError
 
-    async def _send_request(self, holder: LockHolder) -> None:
+    async def _send_request(self, leader: Peer) -> None:
         scope = self._scope
         query = b"?" + scope["query_string"] if scope["query_string"] else b""
-        url = URL(f"http://{holder.address}{(scope['raw_path'] + query).decode('latin-1')}", encoded=True)
+        url = URL(f"http://{leader.address}{(scope['raw_path'] + query).decode('latin-1')}", encoded=True)
         self.was_sent = True
         try:
             async with self._session.request(
                 scope["method"],
                 url,
-                headers=self._build_headers(holder),
+                headers=self._build_headers(leader),
                 data=self._body or None,
                 allow_redirects=False,
             ) as response:
@@ -241,8 +240,8 @@ class _ForwardedRequest:
             await self.send({"type": "http.response.body", "body": chunk, "more_body": True})
         await self.send({"type": "http.response.body", "body": b"", "more_body": False})
 
-    def _build_headers(self, holder: LockHolder) -> list[tuple[str, str]]:
-        """Return the request headers to send to the leader, including the key from the leader lock.
+    def _build_headers(self, leader: Peer) -> list[tuple[str, str]]:
+        """Return the request headers to send to the leader, including its key.
         `X-Forwarded-For` and `X-Forwarded-Proto` are set here if the ASGI scope has a client address;
         otherwise the proxy server has already set them.
         """
@@ -257,4 +256,4 @@ class _ForwardedRequest:
         ]
         if client:
             headers += [("X-Forwarded-For", str(client[0])), ("X-Forwarded-Proto", self._scope["scheme"])]
-        return [*headers, (KEY_HEADER, holder.key)]
+        return [*headers, (KEY_HEADER, leader.key)]

@@ -20,8 +20,8 @@ from loadbalancer.standby.certificate_messages import (
     Greeting,
     MessageCipher,
 )
-from loadbalancer.standby.leader_client import CONNECT_TIMEOUT_SECONDS, LeaderSocket
 from loadbalancer.standby.messages import KEY_HEADER
+from loadbalancer.standby.rotation_client import CONNECT_TIMEOUT_SECONDS, LeaderSocket
 from loadbalancer.tls.replication import SUBJECT_PATTERN, StorageReplicator
 from loadbalancer.tls.storage import CertificateStorageError
 from loadbalancer.workers.messages import MAX_MESSAGE_BYTES

@@ -1,7 +1,6 @@
 """The leader's end of the connections over which certificates are shared."""
 
 import asyncio
-import hmac
 import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -13,6 +12,7 @@ from hypercorn.typing import ASGIReceiveCallable, ASGISendCallable, WebsocketSco
 from loadbalancer.backends.docker.leader_lock import LockHolder
 from loadbalancer.log_codes import LogCode
 from loadbalancer.standby.certificate_messages import (
+    CERTIFICATES_PATH,
     MAX_RECORDS_PER_MESSAGE,
     MESSAGE_TIMEOUT_SECONDS,
     SYNC_INTERVAL_SECONDS,
@@ -23,7 +23,7 @@ from loadbalancer.standby.certificate_messages import (
     Greeting,
     MessageCipher,
 )
-from loadbalancer.standby.messages import KEY_HEADER
+from loadbalancer.standby.peer_server import PeerServer
 from loadbalancer.tls.replication import StorageReplicator
 from loadbalancer.tls.storage import CertificateStorageError
 from loadbalancer.util.waiting import WakeupEvent, wait_for_first
@@ -73,7 +73,6 @@ class CertificateServer:
         self, replicator: StorageReplicator, identity: LockHolder, is_leader: Callable[[], bool]
     ) -> None:
         self._replicator = replicator
-        self._key = identity.key.encode()
         self._cipher = MessageCipher(identity.encryption_key)
         self._is_leader = is_leader
         self._loop = asyncio.get_running_loop()
@@ -111,17 +110,13 @@ class CertificateServer:
             with suppress(RuntimeError):  # The thread of an order can outlive the event loop.
                 self._loop.call_soon_threadsafe(self._remove_challenge, response)
 
-    async def serve(
+    def register(self, server: PeerServer) -> None:
+        server.add_endpoint(CERTIFICATES_PATH, self._serve_standby, self._is_leader)
+
+    async def _serve_standby(
         self, scope: WebsocketScope, receive: ASGIReceiveCallable, send: ASGISendCallable
     ) -> None:
-        """Handle a standby's connection. Reject it if its key is wrong or this is not the leader."""
-        await receive()  # websocket.connect
-        keys = [value for name, value in scope["headers"] if name == KEY_HEADER.encode()]
-        if len(keys) != 1 or not hmac.compare_digest(keys[0], self._key) or not self._is_leader():
-            await send({"type": "websocket.close", "code": 1008, "reason": "not active, or a wrong key"})
-            return
         disconnect = self._disconnect.future
-        await send({"type": "websocket.accept", "subprotocol": None, "headers": []})
         address = scope["client"][0] if scope["client"] else "unknown"
         try:
             await wait_for_first(disconnect, work=self._run_session(address, receive, send))

@@ -5,7 +5,7 @@ because the CA may reach any of them. Each load balancer stores what it receives
 its proxy processes find it, and from which it orders if it becomes the leader. `tls.replication` has the
 merge rules.
 
-This module imports `cryptography`, so `app` imports it only if certificates are automatic.
+This module imports `cryptography`, so it is imported only if certificates are automatic.
 """
 
 import asyncio
@@ -13,14 +13,13 @@ import math
 from collections.abc import Collection
 from contextlib import AbstractContextManager
 
-from hypercorn.typing import ASGIFramework, ASGIReceiveCallable, ASGISendCallable, Scope
-
 from loadbalancer.backends.docker.leader_lock import LockHolder
 from loadbalancer.standby.admin_proxy import LeaderLocator
 from loadbalancer.standby.certificate_client import CertificateClient
-from loadbalancer.standby.certificate_messages import CERTIFICATES_PATH, ChallengeResponse
+from loadbalancer.standby.certificate_messages import ChallengeResponse
 from loadbalancer.standby.certificate_server import CertificateServer
 from loadbalancer.standby.election import ElectionRole, LeaderElection
+from loadbalancer.standby.peer_server import PeerServer
 from loadbalancer.tls.peers import CertificatePeers
 from loadbalancer.tls.renewal import CertificateRenewer
 from loadbalancer.tls.replication import StorageReplicator
@@ -41,12 +40,9 @@ FIRST_COPY_TIMEOUT_SECONDS = 10.0
 class CertificateSharing(CertificatePeers):
     """Runs the server or the client, as this load balancer's role demands. The caller must close it.
 
-    It is also the ASGI application for the peer port.
-
     Args:
         identity: This load balancer's entry in the leader lock.
         leader: Signals each change of leadership.
-        peer_app: Handles all other requests on the peer port.
         expects_standbys: Whether `ORDER_DELAY_SECONDS` applies.
     """
 
@@ -55,15 +51,13 @@ class CertificateSharing(CertificatePeers):
         renewer: CertificateRenewer,
         identity: LockHolder,
         election: LeaderElection,
-        leader: LeaderLocator,
-        peer_app: ASGIFramework,
+        leader: LeaderLocator[LockHolder],
         *,
         expects_standbys: bool,
     ) -> None:
         self._renewer = renewer
         self._election = election
         self._leader = leader
-        self._peer_app = peer_app
         self._order_delay = ORDER_DELAY_SECONDS if expects_standbys else 0.0
         self._clock = asyncio.get_running_loop().time
         self._replicator = StorageReplicator(renewer.storage, wall_time)
@@ -72,6 +66,9 @@ class CertificateSharing(CertificatePeers):
         self._leader_since = math.inf
         self._ready = asyncio.Event()
         self._task = SupervisedTask(self._follow_role, "certificate sharing")
+
+    def register(self, server: PeerServer) -> None:
+        self._server.register(server)
 
     def start(self) -> None:
         self._renewer.peers = self
@@ -84,12 +81,6 @@ class CertificateSharing(CertificatePeers):
     async def close(self) -> None:
         """Disconnect. The renewer orders nothing more, because another process may be the leader by now."""
         await self._task.stop()
-
-    async def __call__(self, scope: Scope, receive: ASGIReceiveCallable, send: ASGISendCallable) -> None:
-        if scope["type"] == "websocket" and scope["path"] == CERTIFICATES_PATH:
-            await self._server.serve(scope, receive, send)
-        else:
-            await self._peer_app(scope, receive, send)
 
     def may_order(self) -> bool:
         if self._client is not None:

@@ -141,12 +141,10 @@ class LeaderElection:
         elif holder is not None:
             self.role = ElectionRole.STANDBY
             if holder != self.holder:
-                self._silent_seconds, self._was_reached, self._is_holder_resigning, self._is_holder_gone = (
-                    0.0,
-                    False,
-                    False,
-                    False,
-                )
+                self._silent_seconds = 0.0
+                self._was_reached = False
+                self._is_holder_resigning = False
+                self._is_holder_gone = False
         elif self.role is ElectionRole.CHOSEN:
             self.role = ElectionRole.STANDBY
         elif self.role is ElectionRole.STANDBY and self.holder is not None:
@@ -171,7 +169,8 @@ class LeaderElection:
 
     def record_heartbeat(self) -> None:
         """Record that the leader has sent a message, which shows that it is not frozen."""
-        self._silent_seconds, self._was_reached = 0.0, True
+        self._silent_seconds = 0.0
+        self._was_reached = True
 
     def record_connection(self) -> None:
         """Record that the load balancer that holds the leader lock has accepted a connection."""

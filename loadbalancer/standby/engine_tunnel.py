@@ -23,7 +23,7 @@ from functools import partial
 import aiohttp
 import structlog
 from aiodocker import Docker
-from hypercorn.typing import ASGIFramework, ASGIReceiveCallable, ASGISendCallable, Scope, WebsocketScope
+from hypercorn.typing import ASGIReceiveCallable, ASGISendCallable, WebsocketScope
 from yarl import URL
 
 from loadbalancer.backends.docker.client import connect, engine_call
@@ -34,6 +34,7 @@ from loadbalancer.log_codes import LogCode
 from loadbalancer.standby.failover import FailoverManager
 from loadbalancer.standby.leader_server import STANDBY_TIMEOUT_SECONDS
 from loadbalancer.standby.messages import ENGINE_PATH, KEY_HEADER, EngineOffer, TunnelRequest
+from loadbalancer.standby.peer_server import PeerServer
 from loadbalancer.util.clock_and_random import new_token
 from loadbalancer.util.tasks import BackgroundTasks, run_with_helpers
 from loadbalancer.util.waiting import wait_for_first
@@ -55,14 +56,13 @@ log = structlog.get_logger(__name__)
 
 
 class TunnelServer:
-    """The leader's end: an ASGI application that adds `ENGINE_PATH` to `app`.
+    """The leader's end, which adds the engine of each connected standby to `engines`.
 
     It does not wait until this load balancer has started as the leader, because that start may need an image
     from another node. A standby uses the key only while this load balancer holds the lock.
     """
 
-    def __init__(self, app: ASGIFramework, identity: LockHolder, engines: PeerEngines) -> None:
-        self._app = app
+    def __init__(self, identity: LockHolder, engines: PeerEngines) -> None:
         self._identity = identity
         self._engines = engines
         self._closed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -71,18 +71,16 @@ class TunnelServer:
         """Disconnect the standbys, whose connections would delay the shutdown of the server."""
         self._closed.set_result(None)
 
-    async def __call__(self, scope: Scope, receive: ASGIReceiveCallable, send: ASGISendCallable) -> None:
-        if scope["type"] != "websocket" or scope["path"] != ENGINE_PATH:
-            await self._app(scope, receive, send)
-            return
-        await receive()  # websocket.connect
-        keys = [value for name, value in scope["headers"] if name == KEY_HEADER.encode()]
-        if len(keys) == 1 and hmac.compare_digest(keys[0], self._identity.key.encode()):
-            await send({"type": "websocket.accept", "subprotocol": None, "headers": []})
-            await self._serve_standby(scope, receive, send)
-        await send({"type": "websocket.close", "code": 1000, "reason": None})
+    def register(self, server: PeerServer) -> None:
+        server.add_endpoint(ENGINE_PATH, self._serve_standby)
 
     async def _serve_standby(
+        self, scope: WebsocketScope, receive: ASGIReceiveCallable, send: ASGISendCallable
+    ) -> None:
+        await self._provide_engine(scope, receive, send)
+        await send({"type": "websocket.close", "code": 1000, "reason": None})
+
+    async def _provide_engine(
         self, scope: WebsocketScope, receive: ASGIReceiveCallable, send: ASGISendCallable
     ) -> None:
         if (offer := await self._receive_offer(receive)) is None or scope["server"] is None:

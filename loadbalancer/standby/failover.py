@@ -1,9 +1,9 @@
 """Runs the leader election and switches this load balancer between the leader and standby roles.
 
-There are three background tasks. `election` polls the leader lock, acquires it when `LeaderElection` says so,
-and starts or ends this load balancer's term as leader. `link` receives updates from the leader while this
-load balancer is a standby. `lookout` finds the replicas through the Docker Engine while the leader is
-unreachable.
+There are three background tasks. The election polls the leader lock, acquires it when `LeaderElection` says
+so, and starts or ends this load balancer's term as leader. The leader connection receives updates while this
+load balancer is a standby. Fallback discovery finds the replicas through the Docker Engine while the leader
+is unreachable.
 """
 
 import asyncio

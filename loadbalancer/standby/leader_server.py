@@ -1,31 +1,24 @@
-"""The server through which the leader communicates with the standbys. It listens on a separate port.
-
-Standbys receive updates over a WebSocket, and forward admin requests over HTTP. Every request must present
-the key from the leader lock, which can be read only with access to the Docker Engine.
-"""
+"""The leader's end of the connections over which standbys follow the replicas in rotation."""
 
 import asyncio
-import hmac
 from collections import Counter, defaultdict
 from collections.abc import Callable
 
 import structlog
-from hypercorn.typing import ASGIReceiveCallable, ASGISendCallable, Scope, WebsocketScope
+from hypercorn.typing import ASGIReceiveCallable, ASGISendCallable, WebsocketScope
 
 from loadbalancer.fleet.autoscaler import RequestDemand
 from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.services.registry import ServiceRegistry
-from loadbalancer.standby.admin_proxy import LeaderLocator
 from loadbalancer.standby.messages import (
     FOLLOW_PATH,
     KEEP_ALIVE_SECONDS,
-    KEY_HEADER,
-    NOT_ACTIVE_STATUS,
     STANDBY_MESSAGE_ADAPTER,
     LeaderUpdate,
     StandbyStatus,
     shift_pause_deadline,
 )
+from loadbalancer.standby.peer_server import PeerServer
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from loadbalancer.util.tasks import run_with_helpers
 from loadbalancer.workers.messages import SYNC_INTERVAL_SECONDS, LeaseEnded, ServiceMessage, WorkerReport
@@ -34,29 +27,24 @@ from loadbalancer.workers.upstream_leases import UpstreamLeaseManager
 STANDBY_TIMEOUT_SECONDS = 10.0
 """How long a standby may go without sending a message before it is considered lost."""
 
-_EMPTY_BODY_HEADERS = [(b"content-length", b"0")]
-
 log = structlog.get_logger(__name__)
 
 
 class LeaderServer:
-    """The ASGI application that serves the standbys of the fleet.
+    """Sends updates to the standbys, and keeps track of their requests and their willingness to take over.
 
     Args:
-        key: The key that standbys must present.
-        leader: Reports whether this load balancer is the leader.
+        is_leader: Returns whether this load balancer is the leader and has started its control plane.
         on_config_json: Called with a standby's configuration as JSON (see `StandbyStatus`).
     """
 
     def __init__(
         self,
-        key: str,
-        leader: LeaderLocator,
         registry: ServiceRegistry,
-        on_config_json: Callable[[str], None],
+        is_leader: Callable[[], bool],
+        on_config_json: Callable[[str], None] = lambda _: None,
     ) -> None:
-        self._key = key.encode()
-        self._leader = leader
+        self._is_leader = is_leader
         self._registry = registry
         self._metrics: defaultdict[str, ServiceMetrics] = defaultdict(ServiceMetrics)
         """The request counts, including those in flight, that the standbys report, by service name. They are
@@ -87,30 +75,8 @@ class LeaderServer:
         """
         return RequestDemand(self._metrics[service].in_flight, self._response_counts[service])
 
-    async def __call__(self, scope: Scope, receive: ASGIReceiveCallable, send: ASGISendCallable) -> None:
-        """Handle a standby's WebSocket connection or forwarded admin request. Reject it if the key is wrong
-        or this load balancer is not the leader.
-        """
-        if scope["type"] == "lifespan":
-            return
-        keys = [value for name, value in scope["headers"] if name == KEY_HEADER.encode()]
-        admin = self._leader.admin
-        is_authorized = len(keys) == 1 and hmac.compare_digest(keys[0], self._key)
-        if scope["type"] == "websocket":
-            await receive()  # websocket.connect
-            if is_authorized and admin is not None and scope["path"] == FOLLOW_PATH:
-                await self._serve_standby(scope, receive, send)
-            else:
-                await send({"type": "websocket.close", "code": 1008, "reason": "not active, or a wrong key"})
-        elif is_authorized and admin is not None:
-            headers = [(name, value) for name, value in scope["headers"] if name != KEY_HEADER.encode()]
-            # Clear `client`, so that the standby's `X-Forwarded-*` headers identify the client.
-            await admin({**scope, "headers": headers, "client": None}, receive, send)
-        else:
-            await send(
-                {"type": "http.response.start", "status": NOT_ACTIVE_STATUS, "headers": _EMPTY_BODY_HEADERS}
-            )
-            await send({"type": "http.response.body", "body": b"", "more_body": False})
+    def register(self, server: PeerServer) -> None:
+        server.add_endpoint(FOLLOW_PATH, self._serve_standby, self._is_leader)
 
     async def _serve_standby(
         self, scope: WebsocketScope, receive: ASGIReceiveCallable, send: ASGISendCallable
@@ -118,7 +84,6 @@ class LeaderServer:
         """Send one standby each change to the replicas in rotation, and apply its reports, until it
         disconnects.
         """
-        await send({"type": "websocket.accept", "subprotocol": None, "headers": []})
         lease_manager = UpstreamLeaseManager(self._registry, self._metrics.__getitem__)
         address = scope["client"][0] if scope["client"] else "unknown"
         log.info("standby connected", code=LogCode.STANDBY_CONNECTED, address=address)
@@ -161,7 +126,7 @@ class LeaderServer:
     async def _send_updates(self, lease_manager: UpstreamLeaseManager, send: ASGISendCallable) -> None:
         clock = asyncio.get_running_loop().time
         sent_at, leaving, changes = -KEEP_ALIVE_SECONDS, False, 0
-        while self._leader.admin is not None:
+        while self._is_leader():
             updates = []
             if changes != self._change_count:
                 changes = self._change_count

@@ -5,7 +5,7 @@ routes requests to the same replicas as the leader and pauses when the leader do
 leader when a draining replica has no requests left.
 """
 
-from typing import Annotated, Literal
+from typing import Annotated, Literal, Protocol
 
 from pydantic import Field, TypeAdapter
 
@@ -31,6 +31,18 @@ NOT_ACTIVE_STATUS = 421
 
 KEEP_ALIVE_SECONDS = 0.25
 """Maximum interval between messages in either direction, even if nothing has changed."""
+
+
+class Peer(Protocol):
+    """What a client needs to connect to the `PeerServer` of another load balancer."""
+
+    @property
+    def address(self) -> str:
+        """The `host:port` of the peer port."""
+
+    @property
+    def key(self) -> str:
+        """The value for `KEY_HEADER`."""
 
 
 class LeaderUpdate(ControlMessage):

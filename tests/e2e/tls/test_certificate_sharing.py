@@ -8,7 +8,6 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import aiohttp
 import pytest
@@ -29,6 +28,7 @@ from loadbalancer.standby.certificate_messages import (
 from loadbalancer.standby.certificates import CertificateSharing
 from loadbalancer.standby.election import ElectionRole, LeaderElection
 from loadbalancer.standby.messages import KEY_HEADER
+from loadbalancer.standby.peer_server import PeerServer
 from loadbalancer.tls import pem
 from loadbalancer.tls.cache import CertificateCache
 from loadbalancer.tls.local_ca import LocalCA
@@ -67,11 +67,13 @@ class Balancer:
             lambda: hosts, cache, lambda: self, wall_time, random.Random(1), BackgroundTasks()
         )
         self.sharing = CertificateSharing(
-            self.renewer, self.identity, self._election, self, self._ignore, expects_standbys=True
+            self.renewer, self.identity, self._election, self, expects_standbys=True
         )
         closed = asyncio.Event()
         settings = ServiceOptions.model_validate({})
-        server = create_internal_server(settings, self.sharing, listener, closed.wait, "server")
+        app = PeerServer(self.identity.key, lambda: None)
+        self.sharing.register(app)
+        server = create_internal_server(settings, app, listener, closed.wait, "server")
         server.start()
         self.sharing.start()
         stack.push_async_callback(server.stop)
@@ -110,9 +112,6 @@ class Balancer:
 
         await wait_until(may_order)
         await self.renewer.wait_for_orders()
-
-    async def _ignore(self, *_: Any) -> None:
-        pass
 
 
 class Fleet:

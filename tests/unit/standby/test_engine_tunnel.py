@@ -18,9 +18,9 @@ from loadbalancer.backends.docker.leader_lock import LockHolder
 from loadbalancer.backends.swarm.peer_engines import PeerEngines
 from loadbalancer.config.settings import Settings
 from loadbalancer.errors import EngineUnavailableError
-from loadbalancer.internal_server import create_internal_server
 from loadbalancer.net.listeners import listen_for_peers
 from loadbalancer.standby.engine_tunnel import TunnelServer, offer_engine
+from loadbalancer.standby.peer_server import PeerServer
 from loadbalancer.util.tasks import BackgroundTasks
 
 
@@ -52,9 +52,6 @@ async def rig() -> AsyncIterator[Rig]:
             await asyncio.Future()
         return web.json_response({"ApiVersion": "1.41", "Name": "second", "Swarm": {"NodeID": "b"}})
 
-    async def other_paths(*_: object) -> None:
-        raise AssertionError
-
     async with AsyncExitStack() as stack:
         path = Path(stack.enter_context(TemporaryDirectory()), "engine")  # `tmp_path` may be too long.
         app = web.Application(client_max_size=0)
@@ -66,19 +63,17 @@ async def rig() -> AsyncIterator[Rig]:
         engine = await stack.enter_async_context(Docker(f"unix://{path}"))
 
         peers = PeerEngines()
-        closed = asyncio.Event()
         listener = stack.enter_context(listen_for_peers(in_container=False))
         address = f"127.0.0.1:{listener.getsockname()[1]}"
         holder = LockHolder("process", "a", "1", "", address, "key", signing_key="signing key")
-        tunnels = TunnelServer(other_paths, holder, peers)
-        server = create_internal_server(Settings.model_validate({}), tunnels, listener, closed.wait, "leader")
-        server.start()
+        server = PeerServer(holder.key, lambda: None)
+        tunnels = TunnelServer(holder, peers)
+        tunnels.register(server)
+        await stack.enter_async_context(server.serve(listener, Settings.model_validate({})))
         standby = BackgroundTasks()
         yield Rig(holder, engine, peers, standby, is_waiting)
         await standby.cancel()
         tunnels.close()
-        closed.set()
-        await server.finished
 
 
 async def test_carries_concurrent_requests_unchanged(rig: Rig) -> None:
