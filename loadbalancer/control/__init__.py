@@ -7,6 +7,7 @@ The modules, in reading order:
 - `change_status`: derives the status of a service's change from the stored state. No I/O.
 - `route_cutover`: decides which routes and access controls are active during a change. No I/O.
 - `projects`: decides which services are wanted when a project changes its own. No I/O.
+- `change_plan`: turns the stored state and a change request into a plan. No I/O.
 - `config_commands`: carries out `apply`, `up` and `down`.
 - `control_plane`: reloads configurations and serves the admin API for one leadership term.
 - `service_manager`: the loop that runs a controller for each service and assigns the routes.

@@ -1,26 +1,34 @@
 """The commands that change which services are wanted: `apply`, `up` and `down`.
 
-Each computes a new list of wanted services, stores it, and reports on the changes to its own services.
+Each builds a request, has `change_plan` turn it into a plan, stores the result, and follows the changes.
 """
 
 import asyncio
 import os
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import structlog
 
-from loadbalancer.admin.routes.apply import ApplyQuery, ApplyResult, ChangeState
-from loadbalancer.admin.routes.projects import ProjectResult
-from loadbalancer.advice import MOVED_TAG
+from loadbalancer.admin.routes.apply import ApplyQuery
+from loadbalancer.api.plan import (
+    ApplyResult,
+    ChangeState,
+    Plan,
+    PlanNote,
+    ProjectResult,
+    format_changes,
+    format_note,
+)
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
 from loadbalancer.config.loader.sources import EMPTY_CONFIG_MESSAGE, check_services
 from loadbalancer.config.published_directories import identify_directory, is_in_working_directory
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings, list_restart_options
 from loadbalancer.control import projects
+from loadbalancer.control.change_plan import ChangePlan, ChangeRequest, ObservedService, plan_change
 from loadbalancer.control.desired_state import DesiredServices, LoadedConfig, ServiceEntry, index_by_name
 from loadbalancer.control.failure_causes import ConfigFailureCause, log_config_failure
 from loadbalancer.control.process_context import (
@@ -28,10 +36,10 @@ from loadbalancer.control.process_context import (
     reload_configuration,
     to_loaded_config,
 )
+from loadbalancer.control.service_controller import ServiceController
 from loadbalancer.control.service_manager import ServiceManager
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
-from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.state.changes import ChangeStage
 from loadbalancer.log_codes import LogCode
@@ -85,33 +93,30 @@ class ConfigCommands:
                 raise BadRequestError(EMPTY_CONFIG_MESSAGE, code=ErrorCode.EMPTY_CONFIG_FILE)
             if query.directories and identify_directory(Path()) not in query.directories.split(","):
                 await self._check_published_directories(configuration.services, loaded)
-            wanted = projects.replace_own_services(self._desired, loaded.services)
-            if len(wanted) > len(loaded.services):
-                await self._check_together(wanted)
-            specs = {service.name: service.settings.service_spec() for service in configuration.services}
-            fleets = {name: one.fleet for name, one in self._manager.controllers.items() if name in specs}
-            drift = {
-                name: fields
-                for name, fleet in fleets.items()
-                if (fields := await fleet.history.predict_drift(specs[name], force=force))
+            specs = {
+                one.name: one.settings.service_spec() for one in configuration.services if one.has_replicas
             }
-            forced = {name: fleets[name].list_drifted_options(specs[name]) for name in fleets if force}
-            changes = self.describe_changes(wanted, forced, "", index_by_name(loaded.services))
-            restart_options = list_restart_options(context.configuration.settings, configuration.settings)
-            unusable = manual_certificates.find_certificate_errors(configuration.settings)
-            result = ApplyResult(changes, restart_options, unusable, drift=drift)
+            plan = await self._plan(ChangeRequest(loaded.services, specs, force=force))
+            if len(plan.wanted) > len(loaded.services):
+                await self._check_together(plan.wanted)
+            result = _build_result(plan)
+            result["drift"] = await self._predict_drift(specs, force=force)
+            result["after_restart"] = list_restart_options(
+                context.configuration.settings, configuration.settings
+            )
+            result["failures"] = manual_certificates.find_certificate_errors(configuration.settings)
             if query.check:
                 return result
             await yield_if_needed()
             log.info(
                 "configuration applied",
                 code=LogCode.CONFIG_APPLIED,
-                changes=changes,
-                after_restart=restart_options or None,
+                changes=result["changes"],
+                after_restart=result["after_restart"] or None,
             )
             # If this is the --config file, record it as loaded, so that the next start compares against it.
             is_config_file = await self._is_config_file(loaded)
-            await self._manager.update(wanted, loaded if is_config_file else self._desired.given)
+            await self._manager.update(plan.wanted, loaded if is_config_file else self._desired.given)
             self.reload_errors = []
         await self._follow(result, loaded.services, "", force=force)
         return result
@@ -134,28 +139,36 @@ class ConfigCommands:
                 )
                 for service, sent in zip(services, request.services.values(), strict=True)
             ]
-            sample = self._manager.controllers.get(DEFAULT_SERVICE)
-            runs_sample = sample is not None and sample.runs_sample
-            wanted = projects.update_project(self._desired, entries, runs_sample=runs_sample)
+            specs = {service.name: service.settings.service_spec() for service in services}
+            plan = await self._plan(ChangeRequest(entries, specs, project, force=True))
+            wanted = plan.wanted
             await self._check_together(wanted)
-            result = await self._plan(project, request, services, wanted)
-            result.notes.extend(loaded.notices)
+            notices = [PlanNote(service=None, code="notice", message=notice) for notice in loaded.notices]
+            plan = replace(plan, notes=[*plan.notes, *notices])
+            builds = any(sent.source == "build" for sent in request.services.values())
+            result: ProjectResult = {
+                **_build_result(plan, detailed=True),
+                "uploads": plan.uploads,
+                "dropped": projects.list_dropped(self._desired, project, {*specs, *request.names}),
+                "notes": [format_note(note) for note in plan.notes],
+                "platform": await self._backend.image_loader().platform() if builds else None,
+            }
             if check:
                 return result
-            if result.uploads:
+            if plan.uploads:
                 known = index_by_name(self._desired.wanted)
                 new = [entry for entry in entries if entry.name not in known]
-                entries = [projects.reserve(entry) for entry in new if entry.name in result.uploads]
+                entries = [projects.reserve(entry) for entry in new if entry.name in plan.uploads]
                 wanted = [*self._desired.wanted, *entries]
             else:
                 log.info(
                     "configuration applied",
                     code=LogCode.CONFIG_APPLIED,
                     project=project,
-                    changes=result.changes,
+                    changes=result["changes"],
                 )
             await self._manager.update(wanted, self._desired.given)
-        if result.uploads:
+        if plan.uploads:
             await self.wait_until_applied(entries, project)
         else:
             await self._follow(result, entries, project, force=True)
@@ -168,60 +181,51 @@ class ConfigCommands:
             BadRequestError: A service belongs to somebody else, or another one needs it. Nothing was changed.
         """
         async with self.lock:
-            wanted = projects.remove_from_project(self._desired, project, names)
-            await self._check_together(wanted)
-            result = ApplyResult(self.describe_changes(wanted, {}, None, names), [])
+            plan = await self._plan(ChangeRequest(project=project, removed=names))
+            await self._check_together(plan.wanted)
+            result = _build_result(plan)
             log.info(
-                "configuration applied", code=LogCode.CONFIG_APPLIED, project=project, changes=result.changes
+                "configuration applied",
+                code=LogCode.CONFIG_APPLIED,
+                project=project,
+                changes=result["changes"],
             )
-            await self._manager.update(wanted, self._desired.given)
+            await self._manager.update(plan.wanted, self._desired.given)
         await self._follow(result, (), project)
         for name in names:
             controller = self._manager.controllers.get(name)
             if controller is not None and controller.wanted is None and controller.active.routes:
-                result.failures.append(f"{name}: keeps running until another service can take over its route")
+                result["failures"].append(
+                    f"{name}: keeps running until another service can take over its route"
+                )
         return result
 
     async def describe_change(self, name: str, id: int | None) -> ChangeState:
         """Return the state of the named service's change `id`, or of its latest change."""
         await self._manager.cut_over()
         controller = self._manager.controllers.get(name)
+        replaced = ChangeState(id=id or 0, stage="failed", reason=REPLACED_MESSAGE, deployment=None)
         if controller is None or controller.wanted is None:
-            return ChangeState(id or 0, ChangeStage.FAILED, REPLACED_MESSAGE)
+            return replaced
         change = controller.change
         if id is not None and controller.is_open and (change is None or change.id != id):
-            return ChangeState(id, ChangeStage.FAILED, REPLACED_MESSAGE)
+            return replaced
         status = controller.status
-        if change is None:
-            return ChangeState(id or 0, status.stage, status.message or None)
-        return ChangeState(change.id, status.stage, status.message or None, change.deployment)
+        return ChangeState(
+            id=change.id if change else id or 0,
+            stage=status.stage.value,
+            reason=status.message or None,
+            deployment=change.deployment if change else None,
+        )
 
-    def describe_changes(
-        self,
-        wanted: Sequence[ServiceEntry],
-        forced: Mapping[str, list[str]],
-        project: str | None,
-        names: Collection[str] = (),
-    ) -> list[str]:
-        """Return a line for each service that `wanted` would change, if it belongs to `project` or is one of
-        `names`.
-        """
-        unapplied = {}
-        settled = []
-        own = {*names, *(entry.name for entry in wanted if entry.project == project)}
-        for name, controller in self._manager.controllers.items():
-            if (controller.wanted or controller.active).project == project:
-                own.add(name)
-            progress = controller.get_progress(controller.fingerprint)
-            stage = progress.change.stage if progress.change else None
-            retried = progress.missing_fields if stage is ChangeStage.FAILED else ()
-            # `comes` is how the admin API denotes an added service.
-            options = [field.partition(".")[0] for field in retried] if controller.has_version else ["comes"]
-            unapplied[name] = [*options, *forced.get(name, ())]
-            if stage in (ChangeStage.DONE, ChangeStage.ABORTED):
-                settled.append(name)
-        lines = self._desired.describe_changes(wanted, unapplied, settled)
-        return [line for line in lines if line.partition(":")[0] in own]
+    async def plan_reload(self, wanted: Sequence[ServiceEntry]) -> ChangePlan:
+        """Return the plan of a reload that has merged the server's own configuration into `wanted`."""
+        own = [entry for entry in wanted if not entry.project]
+        specs = {}
+        for entry in own:
+            specs[entry.name] = entry.build_service(self._context.settings).settings.service_spec()
+            await yield_if_needed()
+        return await self._plan(ChangeRequest(wanted, specs))
 
     async def wait_until_applied(
         self, services: Sequence[ServiceEntry], project: str, *, force: bool = False
@@ -238,21 +242,21 @@ class ConfigCommands:
     ) -> None:
         """Wait for the changes to `services`. Add those that have failed or are still running to `result`."""
         if not await self.wait_until_applied(services, project, force=force):
-            result.failures.append(SHUTDOWN_MESSAGE)
+            result["failures"].append(SHUTDOWN_MESSAGE)
             return
         controllers = self._manager.controllers
         for name, controller in controllers.items():
             if controller.is_removed_by(project) and (message := controller.status.message):
-                result.failures.append(f"{name}: {message}")
+                result["failures"].append(f"{name}: {message}")
         for entry in services:
             name = entry.name
             if name not in controllers or controllers[name].fingerprint != entry.compute_fingerprint():
-                result.failures.append(f"{name}: {REPLACED_MESSAGE}")
+                result["failures"].append(f"{name}: {REPLACED_MESSAGE}")
                 continue
             status = controllers[name].status
             change = controllers[name].change
             if status.message:
-                result.failures.append(f"{name}: {status.message}")
+                result["failures"].append(f"{name}: {status.message}")
                 # A Compose project has a load balancer of its own, so its routes are in nobody's way.
                 if (
                     project
@@ -260,14 +264,14 @@ class ConfigCommands:
                     and entry.routes
                     and "container_template" not in entry.options
                 ):
-                    result.failures.append(f"{name}: {projects.describe_reserved_routes(entry)}")
+                    result["failures"].append(f"{name}: {projects.describe_reserved_routes(entry)}")
             elif status.stage is ChangeStage.RUNNING and change is not None:
-                result.running[name] = change.id
+                result["running"][name] = change.id
                 deployment = controllers[name].fleet.desired.follow("", change.deployment)
                 # Clients expect a listed deployment to end as done, which a rollback need not.
                 if deployment is not None and not deployment.is_manual_rollback:
-                    result.deploying.append(name)
-                    result.deployments[name] = deployment.id
+                    result["deploying"].append(name)
+                    result["deployments"][name] = deployment.id
 
     async def _check_published_directories(
         self, services: Sequence[ServiceSettings], loaded: LoadedConfig
@@ -325,62 +329,54 @@ class ConfigCommands:
         code = projects.find_deployed_code(controller.fleet.desired, code.digest) or code
         return replace(service, settings=service.settings.model_copy(update={"code": code}))
 
-    async def _plan(
-        self,
-        project: str,
-        request: ProjectRequest,
-        services: Sequence[ServiceSettings],
-        wanted: Sequence[ServiceEntry],
-    ) -> ProjectResult:
-        named = {service.name for service in services}
-        replaced = index_by_name(self._desired.wanted).keys() - index_by_name(wanted)
-        lines = dict(line.split(": ") for line in self.describe_changes(wanted, {}, None, named | replaced))
-        builds = any(sent.source == "build" for sent in request.services.values())
-        result = ProjectResult(
-            [f"{name}: {lines[name]}" for name in replaced],
-            [],
-            dropped=projects.list_dropped(self._desired, project, {*named, *request.names}),
-            platform=await self._backend.image_loader().platform() if builds else None,
-        )
-        for service in services:
-            name = service.name
-            spec = service.settings.service_spec()
-            if spec.awaits_upload:
-                result.uploads.append(name)
-            controller = self._manager.controllers.get(name)
-            if controller is None or not controller.has_version:
-                result.changes.append(f"{name}: comes")
-                continue
-            desired = controller.fleet.desired
-            drift = await controller.fleet.history.find_drift(desired.baseline[1], spec, keeps_variables=True)
-            # An uploaded image is named after its contents, so it changes together with the code.
-            fields = [field for field in drift if not (spec.code and field in ("image", MOVED_TAG))]
-            keys = projects.describe_plan(
-                lines.get(name, ""), ["image" if one == MOVED_TAG else one for one in fields]
-            )
-            if keys:
-                result.changes.append(f"{name}: {', '.join(dict.fromkeys(keys))}")
-            if (
-                not fields
-                and desired.in_progress is None
-                and projects.has_unversioned_edit(desired, spec, keys)
-            ):
-                result.notes.append(f"{name}: this change creates no version, so `rollback` will not undo it")
-            if fields and (number := await _find_redeployed(controller.fleet, spec)):
-                result.notes.append(f"{name}: this deploys again what was rolled back in version {number}")
-            if controller.wanted is not None and not controller.wanted.project:
-                result.notes.append(f"{name}: moves from the server's own configuration to this project")
-            if kept := projects.list_kept_variables(desired, dict(spec.env)):
-                result.notes.append(f"{name}: keeps the variables that deploy has set: {', '.join(kept)}")
-        return result
+    async def _plan(self, request: ChangeRequest) -> ChangePlan:
+        observed = {}
+        for name, controller in [*self._manager.controllers.items()]:
+            if name in request.specs or name == DEFAULT_SERVICE:
+                observed[name] = await _observe(controller, request)
+                await yield_if_needed()
+        return await run_in_steps(plan_change(self._desired, observed, request))
+
+    async def _predict_drift(self, specs: Mapping[str, ServiceSpec], *, force: bool) -> dict[str, list[str]]:
+        fleets = {name: one.fleet for name, one in self._manager.controllers.items() if name in specs}
+        return {
+            name: fields
+            for name, fleet in fleets.items()
+            if (fields := await fleet.history.predict_drift(specs[name], force=force))
+        }
 
 
-async def _find_redeployed(fleet: Fleet, spec: ServiceSpec) -> int | None:
-    """Return the result of `projects.find_redeployed`. The image is looked up only if it can matter."""
-    desired = fleet.desired
+async def _observe(controller: ServiceController, request: ChangeRequest) -> ObservedService:
+    """Collect what a plan needs to know about a service. An image is looked up only if it can matter."""
+    fleet = controller.fleet
+    spec = request.specs.get(controller.active.name)
+    has_moved_tag = False
     image_id = None
-    if spec.container_template is not None:
-        image_id = spec.container_template.image_id
-    elif spec.image and not spec.code and projects.list_rolled_back(desired):
-        image_id = await fleet.history.find_image_id(spec)
-    return projects.find_redeployed(desired, spec, image_id)
+    if request.project and spec is not None and controller.has_version:
+        has_moved_tag = await fleet.history.has_moved_tag(spec)
+        if spec.container_template is not None:
+            image_id = spec.container_template.image_id
+        elif spec.image and not spec.code and projects.list_rolled_back(fleet.desired):
+            image_id = await fleet.history.find_image_id(spec)
+    change = controller.change
+    return ObservedService(
+        desired=fleet.desired if controller.has_version else None,
+        is_settled=change is not None and change.stage in (ChangeStage.DONE, ChangeStage.ABORTED),
+        runs_sample=controller.runs_sample,
+        has_moved_tag=has_moved_tag,
+        image_id=image_id,
+    )
+
+
+def _build_result(plan: ChangePlan, *, detailed: bool = False) -> ApplyResult:
+    """Return the response for a plan that has not been carried out yet."""
+    return ApplyResult(
+        plan=Plan(changes=plan.changes, notes=plan.notes),
+        changes=format_changes(plan.changes, detailed=detailed),
+        after_restart=[],
+        failures=[],
+        deploying=[],
+        deployments={},
+        drift={},
+        running={},
+    )

@@ -16,11 +16,15 @@ from hypercorn.typing import ASGIReceiveCallable, ASGISendCallable, Scope
 from loadbalancer.admin.app import AdminContext, create_admin_app
 from loadbalancer.admin.auth.token_auth import AdminAuth
 from loadbalancer.admin.common.service_context import bind_service, current_service
-from loadbalancer.admin.routes.apply import ApplyResult
-from loadbalancer.admin.routes.projects import ProjectResult
 from loadbalancer.admin.routes.services import GLOBAL_PATH_PREFIXES, split_service_path
+from loadbalancer.api.plan import (
+    ApplyResult,
+    ProjectResult,
+    format_changes,
+)
 from loadbalancer.config.loader.project_tables import ProjectRequest
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings, is_sample
+from loadbalancer.control.change_plan import list_edits
 from loadbalancer.control.config_commands import ConfigCommands
 from loadbalancer.control.dependencies import observe_dependencies
 from loadbalancer.control.desired_state import DesiredServices, LoadedConfig, ServiceEntry, index_by_name
@@ -151,8 +155,10 @@ class ControlPlane:
             merged = await self._merge(desired, loaded)
             is_new_config = loaded is not None and (is_local or loaded.services != desired.given.services)
             if has_changes := is_new_config or merged.wanted != desired.wanted:
-                changes = self._config.describe_changes(merged.wanted, {}, "")
-                log.info("configuration applied", code=LogCode.CONFIG_APPLIED, changes=changes)
+                plan = await self._config.plan_reload(merged.wanted)
+                log.info(
+                    "configuration applied", code=LogCode.CONFIG_APPLIED, changes=format_changes(plan.changes)
+                )
             await self._manager.update(merged.wanted, merged.given)
         if has_changes:
             await self._config.wait_until_applied([entry for entry in merged.wanted if not entry.project], "")
@@ -212,15 +218,11 @@ class ControlPlane:
         own = tuple(entry for entry in desired.wanted if not entry.project)
         # Where projects have replaced the sample service, there is no configuration to differ from.
         is_configured = loaded is not None and bool(own or context.config_json)
-        if (
-            loaded
-            and is_configured
-            and (changes := DesiredServices(services=own).describe_changes(loaded.services, {}))
-        ):
+        if loaded and is_configured and (changes := list_edits(own, loaded.services)):
             log.warning(
                 "resuming the applied configuration",
                 code=LogCode.APPLIED_CONFIG_RESTORED,
-                the_options_would_change=changes,
+                the_options_would_change=format_changes(changes),
                 remedy="to change the services, run: loadbalancer apply FILE; to discard the saved state, "
                 "run: serve --fresh",
             )

@@ -6,7 +6,7 @@ are stored separately (`fleet.state.desired`), so that `/add` writes only one se
 
 import hashlib
 import json
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Self
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
@@ -303,36 +303,6 @@ class DesiredServices(StoredState):
                 f"no versions are stored for the service '{name}'; removed services: {retired}",
                 code=ErrorCode.UNKNOWN_SERVICE,
             )
-
-    def describe_changes(
-        self,
-        services: Sequence[ServiceEntry],
-        unapplied: Mapping[str, Sequence[str]],
-        settled: Collection[str] = (),
-    ) -> list[str]:
-        """Describe what applying `services` would change, in one line per changed service.
-
-        Args:
-            services: The complete new list of services.
-            unapplied: The options that failed to roll out and will be retried, by service name.
-            settled: The services whose last change is done or aborted. What they still lack, such as the
-                removal of a held access control, is no change that `services` would make.
-        """
-        wanted = index_by_name(self.wanted)
-        before = index_by_name(self.services) | {name: wanted[name] for name in settled}
-        after = index_by_name(services)
-        lines = []
-        for name in {**before, **after}:
-            if name not in before or name not in after:
-                lines.append(f"{name}: {'goes' if name in before else 'comes'}")
-                continue
-            retried = unapplied.get(name, ())
-            if retried and name in wanted:  # An option that has been edited again is not retried.
-                edited = wanted[name].diff(after[name])
-                retried = [option for option in retried if option not in edited]
-            if options := dict.fromkeys((*before[name].diff(after[name]), *retried)):
-                lines.append(f"{name}: {', '.join(options)}")
-        return lines
 
 
 def check_routes(services: Iterable[ServiceEntry], others: Iterable[ServiceEntry]) -> None:

@@ -6,6 +6,7 @@ configuration, which `apply`, SIGHUP and a start change. Its project is then the
 
 from collections.abc import Collection, Sequence
 
+from loadbalancer.api.plan import list_keys
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.services import DEFAULT_SERVICE, format_route
 from loadbalancer.config.uploaded_options import UploadedCode
@@ -142,7 +143,7 @@ def find_redeployed(desired: DesiredFleet, spec: ServiceSpec, image_id: str | No
 def has_unversioned_edit(desired: DesiredFleet, spec: ServiceSpec, keys: Collection[str]) -> bool:
     """Return whether any of the edited `keys` is not part of a version."""
     fields = config_merge.diff_fields(desired.applied or spec, spec)
-    return bool({*keys} - {field.partition(".")[0] for field in fields})
+    return bool({*keys} - {*list_keys(fields)})
 
 
 def describe_reserved_routes(entry: ServiceEntry) -> str:
@@ -152,18 +153,6 @@ def describe_reserved_routes(entry: ServiceEntry) -> str:
         f"has failed to start, but still holds {routes}; fix the error and run `loadbalancer up` again, "
         f"or remove the service with `loadbalancer down {entry.name}`"
     )
-
-
-def describe_plan(line: str, fields: Sequence[str]) -> list[str]:
-    """Return what `up` changes in one service, by the names of its keys.
-
-    Args:
-        line: The changed keys as `DesiredServices.describe_changes` lists them, without the service's name.
-        fields: The fields in which the running version differs from the file, such as `env.NAME`.
-    """
-    # The same code can be uploaded twice, so only the version says whether it changes.
-    covered = {"code", *(field.partition(".")[0] for field in fields)}
-    return [*fields, *(key for key in line.split(", ") if key and key not in covered)]
 
 
 def list_kept_variables(desired: DesiredFleet, configured: Collection[str]) -> list[str]:

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Collection, Sequence
 
 from loadbalancer.advice import cli_hint
-from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.deploy.preparation import VersionPreparation
@@ -18,9 +18,11 @@ from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet
 from loadbalancer.fleet.replica_count import check_capacity, compute_replica_count
 from loadbalancer.fleet.state import adoption, reconfiguration
 from loadbalancer.fleet.state.changes import ChangeStage
-from loadbalancer.fleet.state.desired import NO_VERSION, DesiredFleet
+from loadbalancer.fleet.state.desired import DesiredFleet
+from loadbalancer.fleet.state.reconfiguration import ConfigRequest
 from loadbalancer.fleet.state.request_headers import complete_request_headers
 from loadbalancer.fleet.state.shared_replicas import restore_inherited_version
+from loadbalancer.fleet.state.version_plan import plan_version
 from loadbalancer.fleet.static_files import MISSING_STATIC_FILES_ERRORS
 from loadbalancer.util.clock_and_random import WallClock, to_datetime
 
@@ -117,8 +119,9 @@ class FleetStartup:
         """
         check_capacity(options.size, options)
         desired, failure, now = DesiredFleet(members=()), None, to_datetime(self._wall_clock())
-        version = ServiceVersion(spec=options.service, cause="config", created_at=now)
-        version = reconfiguration.record_sources(version, NO_VERSION, options)
+        request = ConfigRequest.from_options(options)
+        version = plan_version(desired, request.to_version_request()).version
+        version = version.model_copy(update={"created_at": now})
         try:
             version = await self._make_preparation().run(version, desired, options)
             desired = desired.copy_with([version], current=version.number, applied=options.service)
@@ -128,8 +131,8 @@ class FleetStartup:
                 raise
         await self.remove_instances()
         if failure is not None:
-            return reconfiguration.record_refusal(desired, options, str(failure)), failure
-        return reconfiguration.record_without_deployment(desired, options), None
+            return reconfiguration.record_refusal(desired, request, str(failure)), failure
+        return reconfiguration.record_without_deployment(desired, request), None
 
     async def _find_instances(self, *, was_watched: bool = False) -> Sequence[Instance]:
         """Open the backend, and return the instances that the previous load balancer process left behind.

@@ -32,7 +32,6 @@ from loadbalancer.fleet.pause import PauseController
 from loadbalancer.fleet.replica_manager import ReplicaManager
 from loadbalancer.fleet.resource_usage import ResourceSampler, ResourceUsage
 from loadbalancer.fleet.startup import FleetStartup
-from loadbalancer.fleet.state import config_merge
 from loadbalancer.fleet.state.desired import Deployment, DesiredFleet
 from loadbalancer.fleet.state.store import StateStore
 from loadbalancer.routing.snapshot import Snapshot
@@ -228,11 +227,6 @@ class FleetView:
         return await self.history.find_drift(
             version, self.configured_spec, max_age, keeps_variables=is_project
         )
-
-    def list_drifted_options(self, spec: ServiceSpec) -> list[str]:
-        """Return the configuration file keys in which the current version differs from `spec`."""
-        options = config_merge.diff_options(self.version.spec, spec)
-        return [option.removeprefix("--") for option in options if self.version.number]
 
     # Jobs
 

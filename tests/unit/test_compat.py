@@ -14,6 +14,8 @@ from loadbalancer.fleet.model.replica_set import ReplicaSet
 from tests.support.releases import ROOT, WITH_IMPORT_ALIASES, extract_release
 
 REMOVED = {
+    "loadbalancer.control.projects.describe_plan",
+    "loadbalancer.fleet.state.reconfiguration.record_sources",
     *(f"loadbalancer.fleet.changed_options.{name}" for name in ("noted", "settled", "to_deploy")),
     "loadbalancer.fleet.backends.heartbeat_lines.without_heartbeats",
     "loadbalancer.fleet.backends.reasons.split",

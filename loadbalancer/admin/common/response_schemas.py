@@ -5,7 +5,14 @@ from typing import Literal
 
 from pydantic import BaseModel, Field
 
-from loadbalancer.fleet.api_views import FleetState, KnownVersion, PreDeployState, ScalingState, VersionState
+from loadbalancer.api.plan import ApplyResult
+from loadbalancer.fleet.api_views import (
+    FleetState,
+    KnownVersion,
+    PreDeployState,
+    ScalingState,
+    VersionState,
+)
 
 
 @dataclass
@@ -97,23 +104,10 @@ class ServicesResponse:
 
 
 @dataclass
-class ApplyResultSchema:
-    """The result of applying a configuration file. Mirrors `ApplyResult`."""
-
-    changes: list[str]
-    after_restart: list[str]
-    failures: list[str]
-    deploying: list[str]
-    deployments: dict[str, int]
-    drift: dict[str, list[str]]
-    running: dict[str, int]
-
-
-@dataclass
 class ApplyResponse:
     """The result of applying a configuration file."""
 
-    message: ApplyResultSchema
+    message: ApplyResult
     status: Literal["successful"]
 
 

@@ -1,7 +1,7 @@
 """The endpoints that apply a configuration file to the running load balancer, and report the progress."""
 
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass
 from typing import Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
@@ -12,41 +12,10 @@ from loadbalancer.admin.common.json_parsing import parse_json_object
 from loadbalancer.admin.common.query_parsing import QueryInt, parse_query
 from loadbalancer.admin.common.response_schemas import ApplyResponse, FailureResponse, MessageResponse
 from loadbalancer.admin.common.responses import success_response
-from loadbalancer.fleet.state.changes import ChangeStage
-
-
-@dataclass(frozen=True, slots=True)
-class ApplyResult:
-    """The result of applying a configuration file.
-
-    Args:
-        changes: What changed, with one line for each service.
-        after_restart: The changed options that take effect only after a restart.
-        failures: The changes that failed and why, with one line for each service.
-        deploying: The names of the services for which a new version is being deployed.
-        deployments: Maps the services in `deploying` to the IDs of their deployments.
-        drift: Maps a service name to the fields in which the service will still differ from the file after
-            the deployment.
-        running: Maps each service whose change is still running to the ID of that change.
-    """
-
-    changes: list[str]
-    after_restart: list[str]
-    failures: list[str] = field(default_factory=list)
-    deploying: list[str] = field(default_factory=list)
-    deployments: dict[str, int] = field(default_factory=dict)
-    drift: dict[str, list[str]] = field(default_factory=dict)
-    running: dict[str, int] = field(default_factory=dict)
-
-
-@dataclass(frozen=True, slots=True)
-class ChangeState:
-    """A service's configuration change. It is `done` once its version, routes and access controls serve."""
-
-    id: int
-    stage: ChangeStage
-    reason: str | None = None
-    deployment: int | None = None
+from loadbalancer.api.plan import (
+    ApplyResult,
+    ChangeState,
+)
 
 
 @dataclass
@@ -104,7 +73,7 @@ def add_apply_route(app: Quart, apply: ApplyFunction, forget: Callable[[str], Aw
         """Apply a configuration file, sent as JSON. Responds once new services are up."""
         query = parse_query(ApplyQuery, _ERROR_MESSAGES)
         table = parse_json_object(await request.body, example='{"service": {"api": {"image": "api:7"}}}')
-        return success_response(asdict(await apply(table, query)))
+        return success_response(await apply(table, query))
 
     @app.delete("/lb/retired/<name>")
     @document_response(MessageResponse)
@@ -129,4 +98,4 @@ def add_change_route(app: Quart, describe_change: DescribeChange) -> None:
             "extra_forbidden": "unknown parameter '{field}'; expected id",
             "int_parsing": "id must be the number of a change, not {value}",
         }
-        return success_response(asdict(await describe_change(parse_query(ChangeQuery, messages).id)))
+        return success_response(await describe_change(parse_query(ChangeQuery, messages).id))

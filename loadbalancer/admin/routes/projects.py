@@ -1,7 +1,7 @@
 """The endpoints of `loadbalancer up`, `down` and `env`."""
 
 import re
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass
 from typing import Literal, Protocol
 
 from pydantic import BaseModel, ConfigDict, Field
@@ -14,23 +14,16 @@ from loadbalancer.admin.common.response_schemas import ApplyResponse, FailureRes
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.service_context import current_service
 from loadbalancer.admin.common.validation import validate_fields
-from loadbalancer.admin.routes.apply import ApplyResult
+from loadbalancer.api.plan import (
+    ApplyResult,
+    ProjectResult,
+)
 from loadbalancer.config.loader.project_tables import ProjectRequest
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
 from loadbalancer.fleet.state.variables import Variable, list_variables
 
 _PROJECT_NAME = re.compile(r"[a-z0-9][a-z0-9_.-]{0,62}")
-
-
-@dataclass(frozen=True, slots=True)
-class ProjectResult(ApplyResult):
-    """The result of `up`. While `uploads` lists services whose code is missing, nothing has been deployed."""
-
-    uploads: list[str] = field(default_factory=list)
-    dropped: list[str] = field(default_factory=list)
-    notes: list[str] = field(default_factory=list)
-    platform: str | None = None
 
 
 @dataclass
@@ -95,7 +88,7 @@ def add_project_routes(app: Quart, commands: ProjectCommands) -> None:
         result = await commands.up(
             _check_name(name), validate_fields(ProjectRequest, body), check=query.check
         )
-        return success_response(asdict(result))
+        return success_response(result)
 
     @app.delete("/lb/projects/<name>")
     @document_querystring(DownQuery)
@@ -105,7 +98,7 @@ def add_project_routes(app: Quart, commands: ProjectCommands) -> None:
     async def down(name: str) -> Response:
         """Remove the given services of a project. Their versions and volumes stay."""
         query = validate_fields(DownQuery, request.args.to_dict())
-        return success_response(asdict(await commands.down(_check_name(name), query.services.split(","))))
+        return success_response(await commands.down(_check_name(name), query.services.split(",")))
 
     @app.get("/lb/env")
     @document_response(VariablesResponse)

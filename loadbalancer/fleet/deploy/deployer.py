@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Callable, Collection
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from datetime import datetime
+from functools import partial
 from typing import Any, Protocol
 
 import structlog
@@ -39,7 +40,9 @@ from loadbalancer.fleet.state.desired import (
     DesiredFleet,
     RollbackCause,
 )
+from loadbalancer.fleet.state.reconfiguration import ConfigRequest
 from loadbalancer.fleet.state.store import StateStore
+from loadbalancer.fleet.state.version_plan import VersionPlan, plan_version
 from loadbalancer.fleet.static_files import MISSING_STATIC_FILES_ERRORS
 from loadbalancer.log_codes import LogCode
 from loadbalancer.util.clock_and_random import WallClock, to_datetime
@@ -169,8 +172,8 @@ class Deployer:
                     f"({cli_hint('rollback', self._replica_set.name)})",
                     code=ErrorCode.DEPLOYMENT_IN_PROGRESS,
                 )
-            base = desired.current_version if desired.current else ServiceVersion(spec=options.service)
-            new = request.plan_version(base)
+            spec = desired.current_version.spec if desired.current else options.service
+            new = plan_version(desired, request.to_version_request(spec)).version
             pace = {"batch": request.batch, "canary": request.canary, "bake": request.bake}
             applied = None if desired.current else options.service
             return self._begin(desired, new, keys=(key,), options=applied, **pace)
@@ -178,59 +181,45 @@ class Deployer:
         id = await self._start(begin, request)
         return self.describe(self._store.desired.follow(key, id))
 
-    async def deploy_changed_options(self, *, force: bool = False, has_moved_tag: bool = False) -> None:
-        """Record the change to the fleet's options, and start a deployment if it needs one.
+    async def deploy_changed_options(self, request: ConfigRequest) -> None:
+        """Record a configuration change, and start a deployment if it needs one.
 
         If a deployment is in progress, the new one builds on its version and supersedes it. Errors are raised
         as in `deploy`.
-
-        Args:
-            force: Deploy every option in which the current version differs from the configuration, even if
-                the option has not changed there.
-            has_moved_tag: Deploy the build to which the image's tag now points.
         """
-        options = self._replica_set.options
-
-        def plan(desired: DesiredFleet) -> ServiceVersion | None:
-            if not force and not reconfiguration.has_undeployed_options(desired, options):
-                return None
-            if desired.preparing is not None:
-                raise ConflictError("a deployment is being prepared", code=ErrorCode.DEPLOYMENT_IN_PROGRESS)
-            return reconfiguration.plan_version(desired, options, force=force, has_moved_tag=has_moved_tag)
-
-        def is_due(desired: DesiredFleet) -> bool:
-            return force or reconfiguration.needs_attempt(desired, options)
-
-        def begin(desired: DesiredFleet) -> DesiredFleet:
-            if not is_due(desired) or (new := plan(desired)) is None:
-                return desired
-            log.info(
-                "deploying changed options",
-                code=LogCode.CONFIG_CHANGE_DEPLOYING,
-                options=", ".join(config_merge.diff_options(self.version.spec, new.spec)),
-                instead_of_deployment=desired.running and desired.running.id,
-            )
-            desired = reconfiguration.begin_change(desired, options, force=force)
-            desired = self._begin(
-                desired, new, is_config=True, options=options.service, bake=DEFAULT_BAKE_SECONDS
-            )
-            return desired.with_change(desired.change and desired.change.wait_for(desired.deployments[-1].id))
-
-        def record(desired: DesiredFleet) -> DesiredFleet:
-            desired = self._runner.merge_observed_state(desired)
-            if not is_due(desired):
-                return desired
-            if plan(desired) is not None:
-                raise ConflictError("the version has changed", code=ErrorCode.DEPLOYMENT_IN_PROGRESS)
-            return reconfiguration.record_without_deployment(desired, options, force=force)
-
         while True:
             with suppress(ConflictError):  # Another command came first.
                 # Unlike a deployment, a change that needs none takes effect even if it cannot be saved.
-                if not await self._start(begin, DeploymentRequest()):
-                    await self._store.update(record)
+                if not await self._start(partial(self._begin_change, request), DeploymentRequest()):
+                    await self._store.update(partial(self._record_change, request))
                 return
             await self._replica_set.wait_until(lambda: not self.is_preparing)  # Let a migration finish.
+
+    def _begin_change(self, request: ConfigRequest, desired: DesiredFleet) -> DesiredFleet:
+        """Return `desired` with a change and its deployment, or unchanged if `request` needs no version."""
+        plan = _plan_deployment(desired, request)
+        if plan is None:
+            return desired
+        log.info(
+            "deploying changed options",
+            code=LogCode.CONFIG_CHANGE_DEPLOYING,
+            options=", ".join(config_merge.diff_options(self.version.spec, plan.version.spec)),
+            instead_of_deployment=desired.running and desired.running.id,
+        )
+        desired = reconfiguration.begin_change(desired, request)
+        desired = self._begin(
+            desired, plan.version, is_config=True, options=request.spec, bake=DEFAULT_BAKE_SECONDS
+        )
+        return desired.with_change(desired.change and desired.change.wait_for(desired.deployments[-1].id))
+
+    def _record_change(self, request: ConfigRequest, desired: DesiredFleet) -> DesiredFleet:
+        """Return `desired` with a change that needs no version."""
+        desired = self._runner.merge_observed_state(desired)
+        if not reconfiguration.needs_attempt(desired, request):
+            return desired
+        if _plan_deployment(desired, request) is not None:
+            raise ConflictError("the version has changed", code=ErrorCode.DEPLOYMENT_IN_PROGRESS)
+        return reconfiguration.record_without_deployment(desired, request)
 
     async def roll_back(self, to: int | None = None, key: str = "") -> DeploymentState:
         """Start a rollback and return the deployment's state, without waiting for the rollback to finish. See
@@ -446,6 +435,13 @@ class Deployer:
         """Continue where the previous load balancer process stopped, without announcing its stages again."""
         self._announced = {record.id: record.stage for record in self._store.desired.deployments}
         self._runner.resume()
+
+
+def _plan_deployment(desired: DesiredFleet, request: ConfigRequest) -> VersionPlan | None:
+    """Plan the version of `request`, or raise `ConflictError` while its base is still being prepared."""
+    if desired.preparing is not None and reconfiguration.may_deploy(desired, request):
+        raise ConflictError("a deployment is being prepared", code=ErrorCode.DEPLOYMENT_IN_PROGRESS)
+    return reconfiguration.plan_deployment(desired, request)
 
 
 def _classify_preparation_error(error: LoadBalancerError, *, is_resolved: bool) -> LoadBalancerError:

@@ -15,6 +15,7 @@ from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.state import config_merge
 from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.fleet.state.store import StateStore
+from loadbalancer.fleet.state.version_plan import VersionRequest, plan_version
 
 LOOKUP_TIMEOUT_SECONDS = 2.0
 
@@ -69,10 +70,14 @@ class VersionHistory:
         """Return the names of the spec fields in which the service's version would still differ from
         `options` after an `apply` of those options.
         """
-        applied, base = self._store.desired.baseline
-        planned = config_merge.plan_version(applied, base, options, force=force)
-        drift = await self.find_drift(planned or base, options)
-        return drift + await self.find_folder_drift(planned or base)
+        version = plan_version(self._store.desired, VersionRequest(spec=options, force=force)).version
+        return await self.find_drift(version, options) + await self.find_folder_drift(version)
+
+    async def has_moved_tag(self, options: ServiceSpec) -> bool:
+        """Return whether an `up` of `options` finds another image behind the running version's tag."""
+        if options.code:  # An uploaded image is named after its contents.
+            return False
+        return MOVED_TAG in await self.find_drift(self._store.desired.baseline[1], options)
 
     async def find_folder_drift(self, version: ServiceVersion, max_age: float = 0.0) -> list[str]:
         """Return `[EDITED_FOLDER]` if `version` runs a copy of `folder` and the original has changed since.

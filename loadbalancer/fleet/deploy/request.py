@@ -5,9 +5,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS, DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
-from loadbalancer.config.service_spec import ServiceVersion
+from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
+from loadbalancer.fleet.state.version_plan import VersionRequest
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,15 +43,14 @@ class DeploymentRequest:
     folder: str | None = None
     commit: str | None = None
 
-    def plan_version(self, base: ServiceVersion) -> ServiceVersion:
-        """Return a new version that is `base` with the requested changes. Its image tag is looked up again,
+    def to_version_request(self, spec: ServiceSpec) -> VersionRequest:
+        """Return a request for the running `spec` with these changes. The image tag is looked up again,
         unless the request changes the command or the environment without naming an image.
 
         Raises:
             BadRequestError: An image is given for process replicas or beside a container template, or a
                 folder for container replicas.
         """
-        spec = base.spec
         if self.image is not None and not spec.image:
             raise BadRequestError(
                 "image: process replicas have no image; deploy a command instead",
@@ -75,11 +75,12 @@ class DeploymentRequest:
             changes["code"] = ""
         changes["env"] = tuple((name, value) for name, value in env.items() if value is not None)
         changes["start_timeout"] = self.start_timeout or spec.start_timeout
-        image_id = base.image_id if self.image is None and (self.command or self.env) else self.image_id
-        return ServiceVersion(
+        return VersionRequest(
             spec=spec.model_copy(update=changes),
-            image_id=image_id,
             cause="deploy",
+            force=True,
+            resolves_image=self.image is not None or not (self.command or self.env),
+            image_id=self.image_id,
             commit=self.commit,
-            configured_env=tuple(name for name in base.configured_env if name not in self.env),
+            deployed_variables=self.env.keys(),
         )

@@ -5,6 +5,7 @@ The modules, in reading order:
 - `desired`: the desired state, its version history and their transitions. No I/O.
 - `changes`: the record of the latest configuration change. No I/O.
 - `version_controls`: the access controls under which each version last served. No I/O.
+- `version_plan`: decides which version a request creates. No I/O.
 - `reconfiguration`: records a configuration change in the desired state. No I/O.
 - `variables`: says where each variable of a version came from. No I/O.
 - `migration`: converts the saved state from and to the format of earlier releases. No I/O.

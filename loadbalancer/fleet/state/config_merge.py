@@ -135,29 +135,6 @@ def describe_version_changes(older: ServiceVersion, newer: ServiceVersion) -> li
     return changes or ["a restart"]
 
 
-def plan_version(
-    applied: ServiceSpec | None, base: ServiceVersion, options: ServiceSpec, *, force: bool = False
-) -> ServiceVersion | None:
-    """Return the version to deploy for a configuration change, or None if no deployment is needed.
-
-    The result is the version `base` with the differences between `applied` and `options` merged in. It keeps
-    the image ID of `base` unless the image or folder changes, so an unrelated change never deploys another
-    build.
-
-    Args:
-        force: Merge in every option in which `base` differs from `options`, even if it equals `applied`.
-    """
-    if not base.number:
-        return ServiceVersion(spec=options, cause="config")
-    spec = merge_spec(base.spec if force else applied or options, options, base.spec)
-    if not diff_options(base.spec, spec):
-        return None
-    if spec.container_template is not None:
-        return ServiceVersion(spec=spec, cause="config", image_id=spec.container_template.image_id)
-    is_same_code = (spec.image, spec.files) == (base.spec.image, base.spec.files)
-    return ServiceVersion(spec=spec, cause="config", image_id=base.image_id if is_same_code else None)
-
-
 def select_deployed_variables(version: ServiceVersion, applied: ServiceSpec | None) -> NameValuePairs:
     """Return the variables of `version` that only `deploy` has set."""
     configured = {*version.configured_env, *dict(applied.env if applied else ())}
@@ -211,7 +188,8 @@ def merge_spec(previous: ServiceSpec, current: ServiceSpec, running: ServiceSpec
     }
     if "folder" in changes:
         changes["files"] = ""
-    if "code" in changes:
+    # `deploy --folder` names an uploaded folder without a digest.
+    if "code" in changes or (current.files and not current.code):
         changes["files"] = current.files
     for trait in VERSION_OPTIONS.values():
         if not trait.needs_deployment:

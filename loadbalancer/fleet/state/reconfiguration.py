@@ -3,27 +3,72 @@
 These transitions start a change. `DesiredFleet.record` ends it together with its deployment, in one update.
 """
 
+from dataclasses import dataclass, field
+from typing import Self
+
 from loadbalancer.config.access_controls import Controls
-from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.state import config_merge
 from loadbalancer.fleet.state.changes import ChangeStage, ConfigChange
 from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.fleet.state.version_controls import VersionControls
+from loadbalancer.fleet.state.version_plan import VersionPlan, VersionRequest, plan_version
 
 
-def find_change(desired: DesiredFleet, options: FleetOptions) -> ConfigChange | None:
-    """Return the record of the change to `options`, or None if the latest change is another one."""
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ConfigRequest:
+    """What a configuration asks of one fleet. `FleetOptions` describes the fields that come from it.
+
+    Args:
+        force: Whether to undo what `deploy` and `rollback` have changed.
+        has_moved_tag: Whether to deploy the build to which the image's tag now points.
+    """
+
+    spec: ServiceSpec
+    fingerprint: str = field(repr=False)
+    controls: Controls = field(default_factory=dict, repr=False)
+    project: str = ""
+    commit: str | None = None
+    is_leaving: bool = False
+    force: bool = False
+    has_moved_tag: bool = False
+
+    @classmethod
+    def from_options(cls, options: FleetOptions) -> Self:
+        return cls(
+            spec=options.service,
+            fingerprint=options.fingerprint,
+            controls=options.controls,
+            project=options.project,
+            commit=options.commit,
+            is_leaving=options.is_leaving,
+        )
+
+    def to_version_request(self) -> VersionRequest:
+        return VersionRequest(
+            spec=self.spec,
+            force=self.force,
+            keeps_variables=bool(self.project),  # Unlike `apply --force`, `up` deletes no variable.
+            resolves_image=self.has_moved_tag,
+            commit=self.commit,
+        )
+
+
+def find_change(desired: DesiredFleet, request: ConfigRequest) -> ConfigChange | None:
+    """Return the record of the change for `request`, or None if the latest change is another one."""
     change = desired.change
-    is_same = change and (change.fingerprint, change.spec) == (options.fingerprint, options.service)
+    is_same = change and (change.fingerprint, change.spec) == (request.fingerprint, request.spec)
     return change if is_same else None
 
 
-def needs_attempt(desired: DesiredFleet, options: FleetOptions) -> bool:
-    """Return whether `options` are new, or their change may be tried again now."""
-    if options.is_leaving:
+def needs_attempt(desired: DesiredFleet, request: ConfigRequest) -> bool:
+    """Return whether `request` is new or forced, or its change may be tried again now."""
+    if request.force:
+        return True
+    if request.is_leaving:
         return False
-    if (change := find_change(desired, options)) is None:
+    if (change := find_change(desired, request)) is None:
         return True
     if change.stage is ChangeStage.FAILED:
         # A retry would build on the deployment in progress, and take it down if it failed again.
@@ -31,101 +76,75 @@ def needs_attempt(desired: DesiredFleet, options: FleetOptions) -> bool:
     return change.stage is ChangeStage.RUNNING and change.deployment is None
 
 
-def has_interrupted_force(desired: DesiredFleet, options: FleetOptions) -> bool:
+def has_interrupted_force(desired: DesiredFleet, request: ConfigRequest) -> bool:
     """Return whether a shutdown has interrupted a forced change whose forced fields do not serve yet."""
-    change = find_change(desired, options)
+    change = find_change(desired, request)
     if change is None or change.stage is not ChangeStage.RUNNING or change.deployment is not None:
         return False
     if not desired.current:
         return False
-    forced = {*change.fields} - {*_list_edited_fields(desired, options)}
+    forced = {*change.fields} - {*_list_edited_fields(desired, request)}
     return not forced.isdisjoint(change.list_missing_fields(desired.current_version))
 
 
-def _list_edited_fields(desired: DesiredFleet, options: FleetOptions) -> list[str]:
-    return config_merge.diff_fields(desired.applied or options.service, options.service)
+def _list_edited_fields(desired: DesiredFleet, request: ConfigRequest) -> list[str]:
+    return config_merge.diff_fields(desired.applied or request.spec, request.spec)
 
 
-def has_undeployed_options(desired: DesiredFleet, options: FleetOptions) -> bool:
-    """Return whether `options` edit the spec in a way that no deployment has covered or is covering."""
+def has_undeployed_options(desired: DesiredFleet, request: ConfigRequest) -> bool:
+    """Return whether `request` edits the spec in a way that no deployment has covered or is covering."""
     if not desired.current and desired.in_progress is None:
         return True
     preparing = desired.preparing
     expected = (preparing and preparing.options) or desired.baseline[0]
-    return expected is None or bool(config_merge.diff_options(expected, options.service))
+    return expected is None or bool(config_merge.diff_options(expected, request.spec))
 
 
-def plan_version(
-    desired: DesiredFleet, options: FleetOptions, *, force: bool, has_moved_tag: bool = False
-) -> ServiceVersion | None:
-    """Return the version that `options` need, or None if the one that will serve already fits them.
-
-    Args:
-        force: See `begin_change`.
-        has_moved_tag: Whether to deploy the build to which the image's tag now points.
-    """
-    applied, base = desired.baseline
-    spec = _get_forced_spec(desired, options) if force else options.service
-    new = config_merge.plan_version(applied, base, spec, force=force)
-    if has_moved_tag:
-        new = ServiceVersion(spec=(new or base).spec, cause="config")
-    return new and record_sources(new, base, options)
+def may_deploy(desired: DesiredFleet, request: ConfigRequest) -> bool:
+    """Return whether `request` may need a version, and so must wait for one that is being prepared."""
+    return needs_attempt(desired, request) and (request.force or has_undeployed_options(desired, request))
 
 
-def record_sources(new: ServiceVersion, base: ServiceVersion, options: FleetOptions) -> ServiceVersion:
-    """Return a version that `options` have made from `base`, with its commit and its configured variables."""
-    configured = tuple(
-        name
-        for name, value in new.spec.env
-        if (name, value) in options.service.env or name in base.configured_env
-    )
-    commit = options.commit if new.spec.code == options.service.code else None
-    return new.model_copy(update={"configured_env": configured, "commit": commit})
+def plan_deployment(desired: DesiredFleet, request: ConfigRequest) -> VersionPlan | None:
+    """Return the plan of the version that `request` deploys now, or None if it deploys none."""
+    if not may_deploy(desired, request):
+        return None
+    plan = plan_version(desired, request.to_version_request())
+    return plan if plan.is_new else None
 
 
-def _get_forced_spec(desired: DesiredFleet, options: FleetOptions) -> ServiceSpec:
-    """Return the spec that a forced change brings about. Unlike `apply --force`, `up` deletes no variable."""
-    applied, base = desired.baseline
-    if not options.project:
-        return options.service
-    return config_merge.add_deployed_variables(options.service, base, applied)
-
-
-def begin_change(desired: DesiredFleet, options: FleetOptions, *, force: bool = False) -> DesiredFleet:
-    """Return a copy of `desired` with a running change to `options`.
-
-    Args:
-        force: Whether the fields that `deploy` or `rollback` have overridden count as edited too.
+def begin_change(desired: DesiredFleet, request: ConfigRequest) -> DesiredFleet:
+    """Return a copy of `desired` with a running change for `request`. If it is forced, the fields that
+    `deploy` or `rollback` have overridden count as edited too.
     """
     previous = desired.change
     fields = []
     if desired.current:
-        fields = _list_edited_fields(desired, options)
-        if force:
-            fields += config_merge.diff_fields(desired.baseline[1].spec, _get_forced_spec(desired, options))
+        fields = _list_edited_fields(desired, request)
+        if request.force:
+            planned = plan_version(desired, request.to_version_request()).version
+            fields += config_merge.diff_fields(desired.baseline[1].spec, planned.spec)
     number = previous.id if previous else 0
     change = ConfigChange(
-        id=number if find_change(desired, options) else number + 1,
+        id=number if find_change(desired, request) else number + 1,
         stage=ChangeStage.RUNNING,
-        fingerprint=options.fingerprint,
-        spec=options.service,
-        controls=options.controls,
+        fingerprint=request.fingerprint,
+        spec=request.spec,
+        controls=request.controls,
         fields=tuple(dict.fromkeys(fields)),
         aborted_fields=previous.aborted_fields if previous else _infer_aborted_fields(desired),
     )
-    controls = desired.controls.refresh(options.controls)
+    controls = desired.controls.refresh(request.controls)
     return desired.model_copy(update={"change": change, "controls": controls})
 
 
-def record_without_deployment(
-    desired: DesiredFleet, options: FleetOptions, *, force: bool = False
-) -> DesiredFleet:
-    """Return a copy of `desired` with a change to `options`, which need no version of their own. The change
+def record_without_deployment(desired: DesiredFleet, request: ConfigRequest) -> DesiredFleet:
+    """Return a copy of `desired` with a change for `request`, which needs no version of its own. The change
     ends at once, unless it depends on the deployment in progress.
     """
-    desired = begin_change(desired, options, force=force)
+    desired = begin_change(desired, request)
     if desired.preparing is None:
-        desired = desired.mark_applied(options.service)
+        desired = desired.mark_applied(request.spec)
     change = desired.change
     deployment = desired.in_progress
     if change is not None and deployment is not None and not deployment.has_failed:
@@ -136,9 +155,9 @@ def record_without_deployment(
     return desired.finish_change()
 
 
-def record_refusal(desired: DesiredFleet, options: FleetOptions, reason: str) -> DesiredFleet:
-    """Return a copy of `desired` in which the change to `options` has failed without a deployment."""
-    desired = begin_change(desired, options)
+def record_refusal(desired: DesiredFleet, request: ConfigRequest, reason: str) -> DesiredFleet:
+    """Return a copy of `desired` in which the change for `request` has failed without a deployment."""
+    desired = begin_change(desired, request)
     return desired.with_change(desired.change and desired.change.fail(reason))
 
 

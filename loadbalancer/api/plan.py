@@ -1,0 +1,130 @@
+"""The plan of a configuration change, and the responses of `apply`, `up` and `down` that contain it."""
+
+from collections.abc import Iterable
+from typing import Literal, NotRequired
+
+from typing_extensions import TypedDict
+
+Action = Literal["add", "update", "remove"]
+
+NoteCode = Literal["no_version", "redeploys_rollback", "changes_owner", "keeps_variables", "notice"]
+
+_ADDED = "comes"
+_REMOVED = "goes"
+
+
+class ServiceChange(TypedDict):
+    """What happens to one service. A service counts as added until it has a version."""
+
+    service: str
+    action: Action
+    keys: list[str]
+    """The keys of the configuration file that change, such as `host` or `env`."""
+    fields: list[str]
+    """The fields in which the new version differs from the running one, such as `image` or `env.NAME`."""
+    creates_version: bool
+
+
+class PlanNote(TypedDict):
+    """A consequence of a plan that the user may not expect."""
+
+    service: str | None
+    code: NoteCode
+    message: str
+
+
+class Plan(TypedDict):
+    """What a command changes. A dry run returns the same plan as the command itself."""
+
+    changes: list[ServiceChange]
+    notes: list[PlanNote]
+
+
+class ApplyResult(TypedDict):
+    """The result of applying a configuration file."""
+
+    plan: NotRequired[Plan]
+    """Servers before 1.2.0 omit it, so clients call `read_plan`."""
+    changes: list[str]
+    """The plan's changes as text, for clients before 1.2.0."""
+    after_restart: list[str]
+    """The changed options that take effect only after a restart."""
+    failures: list[str]
+    deploying: list[str]
+    """The services for which a new version is being deployed."""
+    deployments: dict[str, int]
+    """The ID of each of those deployments, by service."""
+    drift: dict[str, list[str]]
+    """The fields in which each service will still differ from the file."""
+    running: dict[str, int]
+    """The ID of each change that is still running, by service."""
+
+
+class ProjectResult(ApplyResult):
+    """The result of `up`. While `uploads` lists services whose code is missing, nothing has been deployed."""
+
+    uploads: list[str]
+    dropped: list[str]
+    """The project's services that its file no longer has. They keep running."""
+    notes: list[str]
+    """The plan's notes as text."""
+    platform: str | None
+    """The platform for which images must be built, if the project builds any."""
+
+
+class ChangeState(TypedDict):
+    """A service's configuration change. It is `done` once its version, routes and access controls serve."""
+
+    id: int
+    stage: Literal["running", "done", "failed", "aborted"]
+    reason: str | None
+    deployment: int | None
+
+
+def list_keys(fields: Iterable[str]) -> list[str]:
+    """Return the keys to which the fields of a version belong, such as `env` for `env.NAME`."""
+    return [*dict.fromkeys(field.partition(".")[0] for field in fields)]
+
+
+def list_details(change: ServiceChange) -> list[str]:
+    """Return the changed fields of the version, followed by the keys that they do not cover."""
+    if change["action"] != "update":
+        return []
+    covered = list_keys(change["fields"])
+    return [*change["fields"], *(key for key in change["keys"] if key not in covered)]
+
+
+def format_note(note: PlanNote) -> str:
+    return f"{note['service']}: {note['message']}" if note["service"] else note["message"]
+
+
+def format_changes(changes: Iterable[ServiceChange], *, detailed: bool = False) -> list[str]:
+    """Return the lines of `ApplyResult.changes` and of the log. Programs depend on their wording."""
+    lines = []
+    for change in changes:
+        words = list_details(change) if detailed else [*change["keys"]]
+        if change["action"] != "update":
+            words.append(_ADDED if change["action"] == "add" else _REMOVED)
+        lines.append(f"{change['service']}: {', '.join(words)}")
+    return lines
+
+
+def read_plan(result: ApplyResult) -> Plan:
+    """Return the plan of a response. For a server before 1.2.0, the changes are recovered from their text."""
+    if "plan" in result:
+        return result["plan"]
+    changes = []
+    for line in result["changes"]:
+        service, _, text = line.partition(": ")
+        words = text.split(", ")
+        action: Action = "update"
+        if _ADDED in words:
+            action = "add"
+        elif _REMOVED in words:
+            action = "remove"
+        keys = [word for word in words if word not in (_ADDED, _REMOVED)]
+        is_deployed = action == "add" or service in result["deploying"]
+        changes.append(
+            ServiceChange(service=service, action=action, keys=keys, fields=[], creates_version=is_deployed)
+        )
+    return Plan(changes=changes, notes=[])

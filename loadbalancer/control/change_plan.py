@@ -1,0 +1,179 @@
+"""Turns the stored state and a change request into a plan. No I/O.
+
+A dry run returns the plan. A real run also stores the plan's wanted services. Each fleet then derives its new
+version with the function that the plan has used, `reconfiguration.plan_deployment`.
+"""
+
+from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from loadbalancer.api.plan import Action, NoteCode, PlanNote, ServiceChange, list_keys
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.config.services import DEFAULT_SERVICE
+from loadbalancer.control import projects
+from loadbalancer.control.desired_state import DesiredServices, ServiceEntry, index_by_name
+from loadbalancer.fleet.state.desired import DesiredFleet
+from loadbalancer.fleet.state.reconfiguration import ConfigRequest, plan_deployment
+from loadbalancer.fleet.state.version_plan import VersionPlan
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeRequest:
+    """What `serve`, `apply`, `up` or `down` asks for.
+
+    Args:
+        services: The services to add or update.
+        specs: The configured spec of each of them, by name.
+        project: The project that asks. If it is empty, `services` replace the server's own configuration.
+        removed: The names of the project's services to remove.
+        force: Whether to undo what `deploy` and `rollback` have changed.
+    """
+
+    services: Sequence[ServiceEntry] = ()
+    specs: Mapping[str, ServiceSpec] = field(default_factory=dict)
+    project: str = ""
+    removed: Collection[str] = ()
+    force: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ObservedService:
+    """What a plan needs to know about an existing service.
+
+    Args:
+        desired: The stored state of its fleet, or None until the service has a version.
+        is_settled: Whether its last change is done or aborted.
+        runs_sample: Whether it runs the sample program.
+        has_moved_tag: Whether the request follows the image's tag, and that now points to another image.
+        image_id: The image to which the requested tag points, if it was looked up.
+    """
+
+    desired: DesiredFleet | None = None
+    is_settled: bool = False
+    runs_sample: bool = False
+    has_moved_tag: bool = False
+    image_id: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ChangePlan:
+    """The effects of a request.
+
+    Args:
+        wanted: All services afterwards, including those of other owners.
+        uploads: The services whose code must be uploaded before the plan can be carried out.
+    """
+
+    wanted: Sequence[ServiceEntry]
+    changes: list[ServiceChange]
+    notes: list[PlanNote]
+    uploads: list[str]
+
+
+def plan_change(
+    state: DesiredServices, observed: Mapping[str, ObservedService], request: ChangeRequest
+) -> Generator[None, None, ChangePlan]:
+    """Return the plan of `request`, yielding after each service so that the event loop can run.
+
+    Raises:
+        LoadBalancerError: A service or a route belongs to another owner.
+    """
+    wanted = _plan_services(state, observed, request)
+    active = index_by_name(state.services)
+    previous = index_by_name(state.wanted)
+    after = index_by_name(wanted)
+    changes = []
+    notes: list[PlanNote] = []
+    for name, entry in (active | after).items():
+        if name not in after:
+            # A service that an earlier command has removed may still be stopping.
+            if name in previous or name in request.removed or not (request.project or entry.project):
+                changes.append(_make_change(name, "remove"))
+        elif name in request.specs:
+            service = observed.get(name, ObservedService())
+            # What a settled service still lacks, such as the removal of a held access control, is not
+            # something that this request changes.
+            before = previous.get(name) if service.is_settled else active.get(name)
+            keys = before.diff(entry) if before else []
+            if service.desired is None:
+                changes.append(_make_change(name, "add", keys))
+                continue
+            spec = request.specs[name]
+            config = ConfigRequest(
+                spec=spec,
+                fingerprint=entry.compute_fingerprint(),
+                project=entry.project,
+                force=request.force,
+                has_moved_tag=service.has_moved_tag,
+            )
+            change = _describe_update(name, keys, plan_deployment(service.desired, config))
+            if change["keys"]:
+                changes.append(change)
+            if request.project:
+                found = _list_notes(change, spec, previous.get(name), service.desired, service.image_id)
+                notes += [PlanNote(service=name, code=code, message=message) for code, message in found]
+        yield
+    uploads = [name for name, spec in request.specs.items() if spec.awaits_upload]
+    return ChangePlan(wanted, changes, notes, uploads)
+
+
+def list_edits(before: Sequence[ServiceEntry], after: Sequence[ServiceEntry]) -> list[ServiceChange]:
+    """Return how two configurations differ, regardless of what runs."""
+    old = index_by_name(before)
+    new = index_by_name(after)
+    changes = []
+    for name in old | new:
+        if name not in old or name not in new:
+            changes.append(_make_change(name, "remove" if name in old else "add"))
+        elif keys := old[name].diff(new[name]):
+            changes.append(_make_change(name, "update", keys))
+    return changes
+
+
+def _plan_services(
+    state: DesiredServices, observed: Mapping[str, ObservedService], request: ChangeRequest
+) -> list[ServiceEntry]:
+    if not request.project:
+        return projects.replace_own_services(state, request.services)
+    if request.removed:
+        return projects.remove_from_project(state, request.project, request.removed)
+    runs_sample = DEFAULT_SERVICE in observed and observed[DEFAULT_SERVICE].runs_sample
+    return projects.update_project(state, request.services, runs_sample=runs_sample)
+
+
+def _make_change(name: str, action: Action, keys: Sequence[str] = ()) -> ServiceChange:
+    return ServiceChange(
+        service=name, action=action, keys=[*keys], fields=[], creates_version=action == "add"
+    )
+
+
+def _describe_update(name: str, edited: Sequence[str], plan: VersionPlan | None) -> ServiceChange:
+    fields = []
+    if plan is not None:
+        fields = [*plan.fields]
+        # An uploaded image is named after its contents, so it changes together with the code.
+        if plan.version.spec.code and {"code", "image"} <= {*fields}:
+            fields.remove("image")
+    # The same code can be uploaded twice, so only the version says whether it changes.
+    keys = list_keys([*(key for key in edited if key != "code"), *fields])
+    return ServiceChange(
+        service=name, action="update", keys=keys, fields=fields, creates_version=plan is not None
+    )
+
+
+def _list_notes(
+    change: ServiceChange,
+    spec: ServiceSpec,
+    previous: ServiceEntry | None,
+    desired: DesiredFleet,
+    image_id: str | None,
+) -> Iterator[tuple[NoteCode, str]]:
+    if change["creates_version"]:
+        if number := projects.find_redeployed(desired, spec, image_id):
+            yield "redeploys_rollback", f"this deploys again what was rolled back in version {number}"
+    elif desired.in_progress is None and projects.has_unversioned_edit(desired, spec, change["keys"]):
+        yield "no_version", "this change creates no version, so `rollback` will not undo it"
+    if previous is not None and not previous.project:
+        yield "changes_owner", "moves from the server's own configuration to this project"
+    if kept := projects.list_kept_variables(desired, dict(spec.env)):
+        yield "keeps_variables", f"keeps the variables that deploy has set: {', '.join(kept)}"
