@@ -8,7 +8,7 @@ import math
 import os
 import socket
 from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, closing, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -17,16 +17,20 @@ import structlog
 from loadbalancer.artifacts.static_manager import StaticCache
 from loadbalancer.backends.docker.backend import DockerBackend
 from loadbalancer.backends.docker.client import Fence
+from loadbalancer.backends.docker.image_loader import find_engine_platform
 from loadbalancer.backends.docker.leader_lock import LeaderLock, LockHolder
+from loadbalancer.backends.docker.state_store import open_volume_storage
 from loadbalancer.backends.docker.volume_leader_lock import open_volume_lock, resolve_fleet_name
 from loadbalancer.backends.process.backend import ProcessBackend
 from loadbalancer.backends.process.state_location import claim_state
+from loadbalancer.backends.process.state_storage import FileStorage
 from loadbalancer.backends.process.supervisor import ProcessSupervisor
 from loadbalancer.backends.swarm.backend import SwarmBackend
 from loadbalancer.backends.swarm.config_leader_lock import open_config_lock
 from loadbalancer.backends.swarm.peer_engines import PeerEngines
 from loadbalancer.backends.swarm.poller import SwarmPoller
 from loadbalancer.backends.swarm.scheduler import SwarmScheduler
+from loadbalancer.backends.swarm.state_storage import open_config_storage
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
 from loadbalancer.config.settings import IN_IMAGE_VARIABLE, get_state_folder, strip_option_variables
 from loadbalancer.control.control_plane import ControlPlane
@@ -34,6 +38,7 @@ from loadbalancer.control.desired_state import LoadedConfig
 from loadbalancer.control.process_context import BalancerProcessContext
 from loadbalancer.fleet.autoscaler import RequestDemand
 from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.fleet.model.storage import StateStorage
 from loadbalancer.hot_restart.control_switch import ControlSession
 from loadbalancer.hot_restart.messages import Released
 from loadbalancer.hot_restart.restarter import MAX_HANDOVER_SECONDS
@@ -125,7 +130,12 @@ async def _run_standalone(
             context.rng, location.get_shim_address(own.fleet), _get_keep_seconds(context)
         )
         await supervisor.open()
-        control_plane = ControlPlane(context, make_backend, standby_demand=predecessor_demand)
+        control_plane = ControlPlane(
+            context,
+            make_backend,
+            open_storage=lambda name: nullcontext(FileStorage(location.get_file(name))),
+            standby_demand=predecessor_demand,
+        )
         try:
             await control_plane.start(released.serving)
             await update_keep_time()
@@ -350,4 +360,16 @@ def _create_control_plane(
             shut_down=context.shutdown.fail,
         )
 
-    return ControlPlane(context, make_backend, ElectionRole.ACTIVE.value, standby_demand=standby_demand)
+    def open_storage(name: str) -> AbstractAsyncContextManager[StateStorage]:
+        if context.settings.effective_backend() == "swarm":
+            return open_config_storage(name, fence, in_container=in_container)
+        return open_volume_storage(name, fence)
+
+    return ControlPlane(
+        context,
+        make_backend,
+        ElectionRole.ACTIVE.value,
+        open_storage=open_storage,
+        find_platform=find_engine_platform,
+        standby_demand=standby_demand,
+    )

@@ -5,7 +5,7 @@ the same state as a real one.
 """
 
 import asyncio
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 
 from analysis.product_simulation.engine import HOST, SimulatedContainer, SimulatedEngine
 from loadbalancer.backends.docker.container_names import FORMER_MARKER, NEXT_MARKER, rank_container
@@ -15,6 +15,7 @@ from loadbalancer.fleet.health.probe import HeartbeatOutcome
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.exit_reasons import describe_exit
 from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.fleet.model.storage import StateStorage
 from loadbalancer.util.fifo_lock import FifoReadWriteLock
 
 MAX_HOSTNAME = 63
@@ -26,8 +27,9 @@ MAX_EXIT_NOTICE_SECONDS = 0.3
 """The maximum delay before the load balancer learns that a container has exited."""
 
 
-class SimulatedBackend(Backend):
-    """The fleet backend of one simulated load balancer, which runs replicas on a `SimulatedEngine`.
+class SimulatedBackend(Backend, StateStorage):
+    """The fleet backend of one simulated load balancer, which runs replicas on a `SimulatedEngine`. It is
+    also the storage, so that an outage or a kill affects both.
 
     Args:
         start_time: The minimum duration of a container start, in seconds.
@@ -36,6 +38,7 @@ class SimulatedBackend(Backend):
 
     def __init__(self, engine: SimulatedEngine, start_time: float = 0.2, stop_time: float = 0.01) -> None:
         self.engine = engine
+        self.storage = self
         self.start_time = start_time
         self.stop_time = stop_time
         self.killed = False
@@ -138,7 +141,7 @@ class SimulatedBackend(Backend):
         await self._call()
         return self.engine.saved_state
 
-    async def write_state(self, text: str, images: Collection[str]) -> None:
+    async def write_state(self, text: str) -> None:
         await self._call()
         self.engine.saved_state = text
 

@@ -5,7 +5,7 @@ Each builds a request, has `change_plan` turn it into a plan, stores the result,
 
 import asyncio
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -40,7 +40,6 @@ from loadbalancer.control.service_controller import ServiceController
 from loadbalancer.control.service_manager import ServiceManager
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
-from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.state.changes import ChangeStage
 from loadbalancer.log_codes import LogCode
 from loadbalancer.tls import manual_certificates
@@ -61,13 +60,18 @@ class ConfigCommands:
     """Carries out configuration commands for one leadership term.
 
     Args:
-        backend: Tells for which platform images must be built.
+        find_platform: Returns the platform for which images must be built.
     """
 
-    def __init__(self, context: BalancerProcessContext, manager: ServiceManager, backend: Backend) -> None:
+    def __init__(
+        self,
+        context: BalancerProcessContext,
+        manager: ServiceManager,
+        find_platform: Callable[[], Awaitable[str]],
+    ) -> None:
         self._context = context
         self._manager = manager
-        self._backend = backend
+        self._find_platform = find_platform
         self.lock = asyncio.Lock()
         """Serializes changes to the wanted services. It is not held while they are deployed."""
         self.reload_errors: list[str] = []
@@ -151,7 +155,7 @@ class ConfigCommands:
                 "uploads": plan.uploads,
                 "dropped": projects.list_dropped(self._desired, project, {*specs, *request.names}),
                 "notes": [format_note(note) for note in plan.notes],
-                "platform": await self._backend.image_loader().platform() if builds else None,
+                "platform": await self._find_platform() if builds else None,
             }
             if check:
                 return result

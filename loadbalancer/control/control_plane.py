@@ -5,8 +5,8 @@ leadership.
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Coroutine, Mapping
-from contextlib import AsyncExitStack, ExitStack, suppress
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, suppress
 from dataclasses import asdict
 from typing import Any, TypeVar
 
@@ -36,10 +36,17 @@ from loadbalancer.control.process_context import (
 from loadbalancer.control.service_controller import ServiceController, StartupContext
 from loadbalancer.control.service_manager import ServiceManager, bind_service_name
 from loadbalancer.error_codes import ErrorCode
-from loadbalancer.errors import BackendError, ConflictError, LoadBalancerError, ShuttingDownError
+from loadbalancer.errors import (
+    BackendError,
+    BadRequestError,
+    ConflictError,
+    LoadBalancerError,
+    ShuttingDownError,
+)
 from loadbalancer.fleet.autoscaler import RequestDemand
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.fleet.model.storage import StateStorage
 from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.message.trusted_proxies import TrustedProxies
 from loadbalancer.snapshot_publisher import SnapshotPublisher
@@ -57,7 +64,14 @@ WEBHOOK_FLUSH_SECONDS = 2.0
 """How long shutdown waits for the remaining events to be delivered to the webhook."""
 
 STATE_SERVICE_NAME = "_plan"
-"""The desired state is stored under this pseudo-service name, which is not valid for a real service."""
+"""The list of services is stored as `FLEET._plan`, beside each `FLEET.SERVICE`. No service has this name."""
+
+
+async def _reject_image_builds() -> str:
+    raise BadRequestError(
+        "the replicas are processes, which have no image; use deploy --folder",
+        code=ErrorCode.UNSUPPORTED_BY_BACKEND,
+    )
 
 
 class ControlPlane:
@@ -69,6 +83,8 @@ class ControlPlane:
     Args:
         context: The process-wide state, which outlives the leadership term.
         make_backend: Creates the backend that runs a service's replicas.
+        open_storage: Opens the storage with the given name, for the list of services.
+        find_platform: Returns the platform for which images must be built.
         standby_demand: Returns the counts of the requests that standbys send to the named service.
         role: The role that `/lb/health` reports, or "" if there is no leader election.
     """
@@ -79,6 +95,8 @@ class ControlPlane:
         make_backend: Callable[[ServiceSettings], Backend],
         role: str = "",
         *,
+        open_storage: Callable[[str], AbstractAsyncContextManager[StateStorage]],
+        find_platform: Callable[[], Awaitable[str]] = _reject_image_builds,
         standby_demand: Callable[[str], RequestDemand],
     ) -> None:
         settings, registry = context.settings, context.registry
@@ -90,11 +108,9 @@ class ControlPlane:
         self._webhook: WebhookSender | None = None
         if settings.webhook is not None:
             self._webhook = WebhookSender(settings.webhook.get_secret_value(), new_token(4), wall_time)
-        self._state_backend = make_backend(
-            ServiceSettings(STATE_SERVICE_NAME, settings).with_global_settings(settings)
-        )
-        self._manager = ServiceManager(context, self._state_backend, self._create_controller)
-        self._config = ConfigCommands(context, self._manager, self._state_backend)
+        self._open_storage = open_storage
+        self._manager = ServiceManager(context, self._create_controller)
+        self._config = ConfigCommands(context, self._manager, find_platform)
         identify = TrustedProxies(settings.trusted_proxies).identify_for_admin
         auth = AdminAuth(settings.admin_token, identify)
         admin_context = AdminContext(
@@ -198,8 +214,9 @@ class ControlPlane:
         context = self._context
         loaded = context.loaded_config if context.has_started else context.startup_config
         fresh = context.settings.fresh and not context.has_started
-        await self._state_backend.open()
-        desired = await self._retire_all() if fresh else await DesiredServices.load(self._state_backend)
+        storage_name = f"{context.settings.fleet}.{STATE_SERVICE_NAME}"
+        storage = await self._stack.enter_async_context(self._open_storage(storage_name))
+        desired = await self._retire_all(storage) if fresh else await DesiredServices.load(storage)
         if desired is None and context.has_started:  # The previous leader ran an earlier release.
             served = (registered.service for registered in context.registry.services.values())
             services = tuple(ServiceEntry.from_service(service) for service in served if service.has_replicas)
@@ -226,7 +243,7 @@ class ControlPlane:
                 remedy="to change the services, run: loadbalancer apply FILE; to discard the saved state, "
                 "run: serve --fresh",
             )
-        await self._manager.start(desired, StartupContext(serving, fresh))
+        await self._manager.start(desired, StartupContext(serving, fresh), storage)
         for name in desired.retired if fresh else ():  # Last, so that a failed start removes nothing.
             if name in self._desired.retired:
                 await self._manager.forget(name)
@@ -242,13 +259,13 @@ class ControlPlane:
         is_configured = default.has_replicas and is_sample(default.settings.service_spec())
         return is_configured and not (desired.wanted or desired.services or desired.retired)
 
-    async def _retire_all(self) -> DesiredServices:
+    async def _retire_all(self, storage: StateStorage) -> DesiredServices:
         """Return a desired state that lists every previously saved service as removed, so that `--fresh` can
         delete their stored versions.
         """
         previous = DesiredServices()
         with suppress(BackendError):  # Corrupt state is one reason to use --fresh.
-            previous = await DesiredServices.load(self._state_backend) or previous
+            previous = await DesiredServices.load(storage) or previous
         return DesiredServices(retired=tuple(sorted({*previous.retired, *index_by_name(previous.services)})))
 
     # Leadership term
@@ -295,7 +312,6 @@ class ControlPlane:
             self._stack.push_async_callback(webhook.flush, WEBHOOK_FLUSH_SECONDS)
         self._stack.enter_context(context.certificates.subscribe(self._publish_certificate_event))
         await self._stack.enter_async_context(run_supervised(self._sample_traffic, "recorder"))
-        self._stack.push_async_callback(self._state_backend.close)
         await context.shutdown.run_with_grace(
             self._run_to_completion(self._resume(serving)), context.settings.stop_timeout
         )

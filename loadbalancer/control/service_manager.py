@@ -23,7 +23,7 @@ from loadbalancer.control.route_cutover import compute_cutover
 from loadbalancer.control.service_controller import ServiceController, StartupContext
 from loadbalancer.control.service_settings import build_active_service
 from loadbalancer.errors import BackendError, EngineUnavailableError, NotLeaderError
-from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.fleet.model.storage import StateStorage
 from loadbalancer.fleet.state.changes import ChangeStage
 from loadbalancer.fleet.state.store import StateStore
 from loadbalancer.log_codes import LogCode
@@ -54,21 +54,19 @@ class ServiceManager:
 
     Args:
         context: The process-wide state, which outlives the leadership term.
-        backend: Stores the desired state.
         create_controller: Creates the controller of a service.
     """
 
     def __init__(
         self,
         context: BalancerProcessContext,
-        backend: Backend,
         create_controller: Callable[[ServiceEntry, StartupContext | None], ServiceController],
     ) -> None:
         self._context = context
         self._create_controller = create_controller
         self.controllers: dict[str, ServiceController] = {}
         """The controller of each existing service, in the order of the desired state."""
-        self.store = StateStore(DesiredServices(), backend, FifoReadWriteLock(), self._apply_state)
+        self.store = StateStore(DesiredServices(), FifoReadWriteLock(), self._apply_state)
         self._accepted: dict[str, ServiceEntry] = {}
         """The entries whose options the next state update will store as active, by service name."""
         self._removed: dict[str, bool] = {}
@@ -116,7 +114,7 @@ class ServiceManager:
             if name != service and not controller.is_leaving
         }
 
-    async def start(self, state: DesiredServices, startup: StartupContext) -> None:
+    async def start(self, state: DesiredServices, startup: StartupContext, storage: StateStorage) -> None:
         """Start the services of a desired state. A service that fails to start is retried indefinitely.
 
         Raises:
@@ -144,7 +142,7 @@ class ServiceManager:
                     code=error.code if error else None,
                 )
         await self.cut_over()
-        await self.store.open()
+        await self.store.open(storage)
         self._startup = None
         for name, controller in self.controllers.items():
             if not self._locks[name].locked():  # A service that is still starting attaches its own.

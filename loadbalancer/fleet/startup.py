@@ -93,7 +93,7 @@ class FleetStartup:
     ) -> DesiredFleet | None:
         """Return the saved state merged with the instances found, or None if there is nothing to resume."""
         found, options = await self._find_instances(was_watched=bool(serving)), self._replica_set.options
-        stored = None if fresh else await DesiredFleet.load(self._backend)
+        stored = None if fresh else await DesiredFleet.load(self._backend.storage)
         is_discarded = stored is not None and _has_nothing_to_resume(stored, new_options.service, found)
         self._was_waiting = stored is not None and is_discarded and not stored.current
         if fresh or is_discarded or (stored is None and not found):

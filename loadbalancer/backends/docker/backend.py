@@ -17,7 +17,7 @@ from aiodocker import Docker
 from aiodocker.containers import DockerContainer
 from aiodocker.exceptions import DockerError
 
-from loadbalancer.backends.docker import client, compose_labels, legacy_state, network
+from loadbalancer.backends.docker import client, compose_labels, network
 from loadbalancer.backends.docker.anonymous_volumes import AnonymousVolumes, find_anonymous_mounts
 from loadbalancer.backends.docker.api_errors import explain_api_error
 from loadbalancer.backends.docker.client import (
@@ -34,14 +34,12 @@ from loadbalancer.backends.docker.container_config import (
     LABEL_FLEET,
     LABEL_HOSTNAME,
     LABEL_JOB,
-    LABEL_REPLICA_COUNT,
     build_container_config,
     build_endpoint,
     build_health_command,
     get_container_env,
     get_labels,
     parse_replica_identity,
-    read_legacy_replica_count,
     read_versions,
 )
 from loadbalancer.backends.docker.container_names import (
@@ -74,7 +72,9 @@ from loadbalancer.backends.docker.log_feed import EngineLogFeed, get_log_folder
 from loadbalancer.backends.docker.log_limits import build_log_options
 from loadbalancer.backends.docker.logs import make_container_output
 from loadbalancer.backends.docker.own_container import OwnContainer
-from loadbalancer.backends.docker.state_store import LABEL_DOCUMENT, EngineStateStore, VolumeObjectStore
+from loadbalancer.backends.docker.state_store import (
+    VolumeStorage,
+)
 from loadbalancer.backends.docker.stats import read_container_resources
 from loadbalancer.backends.docker.template_config import add_binds
 from loadbalancer.backends.docker.template_readiness import TemplateReadinessCheck
@@ -153,13 +153,11 @@ class DockerBackend(Backend):
         """The keys of `_networks` whose network must be looked up again, because it may have been removed."""
         self._network_lock = asyncio.Lock()
         self._default_log_config: DockerLogConfigDetector
-        self._state_store: EngineStateStore
         self._image_loader: ImageLoader
         self._retained_images: Collection[str] | None = None
         """The images that are tagged to protect them from pruning, or None until this process first updates
         those tags.
         """
-        self._is_legacy_state_removed = False
         self._watcher: ContainerWatcher
         self._volumes: ComposeVolumeResolver
         self._anonymous_volumes: AnonymousVolumes
@@ -189,7 +187,8 @@ class DockerBackend(Backend):
         if own_details:
             self._own_container = OwnContainer(self._docker, own_details, self._shut_down)
             self._connectivity = EngineConnectivity(self._own_container.on_engine_unreachable)
-        self._state_store = EngineStateStore(VolumeObjectStore(self._docker, self._fleet))
+        storage = VolumeStorage(self._docker, self._fleet)
+        self.storage = storage
         self._closed = asyncio.get_running_loop().create_future()
         self._image_loader = ImageLoader(self._docker, self._fleet)
         self._default_log_config = DockerLogConfigDetector(self._docker, self._fleet, self._connectivity)
@@ -200,7 +199,7 @@ class DockerBackend(Backend):
             uses_healthcheck=lambda: self.token is None,
         )
         project = get_labels(own_details).get(compose_labels.LABEL_PROJECT, "") if own_details else ""
-        legacy_state = await self._state_store.read_legacy() if project else ""
+        legacy_state = await storage.read_legacy() if project else ""
         self._volumes = ComposeVolumeResolver(self._docker, self._fleet, project, legacy_state)
         self._anonymous_volumes = AnonymousVolumes(self._docker, self._fleet)
 
@@ -260,7 +259,7 @@ class DockerBackend(Backend):
         The fleet's other containers, which are those of jobs, are adopted or else removed.
         """
         self._watcher.start()
-        containers = await self._inspect_containers()
+        containers = await client.inspect_labelled_containers(self._docker, LABEL_FLEET, self._fleet)
         if self.token is not None:
             self.token.adopt_newest(
                 (str(container["Created"]), get_container_env(container)) for container in containers
@@ -404,78 +403,17 @@ class DockerBackend(Backend):
         self._watcher.unwatch(instance, "stopped")
         self._invalidate_unused_networks()
 
-    async def read_state(self) -> str:
-        """Return the saved desired state, merged with any state that a release before 1.0 saved."""
-        stored = await self._state_store.read()
-        return (
-            stored
-            if self._is_legacy_state_removed
-            else legacy_state.merge_legacy_state(await self._read_legacy(stored), stored)
-        )
+    async def retain_artifacts(self, names: Collection[str]) -> None:
+        """Tag the images to protect them from pruning."""
+        if self._retained_images != names:
+            await retain_images(self._docker, self._fleet, names)
+            self._retained_images = names
 
-    async def write_state(self, text: str, images: Collection[str]) -> None:
-        """Save the desired state, and tag `images` to protect them from pruning. Also remove any state that a
-        release before 1.0 saved.
-        """
-        await self._state_store.write(text)
-        if self._retained_images != images:
-            await retain_images(self._docker, self._fleet, images)
-            self._retained_images = images
-        if not text:
-            await remove_uploaded_images(self._docker, self._fleet)
-        if not self._is_legacy_state_removed:
-            for label in (legacy_state.LABEL_RECORD, legacy_state.LABEL_SLEEP):
-                for container in await self._inspect_containers(label):
-                    await remove_container(self._docker, container["Id"])
-            self._is_legacy_state_removed = True
-
-    @property
-    def reset_command(self) -> str:
-        """The shell command that deletes the saved state."""
-        return f"docker volume rm $(docker volume ls --quiet --filter label={LABEL_DOCUMENT}={self._fleet})"
+    async def remove_artifacts(self) -> None:
+        await self.retain_artifacts(())
+        await remove_uploaded_images(self._docker, self._fleet)
 
     # Helpers
-
-    async def _inspect_containers(self, label: str = LABEL_FLEET) -> list[dict[str, Any]]:
-        """Return the inspect data of every container, running or not, whose `label` is set to this fleet's
-        name.
-        """
-        async with engine_call("list the replicas"):
-            listed = await self._docker.containers.list(
-                all=True, filters={"label": [f"{label}={self._fleet}"]}
-            )
-            inspected = [await self._inspect(container) for container in listed]
-        return [details for details in inspected if details]
-
-    async def _read_legacy(self, stored: str) -> str:
-        """Return the desired state that a release before 1.0 saved, as JSON. Return an empty string if there
-        is none, or if `stored`, the state in the current format, is newer.
-
-        The current release deletes the old-format records whenever it saves the state. Any that still exist
-        were therefore written afterwards, during a downgrade.
-        """
-        kinds = [
-            await self._inspect_containers(label)
-            for label in (legacy_state.LABEL_RECORD, legacy_state.LABEL_SLEEP)
-        ]
-        records, sleeps = [
-            [
-                legacy_state.LegacyRecord(get_labels(container), get_container_env(container))
-                for container in kind
-            ]
-            for kind in kinds
-        ]
-        replicas = await self._inspect_containers()
-        created_times = [
-            container["Created"] for container in replicas if LABEL_REPLICA_COUNT in get_labels(container)
-        ]
-        if stored and not (
-            records or sleeps or (created_times and await self._state_store.is_older_than(max(created_times)))
-        ):
-            return ""
-        return legacy_state.convert_legacy_state(records, sleeps, read_legacy_replica_count(replicas)) or (
-            "{}" if stored else ""
-        )
 
     async def _adopt_job(self, details: dict[str, Any], version: ServiceVersion) -> None:
         labels = get_labels(details)

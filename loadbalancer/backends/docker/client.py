@@ -256,3 +256,13 @@ async def remove_container(docker: Docker, container_id: str, *, keep_volumes: b
                 raise
             with ignore_not_found():
                 await container.wait(condition="removed")  # Another call is already removing it.
+
+
+async def inspect_labelled_containers(docker: Docker, label: str, value: str) -> list[dict[str, Any]]:
+    """Return the inspect data of every container, running or not, whose `label` has this value."""
+    inspected = []
+    async with engine_call("list the replicas"):
+        for container in await docker.containers.list(all=True, filters={"label": [f"{label}={value}"]}):
+            with ignore_not_found():
+                inspected.append(await container.show())
+    return inspected

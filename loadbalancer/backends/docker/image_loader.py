@@ -24,7 +24,7 @@ from loadbalancer.artifacts.image import (
     read_image_config,
 )
 from loadbalancer.artifacts.uploads import Blob, UploadStore
-from loadbalancer.backends.docker.client import engine_call, ignore_not_found
+from loadbalancer.backends.docker.client import connect, engine_call, ignore_not_found
 from loadbalancer.backends.docker.images import format_image_name, list_image_names, tag_image, untag_image
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, EngineUnavailableError
@@ -51,9 +51,7 @@ class ImageLoader:
         """The names of recently imported images, which cleanup skips because they may not be deployed yet."""
 
     async def platform(self) -> str:
-        async with engine_call("use Docker"):
-            version = await self._docker.version()
-        return f"{version['Os']}/{version['Arch']}"
+        return await _read_platform(self._docker)
 
     async def import_upload(
         self, image: ImageUpload, uploads: UploadStore, images_in_use: Collection[str]
@@ -188,3 +186,15 @@ def _extract_message(line: str) -> str:
         message = json.loads(line)
         return str(message.get("errorDetail", {}).get("message") or message.get("stream", "")).strip()
     return line
+
+
+async def find_engine_platform() -> str:
+    """Return the platform for which images must be built, such as `linux/amd64`."""
+    async with connect() as docker:
+        return await _read_platform(docker)
+
+
+async def _read_platform(docker: Docker) -> str:
+    async with engine_call("use Docker"):
+        version = await docker.version()
+    return f"{version['Os']}/{version['Arch']}"

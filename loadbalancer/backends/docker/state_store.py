@@ -7,6 +7,8 @@ to the engine can decode it, just as they can read a replica's environment.
 """
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, Protocol
@@ -15,10 +17,23 @@ from zlib import compress, decompress, error
 from aiodocker import Docker
 
 from loadbalancer import __version__
-from loadbalancer.backends.docker.client import engine_call, ignore_not_found
-from loadbalancer.backends.docker.container_config import LABEL_RELEASE
+from loadbalancer.backends.docker import client, legacy_state
+from loadbalancer.backends.docker.client import (
+    engine_call,
+    ignore_not_found,
+    remove_container,
+)
+from loadbalancer.backends.docker.container_config import (
+    LABEL_FLEET,
+    LABEL_RELEASE,
+    LABEL_REPLICA_COUNT,
+    get_container_env,
+    get_labels,
+    read_legacy_replica_count,
+)
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
+from loadbalancer.fleet.model.storage import StateStorage
 
 LABEL_DOCUMENT = "loadbalancer.document"
 """The label of a volume or Swarm config that holds the desired state. The value is the fleet name."""
@@ -168,3 +183,67 @@ class VolumeObjectStore:
     async def remove(self, stored: EngineStateObject) -> None:
         with ignore_not_found():
             await (await self._docker.volumes.get(stored.id)).delete()  # type: ignore[no-untyped-call]
+
+
+class VolumeStorage(EngineStateStore, StateStorage):
+    """The storage of the Docker backend. It also reads the containers in which releases before 1.0 saved
+    their state, until the first write removes them.
+    """
+
+    def __init__(self, docker: Docker, fleet: str) -> None:
+        super().__init__(VolumeObjectStore(docker, fleet))
+        self._docker = docker
+        self._fleet = fleet
+        self._is_legacy_state_removed = False
+
+    async def read_state(self) -> str:
+        stored = await self.read()
+        if self._is_legacy_state_removed:
+            return stored
+        return legacy_state.merge_legacy_state(await self._convert_legacy_state(stored), stored)
+
+    async def write_state(self, text: str) -> None:
+        await self.write(text)
+        if not self._is_legacy_state_removed:
+            for label in (legacy_state.LABEL_RECORD, legacy_state.LABEL_SLEEP):
+                for container in await self._inspect_containers(label):
+                    await remove_container(self._docker, container["Id"])
+            self._is_legacy_state_removed = True
+
+    @property
+    def reset_command(self) -> str:
+        return f"docker volume rm $(docker volume ls --quiet --filter label={LABEL_DOCUMENT}={self._fleet})"
+
+    async def _convert_legacy_state(self, stored: str) -> str:
+        """Return the desired state that a release before 1.0 saved, as JSON. Return an empty string if there
+        is none, or if `stored`, the state in the volumes, is newer.
+        """
+        records = await self._list_legacy_records(legacy_state.LABEL_RECORD)
+        sleeps = await self._list_legacy_records(legacy_state.LABEL_SLEEP)
+        replicas = await self._inspect_containers(LABEL_FLEET)
+        converted = legacy_state.convert_legacy_state(records, sleeps, read_legacy_replica_count(replicas))
+        if not stored:
+            return converted
+        # A write deletes the records, so any that exist were written afterwards, during a downgrade.
+        created = [replica["Created"] for replica in replicas if LABEL_REPLICA_COUNT in get_labels(replica)]
+        if records or sleeps or (created and await self.is_older_than(max(created))):
+            return converted or "{}"
+        return ""
+
+    async def _list_legacy_records(self, label: str) -> list[legacy_state.LegacyRecord]:
+        return [
+            legacy_state.LegacyRecord(get_labels(container), get_container_env(container))
+            for container in await self._inspect_containers(label)
+        ]
+
+    async def _inspect_containers(self, label: str) -> list[dict[str, Any]]:
+        return await client.inspect_labelled_containers(self._docker, label, self._fleet)
+
+
+@asynccontextmanager
+async def open_volume_storage(name: str, fence: client.Fence) -> AsyncIterator[StateStorage]:
+    """Yield a storage that has its own connection to the engine."""
+    async with client.connect(fence) as docker:
+        async with engine_call("use Docker"):
+            await docker.version()
+        yield VolumeStorage(docker, name)

@@ -7,6 +7,7 @@ The modules, in reading order:
 - `supervisor`: resources that all services share.
 - `shim`: the parent of all replicas, which stops them or keeps them for adoption if the load balancer exits.
 - `shim_connection`: finds or starts the shim, and exchanges messages with it.
+- `state_storage`: saves a desired state in a file.
 - `state_location`: finds the saved state of a fleet after its address has changed.
 - `spawn`: starts a child process cheaply and waits for its exit.
 - `job_streams`: the pipes or the terminal of an attached job.

@@ -8,9 +8,7 @@ for the next one to adopt.
 
 import asyncio
 import contextlib
-import errno
 import json
-import locale
 import os
 import shlex
 import shutil
@@ -33,6 +31,7 @@ from loadbalancer.backends.process.job_streams import ProcessStreams
 from loadbalancer.backends.process.output_buffer import MAX_LINES
 from loadbalancer.backends.process.replica_process import OUTPUT_DRAIN_SECONDS, ReplicaProcess
 from loadbalancer.backends.process.shim import KILL_TIMEOUT_SECONDS
+from loadbalancer.backends.process.state_storage import FileStorage
 from loadbalancer.backends.process.supervisor import ProcessGroup, ProcessRecord, ProcessSupervisor
 from loadbalancer.backends.replica_env import build_replica_env, check_env_size, expand_variables
 from loadbalancer.config.command_line import format_assignment_hint, mask_program
@@ -44,7 +43,6 @@ from loadbalancer.fleet.model.backend import Backend, FoundJob, ResourceReading
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.model.shared_secret import TOKEN_ENV_VAR
-from loadbalancer.util import private_files
 from loadbalancer.util.clock_and_random import new_token
 from loadbalancer.util.tasks import BackgroundTasks
 
@@ -105,7 +103,8 @@ class ProcessBackend(Backend):
     ) -> None:
         self._owns_supervisor = supervisor is None
         self._supervisor = supervisor or ProcessSupervisor()
-        self._state_file = file
+        if file is not None:
+            self.storage = FileStorage(file)
         self.log_folder = file.with_suffix(".logs") if file else None
         self._job_locks = JobLocks(file)
         self._startup_failures = StartupFailureDetector(shut_down)
@@ -300,59 +299,12 @@ class ProcessBackend(Backend):
                 code=ErrorCode.REPLICA_STOP_FAILED,
             )
 
-    async def read_state(self) -> str:
-        """Return the contents of the state file, or an empty string if there is none."""
-        if (file := self._state_file) is None:
-            return ""
-        try:
-            data = file.read_bytes()
-            try:
-                return data.decode()
-            except UnicodeDecodeError:  # Releases before 1.0.0 used the locale's encoding.
-                return data.decode(locale.getencoding())
-        except FileNotFoundError:
-            return ""
-        except OSError as error:
-            raise BackendError(
-                f"cannot read {file}: {private_files.explain_file_error(file, error)}",
-                code=ErrorCode.STORAGE_ERROR,
-            ) from None
-        except UnicodeDecodeError as error:
-            raise BackendError(
-                f"cannot read {self._state_file}: {error}", code=ErrorCode.STATE_CORRUPTED
-            ) from None
+    async def retain_artifacts(self, names: Collection[str]) -> None:
+        if self._folders is not None:
+            self._folders.retain(names)
 
-    async def write_state(self, text: str, images: Collection[str]) -> None:
-        """Write the state file, and schedule the removal of the version folders that are not named in
-        `images`.
-
-        If the disk is full, those folders are removed first to free space. If the caller is cancelled, this
-        still waits for the write to finish, so that writes stay in order.
-        """
-        if (file := self._state_file) is None:
-            return
-
-        write_task = asyncio.ensure_future(
-            asyncio.to_thread(private_files.write_with_reserve, file, text.encode())
-        )
-        try:
-            await asyncio.shield(write_task)
-        except OSError as error:
-            if error.errno in (errno.ENOSPC, errno.EDQUOT) and await self.folders().remove_others(images):
-                await self.write_state(text, images)
-                return
-            raise BackendError(
-                f"cannot write {file}: {private_files.explain_file_error(file, error)}",
-                code=ErrorCode.STORAGE_ERROR,
-            ) from None
-        finally:
-            await asyncio.wait({write_task})
-        self.folders().retain(images)
-
-    @property
-    def reset_command(self) -> str:
-        """The shell command that deletes the state file."""
-        return f"rm {self._state_file}"
+    async def free_space(self, retained: Collection[str]) -> bool:
+        return await self.folders().remove_others(retained)
 
     # Helpers
 

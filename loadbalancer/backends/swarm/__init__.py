@@ -20,7 +20,9 @@ The modules, in reading order:
 - `network`: finds the overlay network.
 - `image_and_secret_refs`: resolves images, secrets and configs.
 - `config_leader_lock`: the leader lock, stored as a config.
-- `state_store`: the desired state, stored as configs.
+- `own_task`: the task in which this load balancer runs.
+- `state_storage`: reads and saves a desired state.
+- `state_store`: the configs that hold its revisions.
 - `client`: Engine API calls to a manager.
 - `removal`: lists the parts of a fleet for `loadbalancer destroy`.
 """

@@ -13,7 +13,7 @@ from typing import IO, Any
 import structlog
 from aiodocker import Docker
 
-from loadbalancer.backends.docker import client, legacy_state
+from loadbalancer.backends.docker import client
 from loadbalancer.backends.docker.anonymous_volumes import list_anonymous_targets
 from loadbalancer.backends.docker.api_errors import explain_api_error
 from loadbalancer.backends.docker.container_config import LABEL_FLEET, LABEL_HOSTNAME, build_labels
@@ -23,12 +23,10 @@ from loadbalancer.backends.docker.image_files import copy_from_image
 from loadbalancer.backends.docker.images import read_image_config
 from loadbalancer.backends.docker.log_feed import EngineLogFeed, get_log_folder
 from loadbalancer.backends.docker.network import ReplicaNetwork, inspect_own_container
-from loadbalancer.backends.docker.state_store import LABEL_DOCUMENT, EngineStateStore
 from loadbalancer.backends.interrupted_jobs import log_interrupted_job
 from loadbalancer.backends.replica_env import check_env_size
 from loadbalancer.backends.swarm import network, overlaps
 from loadbalancer.backends.swarm.client import swarm_call
-from loadbalancer.backends.swarm.config_leader_lock import LABEL_TASK
 from loadbalancer.backends.swarm.image_and_secret_refs import (
     fetch_platforms,
     resolve_digest,
@@ -38,13 +36,13 @@ from loadbalancer.backends.swarm.image_and_secret_refs import (
 from loadbalancer.backends.swarm.image_distribution import ImageDistributor
 from loadbalancer.backends.swarm.interactive_jobs import InteractiveJobs
 from loadbalancer.backends.swarm.local_volumes import LocalVolumes
+from loadbalancer.backends.swarm.own_task import OwnTask
 from loadbalancer.backends.swarm.peer_engines import NodeEngines, PeerEngines
 from loadbalancer.backends.swarm.placement import Platform, SwarmNode, exclude_nodes, supports_any
 from loadbalancer.backends.swarm.poller import ClusterSnapshot, SwarmPoller
 from loadbalancer.backends.swarm.rebalancer import SwarmRebalancer
 from loadbalancer.backends.swarm.scheduler import Reservation, SuspectNodes, SwarmScheduler
 from loadbalancer.backends.swarm.service_spec import (
-    LABEL_STACK,
     SwarmService,
     build_mounts,
     build_service_config,
@@ -55,7 +53,7 @@ from loadbalancer.backends.swarm.service_spec import (
     parse_replica_services,
 )
 from loadbalancer.backends.swarm.services import SwarmServiceConfig, SwarmServiceManager
-from loadbalancer.backends.swarm.state_store import ConfigObjectStore
+from loadbalancer.backends.swarm.state_storage import ConfigStorage
 from loadbalancer.backends.swarm.task_streams import LOSSLESS_LOG_DRIVER, TaskStreams
 from loadbalancer.backends.swarm.task_watcher import (
     TERMINAL_STATES,
@@ -63,7 +61,6 @@ from loadbalancer.backends.swarm.task_watcher import (
     TaskWatcher,
     describe_task_exit,
     get_container_id,
-    is_task_stopping,
 )
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
@@ -133,14 +130,10 @@ class SwarmBackend(Backend):
         self._suspect_nodes = SuspectNodes()
         self._platforms: dict[str, list[Platform]] = {}
         """The platforms of each image that has been started, by its reference."""
-        self._own_labels: dict[str, str] = {}
-        """The labels of the load balancer's container."""
+        self._own_task: OwnTask
         self._docker: Docker
         self._own_details: dict[str, Any] | None = None
-        self._object_store: ConfigObjectStore
-        self._state_store: EngineStateStore
         self._retained_images: Collection[str] | None = None
-        self._is_legacy_state_removed = False
         self._task_watcher: TaskWatcher
         self._closed: asyncio.Future[None]
         self._services: SwarmServiceManager
@@ -165,9 +158,8 @@ class SwarmBackend(Backend):
             await self._docker.nodes.list()
             own_node_id = (await self._docker.system.info())["Swarm"]["NodeID"]
             self._own_details = await inspect_own_container(self._docker) if self._in_container else None
-        self._own_labels = self._own_details["Config"]["Labels"] if self._own_details else {}
-        self._object_store = ConfigObjectStore(self._docker, self._fleet, self._get_stack_label())
-        self._state_store = EngineStateStore(self._object_store)
+        self._own_task = OwnTask(self._docker, self._own_details)
+        self.storage = ConfigStorage(self._docker, self._fleet, self._own_task)
         self._closed = asyncio.get_running_loop().create_future()
         self._services = SwarmServiceManager(self._docker)
         self._scheduler.fleets[self._fleet] = self._services
@@ -381,56 +373,19 @@ class SwarmBackend(Backend):
         self._instances.pop(instance, None)
         instance.mark_exited("stopped")
 
-    async def read_state(self) -> str:
-        """Return the saved desired state, merged with any state that a release before 1.0 saved."""
-        stored = await self._state_store.read()
-        if self._is_legacy_state_removed:
-            return stored
-        async with swarm_call("read the saved state"):
-            records = await self._object_store.list_legacy_records(legacy_state.LABEL_RECORD)
-            sleeps = await self._object_store.list_legacy_records(legacy_state.LABEL_SLEEP)
-        return legacy_state.merge_legacy_state(
-            legacy_state.convert_legacy_state([*records.values()], [*sleeps.values()], replica_count=0),
-            stored,
-        )
-
-    async def write_state(self, text: str, images: Collection[str]) -> None:
-        """Save the desired state, and remove any state that a release before 1.0 saved. Do nothing if Swarm
-        is stopping this load balancer.
-
-        The local images among `images` are tagged to protect them from pruning, on every node that has a load
+    async def retain_artifacts(self, names: Collection[str]) -> None:
+        """Tag the local images among `names` to protect them from pruning, on every node that has a load
         balancer. A registry image can be pulled again.
         """
-        async with swarm_call("save the desired state"):
-            if (
-                await self._is_being_removed()
-            ):  # `docker stack rm` is removing the stack's objects, so do not create another.
-                return
-        await self._state_store.write(text)
-        if self._retained_images != images:
-            await self._images.retain(images)
-            self._retained_images = images
-        if self._is_legacy_state_removed:
+        if self._retained_images == names:
             return
         async with swarm_call("save the desired state"):
-            for label in (legacy_state.LABEL_RECORD, legacy_state.LABEL_SLEEP):
-                for config in await self._object_store.list_legacy_records(label):
-                    with client.ignore_not_found():
-                        await self._docker.configs.delete(config)
-        self._is_legacy_state_removed = True
-
-    @property
-    def reset_command(self) -> str:
-        """The shell command that deletes the saved state."""
-        return f"docker config rm $(docker config ls --quiet --filter label={LABEL_DOCUMENT}={self._fleet})"
+            if await self._own_task.is_stopping():  # The storage has kept the previous state.
+                return
+        await self._images.retain(names)
+        self._retained_images = names
 
     # Helpers
-
-    def _get_stack_label(self) -> dict[str, str]:
-        """Return the load balancer's stack label as a dict, which is empty if it is not part of a stack.
-        Swarm objects with this label are removed by `docker stack rm`.
-        """
-        return {LABEL_STACK: self._own_labels[LABEL_STACK]} if LABEL_STACK in self._own_labels else {}
 
     async def _find_networks(self, spec: ServiceSpec) -> list[ReplicaNetwork]:
         """Return the overlay networks to attach a replica to. The first is the one on which the load balancer
@@ -468,7 +423,7 @@ class SwarmBackend(Backend):
             image_config=defaults,
             labels={
                 **build_labels(identity, version, self._fleet),
-                **self._get_stack_label(),
+                **self._own_task.stack_label,
                 LABEL_START_ID: start_id,
             },
             networks=[overlay.id for overlay in await self._find_networks(version.spec)],
@@ -654,14 +609,9 @@ class SwarmBackend(Backend):
         )
         self._task_watcher.watch(instance, task["ID"], instance.exited)
 
-    async def _is_being_removed(self) -> bool:
-        """Whether Swarm is stopping this load balancer's own task."""
-        task_id = self._own_labels.get(LABEL_TASK)
-        return task_id is not None and await is_task_stopping(self._docker, task_id)
-
     async def _check_not_being_removed(self) -> None:
         """Raise `BackendError` if Swarm is stopping this load balancer, which must then start no replicas."""
-        if await self._is_being_removed():
+        if await self._own_task.is_stopping():
             raise BackendError(
                 "cannot start replicas while the Swarm is removing this load balancer",
                 code=ErrorCode.SHUTTING_DOWN,

@@ -5,6 +5,7 @@ The modules, in reading order:
 - `options`: the fleet's options, as one immutable value.
 - `timing`: intervals, timeouts and restart backoff.
 - `backend`: the interface that a backend implements to run instances.
+- `storage`: the interface to the place where a desired state is saved.
 - `instance`: one container or process.
 - `job_streams`: the standard streams of a command to which a client is attached.
 - `external`: rules for a version whose servers run elsewhere.

@@ -15,10 +15,11 @@ from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.fleet.model.external import drop_own_replicas
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.shared_secret import FleetToken
+from loadbalancer.fleet.model.storage import NullStorage, StateStorage
 
 RestartReplica = Callable[[str], Awaitable[None]]
 """A function that takes a replica's hostname and replaces that replica's instance without downtime. See
-`ReplicaManager.restart`.
+`Fleet.restart`.
 """
 
 
@@ -50,12 +51,13 @@ class FoundJob(NamedTuple):
 
 
 class Backend(Protocol):
-    """Interface for starting and stopping instances as processes, containers or Swarm services, and for
-    storing the fleet's state.
+    """Interface for starting and stopping instances as processes, containers or Swarm services.
 
     A method that fails raises a `BackendError` whose message says what to do.
     """
 
+    storage: StateStorage = NullStorage()
+    """Where the service's desired state is saved. Read this attribute only after `open`, which may set it."""
     token: FleetToken | None = None
     """The fleet's shared secret, which new instances get in their environment, or None without
     `--members-path`.
@@ -204,28 +206,23 @@ class Backend(Protocol):
             grace: Seconds between SIGTERM and SIGKILL. 0 sends SIGKILL immediately.
         """
 
-    # Storage for the desired state (see `fleet.state.store`)
+    # Artifacts: the images, or for process replicas the folders, that the versions run
 
-    async def read_state(self) -> str:
-        """Return the text that `write_state` last saved, even in an earlier process, or an empty string if
-        there is none.
-        """
-        return ""
-
-    async def write_state(self, text: str, images: Collection[str]) -> None:
-        """Replace the saved state, which is stored alongside the replicas.
-
-        Args:
-            text: The serialized state, which may contain secrets. An empty string deletes the saved state.
-            images: IDs of images that no replica uses but that must be retained for rollbacks. For process
-                replicas, the names of all folders that the state refers to.
+    async def retain_artifacts(self, names: Collection[str]) -> None:
+        """Keep the artifacts with these image IDs or folder names for rollbacks, and release the others. The
+        fleet calls this after each save of its state.
         """
         return
 
-    @property
-    def reset_command(self) -> str:
-        """The shell command that deletes the saved state."""
-        return ""
+    async def free_space(self, retained: Collection[str]) -> bool:
+        """Delete unused artifacts other than `retained` at once, and return whether there were any. The fleet
+        calls this when the storage is full.
+        """
+        return False
+
+    async def remove_artifacts(self) -> None:
+        """Release all artifacts of a service whose state has been deleted."""
+        await self.retain_artifacts(())
 
 
 def check_uploaded(spec: ServiceSpec) -> None:

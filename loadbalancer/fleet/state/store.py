@@ -5,7 +5,7 @@ therefore takes effect anyway and is persisted as soon as possible. A `strict` u
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from typing import Generic, Self, TypeVar
 
 import structlog
@@ -14,6 +14,7 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.fleet.model.storage import NullStorage, StateStorage, StorageFullError
 from loadbalancer.log_codes import LogCode
 from loadbalancer.util.fifo_lock import FifoReadWriteLock
 from loadbalancer.util.tasks import BackgroundTasks
@@ -33,23 +34,18 @@ log = structlog.get_logger(__name__)
 
 
 class StoredState(BaseModel):
-    """Base class for state that a backend stores as JSON. Unknown fields from newer releases are ignored."""
+    """Base class for state that is stored as JSON. Unknown fields from newer releases are ignored."""
 
     model_config = ConfigDict(frozen=True)
 
-    @property
-    def retained_images(self) -> set[str]:
-        """The IDs of the images that must be retained with the state."""
-        return set()
-
     @classmethod
-    async def load(cls, backend: Backend) -> Self | None:
-        """Return the state saved in `backend`, or None if there is none.
+    async def load(cls, storage: StateStorage) -> Self | None:
+        """Return the state saved in `storage`, or None if there is none.
 
         Raises:
-            BackendError: The state is corrupt, or the backend is unreachable.
+            BackendError: The state is corrupt, or the storage is unreachable.
         """
-        text = await backend.read_state()
+        text = await storage.read_state()
         try:
             return cls.model_validate_json(text) if text else None
         except ValidationError as error:
@@ -57,9 +53,12 @@ class StoredState(BaseModel):
             location = ".".join(map(str, first_error["loc"]))
             raise BackendError(
                 f"cannot read the saved state ({location}: {first_error['msg']}); to reset it, run: "
-                f"{backend.reset_command}",
+                f"{storage.reset_command}",
                 code=ErrorCode.STATE_CORRUPTED,
             ) from None
+
+    def serialize(self) -> str:
+        return self.model_dump_json(exclude_defaults=True)
 
 
 StateT = TypeVar("StateT", bound=StoredState)
@@ -72,19 +71,21 @@ class StateStore(Generic[StateT]):
         desired: The initial state.
         lock: Orders the updates. It is held while a change is computed and while it is applied.
         apply_state: Called when a new state takes effect, before the next update starts.
+        save: Writes a state to the storage. It is needed only if there is more to do than `write_state`.
     """
 
     def __init__(
         self,
         desired: StateT,
-        backend: Backend,
         lock: FifoReadWriteLock,
         apply_state: Callable[[], Awaitable[None]],
+        save: Callable[[StateT], Awaitable[None]] | None = None,
     ) -> None:
         self.desired = desired
         """The state that is in effect."""
         self._lock = lock
-        self._backend = backend
+        self._storage: StateStorage = NullStorage()
+        self._save = save or self._write
         self._apply_state = apply_state
         self._latest = desired
         """The newest state: the one that is being saved and is about to take effect, or else `desired`."""
@@ -112,8 +113,9 @@ class StateStore(Generic[StateT]):
         """The error message of the last attempt to save the state, or an empty string if it succeeded."""
         return str(self._failure or "")
 
-    async def open(self) -> None:
+    async def open(self, storage: StateStorage) -> None:
         """Persist the current state and enable writes for later updates."""
+        self._storage = storage
         self._is_open = True
         await self._persist()
 
@@ -168,16 +170,18 @@ class StateStore(Generic[StateT]):
             await self._apply_state()
         await asyncio.wait({write_task})
 
+    async def _write(self, desired: StateT) -> None:
+        await self._storage.write_state(desired.serialize())
+
     async def _persist(self) -> None:
         async with self._write_lock:
             desired = self._latest
             if not self._is_open or desired is self._persisted:
                 return
             try:
-                await self._backend.write_state(
-                    desired.model_dump_json(exclude_defaults=True), desired.retained_images
-                )
-                self._persisted, self._failure = desired, None
+                await self._save(desired)
+                self._persisted = desired
+                self._failure = None
             except BackendError as error:
                 if str(error) != str(self._failure):
                     log.warning(
@@ -186,7 +190,8 @@ class StateStore(Generic[StateT]):
                         reason=str(error),
                     )
                 # The failed write may or may not have been stored.
-                self._persisted, self._failure = None, error
+                self._persisted = None
+                self._failure = error
             finally:
                 self._maintenance_due_at = self._clock() + (
                     VERIFY_INTERVAL_SECONDS if self._persisted is desired else WRITE_RETRY_SECONDS
@@ -194,7 +199,7 @@ class StateStore(Generic[StateT]):
 
     async def _verify_and_persist(self) -> None:
         try:
-            if self._persisted is not None and not await self._backend.read_state():
+            if self._persisted is not None and not await self._storage.read_state():
                 self._persisted = None
         except BackendError as error:
             log.debug(
@@ -203,3 +208,20 @@ class StateStore(Generic[StateT]):
                 reason=str(error),
             )
         await self._persist()
+
+
+async def save_with_artifacts(backend: Backend, text: str, artifacts: Collection[str]) -> None:
+    """Save the state of a service, and keep only the `artifacts` that it refers to. An empty `text` deletes
+    the state and all artifacts.
+    """
+    try:
+        await backend.storage.write_state(text)
+    except StorageFullError:
+        # Artifacts normally go only after the write, so a disk that they have filled would stay full.
+        if not await backend.free_space(artifacts):
+            raise
+        await backend.storage.write_state(text)
+    if text:
+        await backend.retain_artifacts(artifacts)
+    else:
+        await backend.remove_artifacts()

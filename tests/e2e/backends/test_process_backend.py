@@ -420,21 +420,21 @@ def test_kill_during_a_start_leaves_no_process(replica: str) -> None:
 
 async def test_stores_state_in_private_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = tmp_path / "new" / "shop.json"
-    backend = ProcessBackend(file=file)
-    assert await backend.read_state() == ""
-    writing = asyncio.ensure_future(backend.write_state("first", ()))
+    storage = ProcessBackend(file=file).storage
+    assert await storage.read_state() == ""
+    writing = asyncio.ensure_future(storage.write_state("first"))
     await asyncio.sleep(0)
     writing.cancel()
     await asyncio.wait({writing})
     assert file.read_text() == "first", "a call that is cancelled cannot overtake the next one"
-    await backend.write_state("Grüße", ())
-    assert await backend.read_state() == "Grüße"
+    await storage.write_state("Grüße")
+    assert await storage.read_state() == "Grüße"
     assert {one.name for one in file.parent.iterdir()} == {file.name, f".{file.name}.reserve"}
     assert file.stat().st_mode & 0o777 == 0o600
     monkeypatch.setattr("locale.getencoding", lambda: "latin-1")
     for encoding in ("utf-8", "latin-1"):  # An earlier release took the encoding of the locale.
         file.write_bytes("Grüße".encode(encoding))
-        assert await backend.read_state() == "Grüße"
+        assert await storage.read_state() == "Grüße"
 
 
 AS_PID_1 = ("unshare", "--user", "--map-root-user", "--pid", "--fork", "--mount-proc")

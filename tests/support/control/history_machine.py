@@ -10,7 +10,7 @@ import json
 import signal
 import tomllib
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -148,11 +148,11 @@ class HostBackend(rig.ServiceBackend):
             self._host.released.update([container.version.number] * is_passing)
             self.engine.terminate(container, describe_exit(int(not is_passing)))
 
-    async def write_state(self, text: str, images: Collection[str]) -> None:
+    async def write_state(self, text: str) -> None:
         if self._host.is_disk_full:
             await self._call()
             raise BackendError("No space left on device", code=ErrorCode.STORAGE_ERROR)
-        await super().write_state(text, images)
+        await super().write_state(text)
         await self._call()  # A kill can come between a write and its acknowledgment.
 
 

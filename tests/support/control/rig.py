@@ -12,7 +12,7 @@ import signal
 import tomllib
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from contextvars import copy_context
 from functools import partial, wraps
 from inspect import signature
@@ -33,7 +33,6 @@ from analysis.product_simulation.connections import (
 from analysis.product_simulation.engine import SimulatedContainer, SimulatedEngine, SimulatedRequest
 from analysis.simulation.loop import VirtualTimeLoop
 from loadbalancer.config.loader.last_good import load_with_fallback
-from loadbalancer.config.services import ServiceSettings
 from loadbalancer.control import process_context, service_controller
 from loadbalancer.control.control_plane import ControlPlane
 from loadbalancer.error_codes import ERROR_CODE_HEADER, ErrorCode
@@ -108,12 +107,14 @@ class SimulatedLoadBalancer:
         self.standby_demand: dict[str, RequestDemand] = {}
         self.active = ControlPlane(
             self.basis,
-            self._backend,
+            lambda service: self._backend(service.name),
+            open_storage=lambda name: nullcontext(self._backend(name.rpartition(".")[2]).storage),
+            find_platform=mock.AsyncMock(return_value="linux/amd64"),
             standby_demand=lambda service: self.standby_demand.get(service, RequestDemand()),
         )
 
-    def _backend(self, service: ServiceSettings) -> ServiceBackend:
-        made = self.backends[service.name] = ServiceBackend(self._world, service.name)
+    def _backend(self, name: str) -> ServiceBackend:
+        made = self.backends[name] = ServiceBackend(self._world, name)
         return made
 
     def discard_task(self, task: "asyncio.Task[Any]") -> None:

@@ -12,6 +12,7 @@ from loadbalancer.artifacts.folder_manager import FolderManager
 from loadbalancer.backends.process.backend import ProcessBackend
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError
+from loadbalancer.fleet.state.store import save_with_artifacts
 from loadbalancer.util import private_files
 from tests.support.assertions import expect_error
 from tests.support.folders import add_missing_submodule, commit_all, git, uploaded_paths, write_files
@@ -93,9 +94,9 @@ async def test_only_unchanged_files_keep_their_time(tmp_path: Path) -> None:
 async def test_full_disk_does_not_prevent_removing_old_folders(tmp_path: Path) -> None:
     backend = ProcessBackend(file=tmp_path / "state.json")
     folders, source = backend.folders(), write_files(tmp_path / "source", {"a": ""})
-    await backend.write_state("0", ())
+    await save_with_artifacts(backend, "0", ())
     old, new = await folders.copy(source), await folders.copy(source)
-    await backend.write_state("1", {old, new})
+    await save_with_artifacts(backend, "1", {old, new})
     write = private_files.write_atomically
 
     def write_if_there_is_room(file: Path, data: bytes) -> None:
@@ -105,8 +106,8 @@ async def test_full_disk_does_not_prevent_removing_old_folders(tmp_path: Path) -
 
     with mock.patch.object(private_files, "write_atomically", write_if_there_is_room):
         with expect_error(BackendError, ErrorCode.STORAGE_ERROR):
-            await backend.write_state("2", {old, new})
-        await backend.write_state("3", {new})
-    assert await backend.read_state() == "3"
+            await save_with_artifacts(backend, "2", {old, new})
+        await save_with_artifacts(backend, "3", {new})
+    assert await backend.storage.read_state() == "3"
     folders.check_exists(new)
     await folders.close()

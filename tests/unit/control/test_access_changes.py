@@ -191,7 +191,7 @@ async def test_state_without_file_sources_keeps_applied_config(world: ControlPla
     stored = json.loads(await store.read_state())
     for entry in (*stored["given"]["services"], *stored["wanted"], *stored["services"]):
         entry.pop("files", None)
-    await store.write_state(json.dumps(stored), ())
+    await store.write_state(json.dumps(stored))
     await reload(world, "kill")
     assert world.running_images() == {"shop": ["shop:1"]}
 

@@ -1,12 +1,11 @@
 """Projects that share a load balancer, and that leave it and come back."""
 
 from typing import Any
-from unittest import mock
 
 import pytest
 
 from loadbalancer.error_codes import ErrorCode
-from tests.support.control.rig import ControlPlaneRig, ServiceBackend, scenario
+from tests.support.control.rig import ControlPlaneRig, scenario
 from tests.support.fleet.fakes import MISSING_IMAGE, advance_time
 
 BACKGROUND: dict[str, Any] = {
@@ -44,9 +43,7 @@ async def test_last_version_stays_down_while_new_code_is_uploaded(world: Control
 
     options = {"host": "shop", "replicas": 1, **BACKGROUND}
     service = {"options": options, "source": "build", "code": {"digest": "a" * 64}}
-    loader = mock.Mock(platform=mock.AsyncMock(return_value="linux/amd64"))
-    with mock.patch.object(ServiceBackend, "image_loader", return_value=loader):
-        result = await send_up(world, "shop", "web", service)
+    result = await send_up(world, "shop", "web", service)
     assert result["uploads"] == ["web"], result
     if how:
         await world.restart(how)

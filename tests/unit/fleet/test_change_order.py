@@ -1,7 +1,7 @@
 """The fleet's lock orders commands and heartbeat results, and a stalled store holds up only commands."""
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from itertools import permutations
 
 import pytest
@@ -41,10 +41,10 @@ class SlowStoreBackend(FakeBackend):
         self.is_store_up.set()
         self.held_heartbeats: dict[int, asyncio.Future[HeartbeatOutcome]] = {}
 
-    async def write_state(self, text: str, images: Collection[str]) -> None:
+    async def write_state(self, text: str) -> None:
         await self.is_store_up.wait()
         await advance_time(self.write_seconds)
-        await super().write_state(text, images)
+        await super().write_state(text)
 
     async def probe(self, host: str, port: int, spec: ServiceSpec) -> HeartbeatOutcome:
         held = self.held_heartbeats.pop(port, None)

@@ -3,7 +3,6 @@
 import asyncio
 import random
 from collections import Counter
-from collections.abc import Collection
 from datetime import UTC, date, datetime, time, timedelta
 from zoneinfo import ZoneInfo
 
@@ -54,10 +53,10 @@ class CronBackend(FakeBackend):
         exit_reason = describe_exit(int(status))
         asyncio.get_running_loop().call_later(float(seconds), self.engine.terminate, container, exit_reason)
 
-    async def write_state(self, text: str, images: Collection[str]) -> None:
+    async def write_state(self, text: str) -> None:
         if self._cluster.is_disk_full:
             raise BackendError("the disk is full")
-        await super().write_state(text, images)
+        await super().write_state(text)
         self._cluster.writes += 1
         await advance_time(0.05)  # A leader can die after it has saved a time and before it starts the job.
 

@@ -418,9 +418,9 @@ def test_hanging_state_write_does_not_block_removal() -> None:
         backend = FakeBackend()
         write, seconds = backend.write_state, 0.0
 
-        async def slowly(text: str, images: Any) -> None:
+        async def slowly(text: str) -> None:
             await advance_time(seconds)
-            await write(text, images)
+            await write(text)
 
         backend.write_state = slowly  # type: ignore[method-assign]
         async with running_fleet(backend) as (fleet, _):

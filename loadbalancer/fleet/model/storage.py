@@ -1,0 +1,38 @@
+"""The interface to the place where a desired state is saved: a file, Docker volumes or Swarm configs."""
+
+from typing import Protocol
+
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import BackendError
+
+
+class StorageFullError(BackendError):
+    """A write has failed for lack of space."""
+
+    code = ErrorCode.STORAGE_ERROR
+
+
+class StateStorage(Protocol):
+    """Holds one text, which may contain secrets. A method that fails raises `BackendError`."""
+
+    async def read_state(self) -> str:
+        """Return the text that was last saved, even by another process, or "" if there is none."""
+
+    async def write_state(self, text: str) -> None:
+        """Replace the saved text atomically, or delete it if `text` is empty."""
+
+    @property
+    def reset_command(self) -> str:
+        """The shell command that deletes the saved text."""
+
+
+class NullStorage:
+    """The storage of a backend that saves nothing."""
+
+    reset_command = ""
+
+    async def read_state(self) -> str:
+        return ""
+
+    async def write_state(self, text: str) -> None:
+        pass
