@@ -1,10 +1,11 @@
 """Immutable views of the fleet's state for the admin API."""
 
 from collections.abc import Iterable
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
+from typing import cast
 
+from loadbalancer.api import deployments
 from loadbalancer.config.service_spec import WEB, ServiceVersion
 from loadbalancer.fleet.model.replica import Replica, ReplicaStatus
 from loadbalancer.fleet.model.replica_set import ReplicaSet
@@ -48,10 +49,7 @@ class FleetState:
 class ProcessTypeState:
     """One process type of a service and its replicas, as the admin API reports them.
 
-    Args:
-        name: `web`, or the name of a `[process.NAME]` table.
-        desired: The desired replica count.
-        up: The number of replicas that are healthy.
+    `api.replicas.ProcessTypeState` describes the fields.
     """
 
     name: str
@@ -109,19 +107,7 @@ def _describe_replica(replica: Replica) -> ReplicaState:
 class ScalingState:
     """The observed load and the resulting replica count.
 
-    Args:
-        state: `off`, `stable`, `panic` (no scaling down), `asleep` (scaled to zero) or `waking`.
-        target: Target number of in-flight requests per replica, or None if autoscaling is off.
-        min_replicas: Minimum replica count, or None if autoscaling is off.
-        max_replicas: Maximum replica count, or None if autoscaling is off.
-        concurrency: Requests currently in flight, including queued ones.
-        average: Mean concurrency over the stable window, or None if it has not been measured.
-        panic_average: Mean concurrency over the panic window, or None if it has not been measured.
-        wanted: The desired replica count.
-        had: The number of replicas in rotation.
-        reason: Why autoscaling last changed the count, or None if it never has.
-        since: When autoscaling last changed the count.
-        reason_code: The stable code for `reason`.
+    `api.replicas.ScalingState` describes the fields.
     """
 
     state: str
@@ -155,25 +141,15 @@ class VersionState:
     def from_version(cls, version: ServiceVersion) -> "VersionState":
         return cls(version.number, version.image, version.image_id)
 
+    def as_dict(self) -> deployments.VersionState:
+        return {"version": self.version, "image": self.image, "image_id": self.image_id}
+
 
 @dataclass(frozen=True, slots=True)
 class KnownVersion:
     """A version as the admin API lists it: one that can be rolled back to, or that replicas currently run.
 
-    Args:
-        version: The version number.
-        image: The image name, or None for process replicas.
-        command: The replicas' command, or an empty string for the image's default.
-        since: When the version first served (RFC 3339), or None if it has not or the time is unknown.
-        current: Whether this is the current version. A new version becomes current only when its deployment
-            is done.
-        good: Whether the version has served, so that it can be rolled back to.
-        replicas: The number of replicas that run it.
-        changes: Differences from the version `compared_with`, without the values of environment variables.
-        folder: The working directory of its processes, or None if it has no folder of its own.
-        cause: What created the version, `config` or `deploy`, or None if it is unknown.
-        rejected: Whether a user rolled it back. If so, `rollback` returns to it only when given its number.
-        compared_with: The version that it was built on, or the next older one if that is no longer known.
+    `api.deployments.KnownVersion` describes the fields.
     """
 
     version: int
@@ -242,11 +218,28 @@ class DeploymentState:
     jobs: tuple[str, ...] | None = None
     note: str | None = None
 
-    def as_dict(self) -> dict[str, Any]:
-        """Return the fields as a JSON object, with `before` renamed to `from` and `command` to `before`. The
-        fields `command`, `cause`, `waiting`, `baked`, `jobs` and `note` are omitted if they are None.
-        """
-        names = {"before": "from", "command": "before"}
-        fields = {names.get(name, name): value for name, value in asdict(self).items()}
-        optional = ("before", "cause", "waiting", "baked", "jobs", "note")
-        return {name: value for name, value in fields.items() if value is not None or name not in optional}
+    def as_dict(self) -> deployments.DeploymentSchema:
+        """Return the state as the admin API and the event stream send it."""
+        result: deployments.DeploymentSchema = {
+            "id": self.id,
+            "state": cast(deployments.Stage, self.state),
+            "from": self.before.as_dict() if self.before else None,
+            "to": self.to.as_dict(),
+            "replaced": self.replaced,
+            "total": self.total,
+            "reason": self.reason,
+            "since": self.since,
+        }
+        if self.command is not None:
+            result["before"] = {"state": self.command.state, "output": self.command.output}
+        if self.cause is not None:
+            result["cause"] = self.cause
+        if self.waiting is not None:
+            result["waiting"] = self.waiting
+        if self.baked is not None:
+            result["baked"] = self.baked
+        if self.jobs is not None:
+            result["jobs"] = [*self.jobs]
+        if self.note is not None:
+            result["note"] = self.note
+        return result

@@ -2,8 +2,6 @@
 control plane that serves the rest of the admin API.
 """
 
-from dataclasses import asdict
-
 from hypercorn.typing import ASGIFramework, ASGIReceiveCallable, ASGISendCallable, Scope
 from pydantic import BaseModel, ConfigDict, Field
 from quart import Quart, Response, request
@@ -13,6 +11,7 @@ from loadbalancer.admin.auth.token_auth import AdminAuth, add_auth
 from loadbalancer.admin.common.json_parsing import parse_json_object
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.validation import validate_fields
+from loadbalancer.api.status import HotRestartResult
 from loadbalancer.hot_restart.restarter import DEFAULT_WAIT_SECONDS, HotRestarter
 
 HOT_RESTART_PATH = "/lb/hot-restart"
@@ -34,9 +33,8 @@ def add_hot_restart_endpoint(admin: ASGIFramework, restarter: HotRestarter, auth
     async def hot_restart() -> Response:
         body = await request.body
         fields = parse_json_object(body, example='{"wait": 300}') if body.strip() else {}
-        return success_response(
-            asdict(await restarter.restart(validate_fields(_HotRestartRequest, fields).wait))
-        )
+        result = await restarter.restart(validate_fields(_HotRestartRequest, fields).wait)
+        return success_response(HotRestartResult(pid=result.pid, release=result.release))
 
     async def dispatch(scope: Scope, receive: ASGIReceiveCallable, send: ASGISendCallable) -> None:
         is_own = scope["type"] == "http" and scope["path"] == HOT_RESTART_PATH

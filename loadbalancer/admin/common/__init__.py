@@ -9,6 +9,7 @@ The modules, in reading order:
 - `add_remove_requests`: the request model and validation errors of `/add` and `/rm`.
 - `body_limits`: size limits for request bodies.
 - `query_parsing`: parses query strings into models.
+- `serializers`: converts values to the types of `api`.
 - `response_schemas`: the response schemas.
 - `responses`: builds JSON responses.
 """

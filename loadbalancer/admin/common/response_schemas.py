@@ -3,24 +3,10 @@
 from dataclasses import dataclass
 from typing import Literal
 
-from pydantic import BaseModel, Field
-
+from loadbalancer.api.deployments import DeploymentSchema, VersionList
 from loadbalancer.api.plan import ApplyResult
-from loadbalancer.fleet.api_views import (
-    FleetState,
-    KnownVersion,
-    PreDeployState,
-    ScalingState,
-    VersionState,
-)
-
-
-@dataclass
-class MemberList:
-    """The number of replicas, and their hostnames in the order in which they joined."""
-
-    N: int
-    replicas: list[str]
+from loadbalancer.api.replicas import FleetState, MemberList, ScalingState
+from loadbalancer.api.status import ServiceList
 
 
 @dataclass
@@ -39,60 +25,12 @@ class FleetStateResponse:
     status: Literal["successful"]
 
 
-class DeploymentSchema(BaseModel):
-    """The progress of a deployment. Mirrors `DeploymentState`."""
-
-    id: int
-    state: Literal["idle", "replacing", "baking", "rolling-back", "done", "rolled-back", "failed"]
-    former: VersionState | None = Field(alias="from")
-    to: VersionState
-    replaced: int
-    total: int
-    reason: str | None
-    since: str | None
-    before: PreDeployState = Field(
-        PreDeployState("done", []), description="state of the pre-deploy commands; omitted if there are none"
-    )
-    cause: str = Field("", description="stable code for the cause of a rollback; omitted if there was none")
-    waiting: str = Field("", description="why the rollout waits for the disk; omitted if it does not")
-    baked: bool = Field(False, description="true while the rollout continues after its canaries have passed")
-    jobs: list[str] = Field([], description="ids of its commands in `/lb/jobs`; omitted if there are none")
-    note: str = Field("", description="what the user should know about it; omitted if there is nothing")
-    outcome: Literal["pending", "succeeded", "failed"] = Field(
-        "pending", description="whether the command's change serves; only with `id` or `key` in the query"
-    )
-
-
-class DeploymentResponse(BaseModel):
+@dataclass
+class DeploymentResponse:
     """The progress of a deployment."""
 
     message: DeploymentSchema
     status: Literal["successful"]
-
-
-@dataclass
-class ServiceState:
-    """A service and the state of its replicas."""
-
-    service: str
-    host: list[str]
-    path: list[str]
-    N: int
-    up: int
-    version: int
-    image: str | None
-    trouble: str | None
-    project: str | None
-    waiting: bool
-
-
-@dataclass
-class ServiceList:
-    """All services, the errors that block configuration changes, and the names of removed services."""
-
-    services: list[ServiceState]
-    mistakes: list[str]
-    retired: list[str]
 
 
 @dataclass
@@ -109,19 +47,6 @@ class ApplyResponse:
 
     message: ApplyResult
     status: Literal["successful"]
-
-
-@dataclass
-class VersionList:
-    """The versions, newest first, and the fields in which the current one differs from the configuration."""
-
-    versions: list[KnownVersion]
-    current: int | None
-    rollback_target: int | None
-    drift: list[str]
-    project: str | None
-    held_controls: list[str]
-    unversioned_keys: list[str]
 
 
 @dataclass

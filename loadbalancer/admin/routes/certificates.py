@@ -8,15 +8,9 @@ from quart_schema import document_response
 
 from loadbalancer.admin.common.response_schemas import FailureResponse
 from loadbalancer.admin.common.responses import success_response
+from loadbalancer.admin.common.serializers import serialize_certificate
+from loadbalancer.api.status import CertificateList
 from loadbalancer.tls.manager import CertificateManager
-from loadbalancer.tls.status import CertificateState
-
-
-@dataclass
-class CertificateList:
-    """All certificates. The list is empty if HTTPS is disabled."""
-
-    certificates: list[CertificateState]
 
 
 @dataclass
@@ -33,7 +27,7 @@ def add_certificate_routes(app: Quart, certificates: CertificateManager) -> None
     @document_response(CertificatesResponse)
     async def every_certificate() -> Response:
         """List the certificates with their expiry dates and problems."""
-        return success_response(CertificateList(certificates.list_states()))
+        return success_response(_list_certificates(certificates))
 
     @app.post("/lb/certificates/retry")
     @document_response(CertificatesResponse)
@@ -42,4 +36,8 @@ def add_certificate_routes(app: Quart, certificates: CertificateManager) -> None
         """Reload the certificate files and retry failed orders. Waits up to 20 s for the orders."""
         certificates.retry()
         await certificates.wait_for_orders()
-        return success_response(CertificateList(certificates.list_states()))
+        return success_response(_list_certificates(certificates))
+
+
+def _list_certificates(certificates: CertificateManager) -> CertificateList:
+    return {"certificates": [*map(serialize_certificate, certificates.list_states())]}

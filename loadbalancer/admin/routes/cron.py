@@ -8,15 +8,9 @@ from quart_schema import document_response
 
 from loadbalancer.admin.common.response_schemas import FailureResponse
 from loadbalancer.admin.common.responses import success_response
+from loadbalancer.admin.common.serializers import serialize_cron_job
 from loadbalancer.admin.common.service_context import current_service
-from loadbalancer.fleet.cron import CronJobView
-
-
-@dataclass
-class CronJobList:
-    """The cron jobs of the current version."""
-
-    jobs: list[CronJobView]
+from loadbalancer.api.jobs import CronJobList, StartedJob
 
 
 @dataclass
@@ -25,13 +19,6 @@ class CronResponse:
 
     message: CronJobList
     status: Literal["successful"]
-
-
-@dataclass
-class StartedJob:
-    """The ID of the started job. `/lb/jobs/ID` has its state and output."""
-
-    id: str
 
 
 @dataclass
@@ -48,7 +35,8 @@ def add_cron_routes(app: Quart) -> None:
     @document_response(CronResponse)
     async def list_cron_jobs() -> Response:
         """List the cron jobs with their last results and next times."""
-        return success_response(CronJobList(current_service().fleet.describe_cron()))
+        jobs = current_service().fleet.describe_cron()
+        return success_response(CronJobList(jobs=[*map(serialize_cron_job, jobs)]))
 
     @app.post("/lb/cron/<name>/run")
     @document_response(CronRunResponse, 202)
@@ -58,4 +46,4 @@ def add_cron_routes(app: Quart) -> None:
     async def run_cron_job(name: str) -> Response:
         """Start a cron job now, unless it is running."""
         job = await current_service().fleet.run_cron_job(name)
-        return success_response(StartedJob(job.id), 202)
+        return success_response(StartedJob(id=job.id), 202)

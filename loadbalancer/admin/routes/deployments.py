@@ -1,7 +1,6 @@
 """The endpoints `/lb/deploy` and `/lb/versions`, with their request models and validation messages."""
 
 import shlex
-from dataclasses import asdict
 from functools import partial
 from hashlib import sha256
 from typing import Annotated, Any
@@ -15,9 +14,11 @@ from loadbalancer.admin.common.json_parsing import parse_json_object
 from loadbalancer.admin.common.query_parsing import QueryInt, parse_query
 from loadbalancer.admin.common.response_schemas import DeploymentResponse, FailureResponse, VersionsResponse
 from loadbalancer.admin.common.responses import success_response
+from loadbalancer.admin.common.serializers import serialize_version
 from loadbalancer.admin.common.service_context import current_service
 from loadbalancer.admin.common.validation import allow_null, code_for, format_validation_error
 from loadbalancer.admin.idempotency import KEY_HEADER, fingerprint_request
+from loadbalancer.api.deployments import VersionList
 from loadbalancer.artifacts.uploads import Digest
 from loadbalancer.config.command_line import describe_shell_operator, find_shell_operator
 from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS, DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
@@ -292,9 +293,9 @@ def add_deployment_routes(app: Quart) -> None:
             raise UnknownDeploymentError(
                 "no such deployment is recorded; to see which version is running, run `loadbalancer versions`"
             )
-        return success_response(
-            {**fleet.describe_deployment(record).as_dict(), "outcome": record.get_outcome(key)}
-        )
+        state = fleet.describe_deployment(record).as_dict()
+        state["outcome"] = record.get_outcome(key)
+        return success_response(state)
 
     @app.delete("/lb/deploy")
     @document_querystring(RollbackQuery)
@@ -316,13 +317,13 @@ def add_deployment_routes(app: Quart) -> None:
         fleet = current_service().fleet
         drift = await fleet.find_drift()
         return success_response(
-            {
-                "versions": [asdict(version) for version in fleet.history.list_versions()],
-                "current": fleet.desired.current or None,
-                "rollback_target": fleet.desired.rollback_target,
-                "drift": drift,
-                "project": current_service().project or None,
-                "held_controls": fleet.desired.list_held_controls(),
-                "unversioned_keys": list_unversioned_keys(current_service().service),
-            }
+            VersionList(
+                versions=[serialize_version(version) for version in fleet.history.list_versions()],
+                current=fleet.desired.current or None,
+                rollback_target=fleet.desired.rollback_target,
+                drift=drift,
+                project=current_service().project or None,
+                held_controls=fleet.desired.list_held_controls(),
+                unversioned_keys=list_unversioned_keys(current_service().service),
+            )
         )

@@ -10,7 +10,7 @@ import re
 import shlex
 import signal
 from collections.abc import Callable
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from typing import Annotated, Literal, TypeVar
 
 import structlog
@@ -23,13 +23,15 @@ from loadbalancer.admin.common.query_parsing import QueryInt, parse_query
 from loadbalancer.admin.common.response_schemas import FailureResponse
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.run_session import RunSession
+from loadbalancer.admin.common.serializers import serialize_job
 from loadbalancer.admin.common.service_context import current_service
 from loadbalancer.admin.common.validation import validate_fields
 from loadbalancer.admin.routes.deployments import parse_env
+from loadbalancer.api.jobs import JobDetails, JobList, JobState
 from loadbalancer.config.validators import is_valid_text
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError, UnknownJobError
-from loadbalancer.fleet.jobs import Job, JobKind, JobRequest, JobState
+from loadbalancer.fleet.jobs import Job, JobKind, JobRequest
 from loadbalancer.fleet.model.job_streams import Attachment, TerminalSize
 from loadbalancer.log_codes import LogCode
 from loadbalancer.util.tasks import BackgroundTasks
@@ -86,13 +88,6 @@ class JobQuery(BaseModel):
     offset: Annotated[QueryInt, Field(ge=0)] = Field(0, description="number of lines to skip")
 
 
-@dataclass(frozen=True, slots=True)
-class JobDetails(JobState):
-    """A job with the retained lines of its output, which end at line number `lines`."""
-
-    output: list[str]
-
-
 @dataclass
 class JobResponse:
     """The state of a job."""
@@ -113,7 +108,7 @@ class JobDetailsResponse:
 class JobsResponse:
     """The running and the most recent jobs, oldest first."""
 
-    message: dict[Literal["jobs"], list[JobState]]
+    message: JobList
     status: Literal["successful"]
 
 
@@ -130,14 +125,16 @@ def add_job_routes(app: Quart, identify_client: Callable[[], str]) -> None:
         """Run a command in the current version, in the background. Responds once it has started."""
         job = _start(await _parse_body(StartJobRequest), None, identify_client(), "detached")
         await _wait_until_started(job)
-        return success_response(asdict(job.describe()), 202)
+        return success_response(serialize_job(job.describe()), 202)
 
     @app.get("/lb/jobs")
     @document_response(JobsResponse)
     async def list_jobs() -> Response:
         """List the running and the most recent jobs."""
         return success_response(
-            {"jobs": [asdict(job) for job in await current_service().fleet.job_history.list_jobs()]}
+            JobList(
+                jobs=[serialize_job(job) for job in await current_service().fleet.job_history.list_jobs()]
+            )
         )
 
     @app.get("/lb/jobs/<id>")
@@ -152,7 +149,7 @@ def add_job_routes(app: Quart, identify_client: Callable[[], str]) -> None:
         if (found := await current_service().fleet.job_history.read_job(id, query.offset)) is None:
             raise _make_unknown_job_error(id)
         state, output = found
-        return success_response({**asdict(state), "output": output})
+        return success_response(JobDetails(**serialize_job(state), output=output))
 
     @app.delete("/lb/jobs/<id>")
     @document_response(JobResponse)
@@ -166,7 +163,7 @@ def add_job_routes(app: Quart, identify_client: Callable[[], str]) -> None:
             await job.wait()
         if (state := await fleet.job_history.find(id)) is None:
             raise _make_unknown_job_error(id)
-        return success_response(asdict(state))
+        return success_response(serialize_job(state))
 
     _add_run_routes(app, identify_client)
 

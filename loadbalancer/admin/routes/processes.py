@@ -10,19 +10,14 @@ from quart_schema import document_request, document_response
 from loadbalancer.admin.common.json_parsing import parse_json_object
 from loadbalancer.admin.common.response_schemas import FailureResponse
 from loadbalancer.admin.common.responses import success_response
+from loadbalancer.admin.common.serializers import serialize_process_type
 from loadbalancer.admin.common.service_context import current_service
 from loadbalancer.admin.common.validation import code_for, format_validation_error
+from loadbalancer.api.replicas import ProcessList
 from loadbalancer.errors import BadRequestError
-from loadbalancer.fleet.api_views import ProcessTypeState
+from loadbalancer.fleet.view import FleetView
 
 MAX_REPLICAS = 1000
-
-
-@dataclass
-class ProcessList:
-    """The process types of a service, starting with `web`."""
-
-    processes: list[ProcessTypeState]
 
 
 @dataclass
@@ -57,7 +52,7 @@ def add_process_routes(app: Quart) -> None:
     @document_response(ProcessesResponse)
     async def processes() -> Response:
         """List the process types with their replicas."""
-        return success_response(ProcessList(current_service().fleet.describe_processes()))
+        return success_response(_list_processes(current_service().fleet))
 
     @app.post("/lb/processes/<name>/scale")
     @document_request(ScaleRequest)
@@ -77,4 +72,8 @@ def add_process_routes(app: Quart) -> None:
             ) from None
         fleet = current_service().fleet
         await fleet.scale(name, count)
-        return success_response(ProcessList(fleet.describe_processes()))
+        return success_response(_list_processes(fleet))
+
+
+def _list_processes(fleet: FleetView) -> ProcessList:
+    return {"processes": [*map(serialize_process_type, fleet.describe_processes())]}

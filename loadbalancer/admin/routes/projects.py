@@ -1,7 +1,7 @@
 """The endpoints of `loadbalancer up`, `down` and `env`."""
 
 import re
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from typing import Literal, Protocol
 
 from pydantic import BaseModel, ConfigDict, Field
@@ -12,8 +12,10 @@ from loadbalancer.admin.common.json_parsing import parse_json_object
 from loadbalancer.admin.common.query_parsing import parse_query
 from loadbalancer.admin.common.response_schemas import ApplyResponse, FailureResponse
 from loadbalancer.admin.common.responses import success_response
+from loadbalancer.admin.common.serializers import serialize_variable
 from loadbalancer.admin.common.service_context import current_service
 from loadbalancer.admin.common.validation import validate_fields
+from loadbalancer.api.deployments import VariableList
 from loadbalancer.api.plan import (
     ApplyResult,
     ProjectResult,
@@ -21,7 +23,7 @@ from loadbalancer.api.plan import (
 from loadbalancer.config.loader.project_tables import ProjectRequest
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
-from loadbalancer.fleet.state.variables import Variable, list_variables
+from loadbalancer.fleet.state.variables import list_variables
 
 _PROJECT_NAME = re.compile(r"[a-z0-9][a-z0-9_.-]{0,62}")
 
@@ -38,7 +40,7 @@ class ProjectResponse:
 class VariablesResponse:
     """The names of the current version's variables, and where each came from."""
 
-    message: dict[Literal["variables"], list[Variable]]
+    message: VariableList
     status: Literal["successful"]
 
 
@@ -107,7 +109,7 @@ def add_project_routes(app: Quart, commands: ProjectCommands) -> None:
         service = current_service()
         fleet = service.fleet
         listed = list_variables(fleet.desired.current_version, fleet.configured_spec, service.env_sources)
-        return success_response({"variables": [asdict(variable) for variable in listed]})
+        return success_response(VariableList(variables=[*map(serialize_variable, listed)]))
 
 
 def _check_name(name: str) -> str:

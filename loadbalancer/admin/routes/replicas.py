@@ -15,9 +15,11 @@ from loadbalancer.admin.common.response_schemas import (
     ScalingResponse,
 )
 from loadbalancer.admin.common.responses import success_response
+from loadbalancer.admin.common.serializers import serialize_fleet, serialize_scaling
 from loadbalancer.admin.common.service_context import (
     current_service,
 )
+from loadbalancer.api.replicas import MemberList
 
 TOO_MANY_TO_ADD_MESSAGE = "Length of hostname list is more than newly added instances"
 TOO_MANY_TO_REMOVE_MESSAGE = "Length of hostname list is more than removable instances"
@@ -48,7 +50,7 @@ async def _read_membership_request(too_many_names: str) -> AddRemoveReplicasRequ
 
 
 def _build_members_response(hostnames: list[str]) -> Response:
-    return success_response({"N": len(hostnames), "replicas": hostnames})
+    return success_response(MemberList(N=len(hostnames), replicas=hostnames))
 
 
 def add_replica_routes(app: Quart) -> None:
@@ -154,10 +156,10 @@ def _add_state_routes(app: Quart) -> None:
     @document_response(FleetStateResponse)
     async def replicas() -> Response:
         """Get the state of every replica."""
-        return success_response(await current_service().fleet.describe())
+        return success_response(serialize_fleet(await current_service().fleet.describe()))
 
     @app.get("/lb/scaling")
     @document_response(ScalingResponse)
     async def scaling() -> Response:
         """Get the load, the replica count that it requires, and the reason for the last scaling action."""
-        return success_response(current_service().fleet.describe_scaling())
+        return success_response(serialize_scaling(current_service().fleet.describe_scaling()))

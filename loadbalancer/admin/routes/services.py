@@ -16,6 +16,7 @@ from loadbalancer.admin.common.service_context import (
     current_service,
     get_current_service_name,
 )
+from loadbalancer.api.status import ServiceList, ServiceState
 from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError, UnknownReplicaError
@@ -121,7 +122,7 @@ def add_service_routes(
         """List the services with their routes and replica counts."""
         summaries = [await _describe_service(managed) for managed in [*services.values()]]
         return success_response(
-            {"services": summaries, "mistakes": [*config_errors()], "retired": [*retired()]}
+            ServiceList(services=summaries, mistakes=[*config_errors()], retired=[*retired()])
         )
 
     @app.route("/lb/services/<name>", defaults={"rest": ""}, methods=["GET", "POST", "DELETE"])
@@ -132,7 +133,7 @@ def add_service_routes(
         raise UnknownServiceError(f"unknown service '{name}'; {hint}")
 
 
-async def _describe_service(managed: ManagedService) -> dict[str, object]:
+async def _describe_service(managed: ManagedService) -> ServiceState:
     service, fleet = managed.service, managed.fleet
     version = fleet.version
     return {

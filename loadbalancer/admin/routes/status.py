@@ -11,6 +11,13 @@ from quart import Quart, Response
 from quart_schema import document_response
 
 from loadbalancer.admin.common.responses import success_response
+from loadbalancer.admin.common.serializers import (
+    serialize_certificate,
+    serialize_problem,
+    serialize_service,
+    serialize_traffic,
+    serialize_usage,
+)
 from loadbalancer.admin.common.service_context import (
     current_service,
     find_current_service,
@@ -18,9 +25,10 @@ from loadbalancer.admin.common.service_context import (
 )
 from loadbalancer.admin.routes.services import has_service_prefix
 from loadbalancer.advice import advise_on_drift
+from loadbalancer.api.replicas import UsageReport
+from loadbalancer.api.status import StatusReport, TrafficStats
 from loadbalancer.config.service_spec import WEB
 from loadbalancer.config.services import ConfigWarning, ServiceSettings
-from loadbalancer.fleet.resource_usage import ResourceUsage
 from loadbalancer.fleet.view import FleetView
 from loadbalancer.status import summary
 from loadbalancer.status.cron_problems import list_cron_problems
@@ -28,7 +36,7 @@ from loadbalancer.status.diagnosis import Diagnosis
 from loadbalancer.status.summary import ServedBy, ServiceSummary, Severity, StatusProblem
 from loadbalancer.status.traffic_sampler import TrafficSampler
 from loadbalancer.telemetry.counters import UnmatchedRequest
-from loadbalancer.telemetry.rates import SAMPLES_PER_MINUTE, TrafficStats
+from loadbalancer.telemetry.rates import SAMPLES_PER_MINUTE
 from loadbalancer.tls.status import CertificateState
 from loadbalancer.util.clock_and_random import wall_time
 from loadbalancer.util.tasks import collect_gradually, start_task
@@ -56,31 +64,11 @@ class StatusInputs:
 
 
 @dataclass
-class StatusReport:
-    """The status report. `replicas` has the last minute's traffic per replica of the addressed `service`."""
-
-    level: Severity
-    verdict: str
-    problems: list[StatusProblem]
-    services: list[ServiceSummary]
-    certificates: list[CertificateState]
-    service: str
-    replicas: dict[str, TrafficStats]
-
-
-@dataclass
 class StatusResponse:
     """The overall status, with each problem and a suggested fix."""
 
     message: StatusReport
     status: Literal["successful"]
-
-
-@dataclass
-class UsageReport:
-    """The usage by hostname. A replica is left out if its usage is unknown."""
-
-    replicas: dict[str, ResourceUsage]
 
 
 @dataclass
@@ -97,7 +85,9 @@ def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None
     @document_response(UsageResponse)
     async def usage() -> Response:
         """Measure the memory and CPU of each replica and worker."""
-        return success_response(UsageReport(await current_service().fleet.measure_usage()))
+        measured = await current_service().fleet.measure_usage()
+        replicas = {hostname: serialize_usage(usage) for hostname, usage in measured.items()}
+        return success_response(UsageReport(replicas=replicas))
 
     @app.get("/lb/status")
     @document_response(StatusResponse)
@@ -131,7 +121,15 @@ def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None
             problems = [problem for problem in problems if not problem.services or name in problem.services]
             level, verdict = summary.summarize_status([row for row in rows if row.service == name], problems)
         return success_response(
-            StatusReport(level, verdict, problems, rows, [*inputs.certificates], name, _get_replica_traffic())
+            StatusReport(
+                level=level.value,
+                verdict=verdict,
+                problems=[*map(serialize_problem, problems)],
+                services=[*map(serialize_service, rows)],
+                certificates=[*map(serialize_certificate, inputs.certificates)],
+                service=name,
+                replicas=_get_replica_traffic(),
+            )
         )
 
 
@@ -146,7 +144,7 @@ def _get_replica_traffic() -> dict[str, TrafficStats]:
     if (current := find_current_service()) is None:
         return {}
     return {
-        replica.hostname: current.sampler.rates.get_replica_traffic(replica.hostname)
+        replica.hostname: serialize_traffic(current.sampler.rates.get_replica_traffic(replica.hostname))
         for replica in current.fleet.web_replicas
     }
 

@@ -13,11 +13,19 @@ from quart_schema import document_querystring, document_request, document_respon
 from loadbalancer.admin.common.json_parsing import parse_json_object
 from loadbalancer.admin.common.response_schemas import FailureResponse
 from loadbalancer.admin.common.responses import success_response
+from loadbalancer.admin.common.serializers import serialize_folder_upload, serialize_image_upload
 from loadbalancer.admin.common.service_context import current_service
 from loadbalancer.admin.common.validation import validate_fields
+from loadbalancer.api.uploads import (
+    FolderRoot,
+    FolderUploadResult,
+    ImagePlatform,
+    ImageUploadResult,
+    UploadProgress,
+)
 from loadbalancer.artifacts.disk import run_disk_io
-from loadbalancer.artifacts.folder_manager import FolderUpload, FolderUploadResult
-from loadbalancer.artifacts.image import ImageUpload, ImageUploadResult
+from loadbalancer.artifacts.folder_manager import FolderUpload
+from loadbalancer.artifacts.image import ImageUpload
 from loadbalancer.artifacts.uploads import Blob, UploadStore
 from loadbalancer.config.settings import get_state_folder
 from loadbalancer.fleet.fleet import Fleet
@@ -34,7 +42,7 @@ class UploadChunkQuery(Blob):
 class UploadProgressResponse:
     """The number of bytes received so far, which is the offset of the next chunk."""
 
-    message: dict[Literal["received"], int]
+    message: UploadProgress
     status: Literal["successful"]
 
 
@@ -42,7 +50,7 @@ class UploadProgressResponse:
 class PlatformResponse:
     """The platform for which images must be built."""
 
-    message: dict[Literal["platform"], str]
+    message: ImagePlatform
     status: Literal["successful"]
 
 
@@ -58,7 +66,7 @@ class ImageImportResponse:
 class FolderRootResponse:
     """The directory that contains the uploaded folders."""
 
-    message: dict[Literal["root"], str]
+    message: FolderRoot
     status: Literal["successful"]
 
 
@@ -84,13 +92,15 @@ def add_upload_routes(app: Quart) -> None:
         uploads = _get_upload_store()
         add = partial(uploads.write_chunk, chunk, chunk.offset, await request.body)
         request.body.clear()  # Only the garbage collector frees a request, and hundreds would add up.
-        return success_response({"received": await run_disk_io(uploads.folder, add)})
+        return success_response(UploadProgress(received=await run_disk_io(uploads.folder, add)))
 
     @app.get("/lb/images")
     @document_response(PlatformResponse)
     async def platform() -> Response:
         """Get the platform for which images must be built."""
-        return success_response({"platform": await _get_deployable_fleet().image_loader().platform()})
+        return success_response(
+            ImagePlatform(platform=await _get_deployable_fleet().image_loader().platform())
+        )
 
     @app.post("/lb/images")
     @document_request(ImageUpload)
@@ -105,15 +115,14 @@ def add_upload_routes(app: Quart) -> None:
         )
         fleet = _get_open_fleet()
         images_in_use = {version.spec.image for version in fleet.desired.versions}
-        return success_response(
-            vars(await fleet.image_loader().import_upload(image, _get_upload_store(), images_in_use))
-        )
+        result = await fleet.image_loader().import_upload(image, _get_upload_store(), images_in_use)
+        return success_response(serialize_image_upload(result))
 
     @app.get("/lb/folders")
     @document_response(FolderRootResponse)
     async def root() -> Response:
         """Get the directory that contains the uploaded folders."""
-        return success_response({"root": str(_get_deployable_fleet().folders().root)})
+        return success_response(FolderRoot(root=str(_get_deployable_fleet().folders().root)))
 
     @app.post("/lb/folders")
     @document_request(FolderUpload)
@@ -128,9 +137,8 @@ def add_upload_routes(app: Quart) -> None:
         )
         fleet = _get_open_fleet()
         is_idle = fleet.version.spec.is_static_only
-        return success_response(
-            vars(await fleet.folders().import_upload(folder, _get_upload_store(), is_idle=is_idle))
-        )
+        result = await fleet.folders().import_upload(folder, _get_upload_store(), is_idle=is_idle)
+        return success_response(serialize_folder_upload(result))
 
 
 def _get_upload_store() -> UploadStore:

@@ -15,6 +15,7 @@ from typing import Any, Self
 from pydantic import BaseModel, ConfigDict, Field, ValidationInfo, model_serializer, model_validator
 
 from loadbalancer.advice import cli_hint
+from loadbalancer.api.deployments import Outcome
 from loadbalancer.config.access_controls import select_dropped_access
 from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS, DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
@@ -145,7 +146,7 @@ class Deployment(BaseModel):
         """Return the number of canaries for a fleet of the given size."""
         return min(replicas, max(1, -(-replicas * self.canary // 100)))
 
-    def get_outcome(self, key: str = "") -> str:
+    def get_outcome(self, key: str = "") -> Outcome:
         """Return `pending`, `succeeded` or `failed` for this deployment.
 
         Success normally means that the deployment is done. If `key` is the idempotency key of a request to

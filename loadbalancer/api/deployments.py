@@ -1,0 +1,124 @@
+"""The responses about deployments, versions and their variables."""
+
+from typing import Literal, NotRequired
+
+from typing_extensions import TypedDict
+
+Stage = Literal["idle", "replacing", "baking", "rolling-back", "done", "rolled-back", "failed"]
+
+Outcome = Literal["pending", "succeeded", "failed"]
+
+
+class VersionState(TypedDict):
+    """A version's number and image. Process replicas have no image."""
+
+    version: int
+    image: str | None
+    image_id: str | None
+
+
+class PreDeployState(TypedDict):
+    """The status of a deployment's build, `--before` and release commands.
+
+    Args:
+        state: `running`, `done` or `failed`.
+        output: The last output lines.
+    """
+
+    state: str
+    output: list[str]
+
+
+# `from` is a keyword, so a class cannot declare it.
+_PreviousVersion = TypedDict("_PreviousVersion", {"from": VersionState | None})
+
+
+class DeploymentSchema(_PreviousVersion):
+    """The progress of a deployment. An optional field is omitted if it does not apply.
+
+    Args:
+        before: The state of the pre-deploy commands.
+        cause: The stable code for the cause of a rollback.
+        waiting: Why the rollout waits for the disk.
+        baked: True while the rollout continues after its canaries have passed.
+        jobs: The IDs of its commands in `/lb/jobs`.
+        note: What the user should know about the deployment.
+        outcome: Whether the command's change serves. It requires `id` or `key` in the query.
+    """
+
+    id: int
+    state: Stage
+    to: VersionState
+    replaced: int
+    total: int
+    reason: str | None
+    since: str | None
+    before: NotRequired[PreDeployState]
+    cause: NotRequired[str]
+    waiting: NotRequired[str]
+    baked: NotRequired[bool]
+    jobs: NotRequired[list[str]]
+    note: NotRequired[str]
+    outcome: NotRequired[Outcome]
+
+
+class KnownVersion(TypedDict):
+    """A version as the admin API lists it: one that can be rolled back to, or that replicas currently run.
+
+    Args:
+        version: The version number.
+        image: The image name, or None for process replicas.
+        command: The replicas' command, or an empty string for the image's default.
+        since: When the version first served (RFC 3339), or None if it has not or the time is unknown.
+        current: Whether this is the current version. A new version becomes current only when its deployment
+            is done.
+        good: Whether the version has served, so that it can be rolled back to.
+        replicas: The number of replicas that run it.
+        changes: Differences from the version `compared_with`, without the values of environment variables.
+        folder: The working directory of its processes, or None if it has no folder of its own.
+        cause: What created the version, `config` or `deploy`, or None if it is unknown.
+        rejected: Whether a user rolled it back. If so, `rollback` returns to it only when given its number.
+        compared_with: The version that it was built on, or the next older one if that is no longer known.
+    """
+
+    version: int
+    image: str | None
+    command: str
+    since: str | None
+    current: bool
+    good: bool
+    replicas: int
+    changes: list[str]
+    folder: str | None
+    image_id: str | None
+    cause: str | None
+    created_at: str | None
+    commit: str | None
+    rejected: bool
+    compared_with: int | None
+
+
+class VersionList(TypedDict):
+    """The versions, newest first, and the fields in which the current one differs from the configuration."""
+
+    versions: list[KnownVersion]
+    current: int | None
+    rollback_target: int | None
+    drift: list[str]
+    project: str | None
+    held_controls: list[str]
+    unversioned_keys: list[str]
+
+
+class Variable(TypedDict):
+    """A variable's name and source. `process` is the only process type that has it, or null for all."""
+
+    name: str
+    source: str
+    process: str | None
+
+
+class VariableList(TypedDict):
+    """The variables of the current version."""
+
+    variables: list[Variable]

@@ -1,0 +1,78 @@
+"""The responses about jobs and cron jobs."""
+
+from typing_extensions import TypedDict
+
+
+class JobState(TypedDict):
+    """The admin API's view of a job. It leaves out the command, which may contain secrets.
+
+    Args:
+        state: A `JobStatus` value.
+        lines: The number of output lines so far.
+    """
+
+    id: str
+    kind: str
+    version: int
+    state: str
+    started: str | None
+    finished: str | None
+    exit_status: int | None
+    reason: str | None
+    reason_code: str | None
+    lines: int
+
+
+class JobDetails(JobState):
+    """A job with the retained lines of its output, which end at line number `lines`."""
+
+    output: list[str]
+
+
+class JobList(TypedDict):
+    """The running and the most recent jobs, oldest first."""
+
+    jobs: list[JobState]
+
+
+class CronRunView(TypedDict):
+    """A run of a cron job, or `count` times between `time` and `until` at which it did not run. The output of
+    a recent run is at `/lb/jobs/JOB`.
+    """
+
+    status: str
+    time: str
+    reason: str
+    count: int
+    until: str | None
+    manual: bool
+    version: int | None
+    job: str | None
+    exit_status: int | None
+    finished_at: str | None
+
+
+class CronJobView(TypedDict):
+    """A cron job. `problem` is its latest failure or lost time, or null once a later run has succeeded."""
+
+    name: str
+    schedule: str
+    timezone: str
+    command: str
+    timeout: float | None
+    next_time: str | None
+    last_run: CronRunView | None
+    last_success: str | None
+    problem: CronRunView | None
+
+
+class CronJobList(TypedDict):
+    """The cron jobs of the current version."""
+
+    jobs: list[CronJobView]
+
+
+class StartedJob(TypedDict):
+    """The ID of the started job. `/lb/jobs/ID` has its state and output."""
+
+    id: str

@@ -1,0 +1,142 @@
+"""The responses about the state of the whole load balancer."""
+
+from typing import Literal
+
+from typing_extensions import TypedDict
+
+from loadbalancer.api.jobs import CronJobView
+from loadbalancer.api.replicas import ProcessTypeState
+
+Severity = Literal["bad", "warn", "good"]
+
+ServedBy = Literal["replicas", "upstream", "static", "nothing"]
+
+ServiceStatus = Literal[
+    "serving", "asleep", "starting", "paused", "maintenance", "busy", "impaired", "stopped", "failing", "down"
+]
+
+CertificateStatus = Literal["valid", "ordering", "failing", "ending", "expired", "missing"]
+
+CertificateSource = Literal["acme", "local", "file"]
+
+
+class ServiceState(TypedDict):
+    """A service and the state of its replicas."""
+
+    service: str
+    host: list[str]
+    path: list[str]
+    N: int
+    up: int
+    version: int
+    image: str | None
+    trouble: str | None
+    project: str | None
+    waiting: bool
+
+
+class ServiceList(TypedDict):
+    """All services, the errors that block configuration changes, and the names of removed services."""
+
+    services: list[ServiceState]
+    mistakes: list[str]
+    retired: list[str]
+
+
+class CertificateState(TypedDict):
+    """The state of a certificate: its expiry time, its next renewal and any current problem."""
+
+    name: str
+    hosts: list[str]
+    source: CertificateSource
+    state: CertificateStatus
+    ends: str | None
+    renews: str | None
+    trouble: str | None
+    remedy: str | None
+
+
+class CertificateList(TypedDict):
+    """All certificates. The list is empty if HTTPS is disabled."""
+
+    certificates: list[CertificateState]
+
+
+class TrafficStats(TypedDict):
+    """Statistics of the requests completed in a time window.
+
+    `errors` counts the requests with a status of 500 or above. `p50` and `p99` are latencies in milliseconds,
+    or None if no request completed.
+    """
+
+    requests: int
+    errors: int
+    p50: float | None
+    p99: float | None
+
+
+class StatusProblem(TypedDict):
+    """A problem to show to the operator. `services` lists the affected services, or is empty for all."""
+
+    level: Severity
+    title: str
+    trouble: str
+    remedy: str
+    output: str
+    services: list[str]
+
+
+class MiddlewareSummary(TypedDict):
+    """A middleware. `refused` counts its rejections since startup, or is null if it never rejects."""
+
+    rule: str
+    value: str
+    refused: int | None
+
+
+class ServiceSummary(TypedDict):
+    """A service summary. `traffic` covers the last minute, and `certificate` is the least healthy one."""
+
+    service: str
+    addresses: list[str]
+    state: ServiceStatus
+    level: Severity
+    N: int
+    up: int
+    version: int
+    traffic: TrafficStats
+    certificate: CertificateState | None
+    front: list[MiddlewareSummary]
+    drift: list[str]
+    """The fields in which the current version differs from the configuration."""
+    has_web: bool
+    """Whether the service takes requests. `N` and `up` count only web replicas."""
+    workers: list[ProcessTypeState]
+    """The process types other than `web`."""
+    served_by: ServedBy
+    cron: list[CronJobView]
+    commit: str | None
+    """The Git commit of `version`, if it is known."""
+    project: str | None
+    """The project whose `up` has configured the service."""
+    drift_advice: list[str]
+    """Sentences that explain `drift` and say what to do, with commands in backticks."""
+
+
+class StatusReport(TypedDict):
+    """The status report. `replicas` has the last minute's traffic per replica of the addressed `service`."""
+
+    level: Severity
+    verdict: str
+    problems: list[StatusProblem]
+    services: list[ServiceSummary]
+    certificates: list[CertificateState]
+    service: str
+    replicas: dict[str, TrafficStats]
+
+
+class HotRestartResult(TypedDict):
+    """The process that serves now, and the version of its program."""
+
+    pid: int
+    release: str
