@@ -8,6 +8,8 @@ from analysis.product_simulation.engine import SimulatedEngine, SimulatedRequest
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.proxy.dispatch.retry_state import RetryState
+from loadbalancer.routing.keys import ClientKey
+from loadbalancer.routing.policies import MIN_CLIENT_KEY_BOUND
 from loadbalancer.routing.upstream import Upstream
 
 FINAL_STATES = ("idle", "done", "rolled-back", "failed")
@@ -89,6 +91,8 @@ def check_attempt(run: SimulatedBalancerProcess, upstream: Upstream, retry_state
         return  # A replica with a reduced share passes requests on, which may exceed the load bound.
     total = sum(candidate.in_flight for candidate in snapshot.upstreams)
     bound = math.ceil(LOAD_FACTOR * total / len(snapshot.upstreams) - 1e-9)
+    if isinstance(retry_state.key, ClientKey):
+        bound = max(bound, MIN_CLIENT_KEY_BOUND)
     require(
         upstream.in_flight <= bound,
         f"{upstream.hostname} has {upstream.in_flight} of {total} requests in flight; the bound is {bound}",

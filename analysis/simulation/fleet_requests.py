@@ -14,6 +14,7 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
+from loadbalancer.routing.keys import ClientKey
 from server.ratings.csv_table import CsvTable, CsvTableError, open_table
 
 BATCH_SIZE = 100_000
@@ -130,11 +131,11 @@ class KeyDistribution:
         if not self.distinct:
             return [f"{number:016x}" for number in rng.integers(0, 1 << 63, n).tolist()]
         if not self.exponent:
-            return list(map(str, rng.integers(1, self.distinct + 1, n).tolist()))
+            return list(map(ClientKey, rng.integers(1, self.distinct + 1, n).tolist()))
         weights = np.arange(1, self.distinct + 1, dtype=np.float64) ** -self.exponent
         sums = np.cumsum(weights)
         ranks = np.searchsorted(sums, rng.random(n) * sums[-1], side="right") + 1
-        return list(map(str, np.minimum(ranks, self.distinct).tolist()))
+        return list(map(ClientKey, np.minimum(ranks, self.distinct).tolist()))
 
 
 def generate_poisson_requests(
@@ -205,4 +206,4 @@ def _parse_row(
         )
     if not 0 <= seconds <= MAX_TIME_SECONDS:
         raise CsvTableError(f"line {line} of {path}: the service time {seconds:g} is negative or too large")
-    return at, cells.get("key", ""), seconds
+    return at, ClientKey(cells.get("key", "")), seconds

@@ -17,6 +17,16 @@ Headers = Sequence[tuple[bytes, bytes]]
 _Source = Literal["request-id", "client-ip", "path", "header", "cookie", "query"]
 
 
+class ClientKey(str):
+    """A key that comes from the request, as opposed to a random ID that the load balancer has generated.
+
+    Such a key is likely to recur, so `ConsistentHash` keeps it on its owner for longer. The key's type
+    carries this fact, so that a custom policy can treat every key as a plain string.
+    """
+
+    __slots__ = ()
+
+
 @dataclass(frozen=True, slots=True)
 class KeyRule:
     """Rule for extracting the hash key from a request. Create one with `KeyRule.parse`.

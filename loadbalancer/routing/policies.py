@@ -9,13 +9,17 @@ import random
 from collections.abc import Collection, Sequence
 from fractions import Fraction
 from heapq import heappop, heappush, heapreplace
-from typing import Protocol
+from typing import Final, Protocol
 
 from loadbalancer.routing.draws import draw, draw_two
+from loadbalancer.routing.keys import ClientKey
 from loadbalancer.routing.latency import Clock
 from loadbalancer.routing.latency_policies import PeakEwmaChoice, Prequal
 from loadbalancer.routing.ring import Ring
 from loadbalancer.routing.upstream import Load, Upstream
+
+MIN_CLIENT_KEY_BOUND: Final = 8
+"""The lowest load bound for a `ClientKey`. It exceeds the six connections that a browser opens to a host."""
 
 
 class Policy(Protocol):
@@ -48,6 +52,9 @@ class ConsistentHash:
     with Bounded Loads", 2016). On a retry, only the untried upstreams count toward m and n, so at least one
     of them is not full.
 
+    On an idle fleet, that bound is 1, which would separate two overlapping requests with the same key. The
+    bound for a `ClientKey` is therefore at least `MIN_CLIENT_KEY_BOUND`.
+
     Args:
         upstreams: The upstreams in rotation.
         ring: The ring whose members are the upstreams' numbers.
@@ -79,15 +86,20 @@ class ConsistentHash:
         owner = self._by_number[self._ring.owner(key)]
         if owner.in_flight * self._spread < self._factor * (self._load.in_flight + 1):
             return owner
+        if owner.in_flight < MIN_CLIENT_KEY_BOUND and isinstance(key, ClientKey):
+            return owner
         return self._pick_untried(key, ())
 
     def _pick_untried(self, key: str, tried: Collection[Upstream]) -> Upstream | None:
         excluded = {upstream for upstream in tried if self._by_number.get(upstream.number) is upstream}
         spread = self._divisor * (len(self._by_number) - len(excluded))
         total = self._load.in_flight + 1 - sum([upstream.in_flight for upstream in excluded])
+        min_bound = MIN_CLIENT_KEY_BOUND if isinstance(key, ClientKey) else 0
         for number in self._ring.walk(key):
             upstream = self._by_number[number]
-            if upstream not in excluded and upstream.in_flight * spread < self._factor * total:
+            if upstream in excluded:
+                continue
+            if upstream.in_flight < min_bound or upstream.in_flight * spread < self._factor * total:
                 return upstream
         return None
 

@@ -10,8 +10,9 @@ from typing import Any, Final
 from xxhash import xxh3_64_intdigest
 
 from loadbalancer.routing.hashing import hash_text
+from loadbalancer.routing.keys import ClientKey
 from loadbalancer.routing.placement import HELD
-from loadbalancer.routing.policies import ConsistentHash
+from loadbalancer.routing.policies import MIN_CLIENT_KEY_BOUND, ConsistentHash
 from loadbalancer.routing.ring import Ring
 from loadbalancer.routing.snapshot import Snapshot
 from loadbalancer.routing.upstream import Load, Upstream
@@ -78,6 +79,8 @@ class RingLookup:
         upstream = self._by_number[self._owners[slot] or self._ring._search(slot)]
         total: int = self._load.in_flight
         bound = self._factor * (total + 1)
+        if isinstance(key, ClientKey):
+            bound = max(bound, MIN_CLIENT_KEY_BOUND * self._spread)
         in_flight: int = upstream.in_flight
         if in_flight * self._spread >= bound:
             alternative = self._walk(slot, bound)

@@ -24,6 +24,7 @@ from loadbalancer.admin.common.response_schemas import (
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.service_context import current_service
 from loadbalancer.config.service_options import ServiceOptions
+from loadbalancer.routing.keys import ClientKey
 from loadbalancer.routing.ring import Ring, RingPreset
 from loadbalancer.routing.snapshot import Snapshot
 from loadbalancer.util.tasks import collect_gradually
@@ -125,7 +126,7 @@ def _describe_ring(
 def _locate_key(snapshot: Snapshot, ring: Ring, names: dict[int, str], text: str) -> RingPosition:
     # The proxy decodes request bytes as Latin-1 to form a key, so do the same here.
     key = text.encode(errors="surrogatepass").decode("latin-1")
-    picked = snapshot.policy.pick(key) if ring.numbers else None
+    picked = snapshot.policy.pick(ClientKey(key)) if ring.numbers else None
     return RingPosition(
         key=text,
         slot=ring.slot_of(key),

@@ -280,6 +280,10 @@ class ProxyRequest:
         self.outgoing = b"".join((head, forwarded_for, info.added_lines, suffix))
         """The request line and headers to send to the replica, including the terminating empty line."""
 
+    def has_client_id(self) -> bool:
+        """Return whether `request_id` came from the client."""
+        return self.info.has_ids and any(get_header_values(self.head, b"x-request-id"))
+
     def _rewrite_head(self, head: bytes, peer: DownstreamPeer) -> bytes:
         info = self.info
         if info.has_max_forwards:

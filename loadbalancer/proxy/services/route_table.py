@@ -44,7 +44,7 @@ from loadbalancer.proxy.message.strip_prefix import StripPrefix
 from loadbalancer.proxy.middleware.chain import MiddlewareChain, build_middleware_chain
 from loadbalancer.proxy.services.accounting import RequestAccounting
 from loadbalancer.proxy.static.site_loader import SiteLoader
-from loadbalancer.routing.keys import KeyFinder, KeyRule, key_finder
+from loadbalancer.routing.keys import ClientKey, KeyFinder, KeyRule, key_finder
 
 _MAX_ROUTED_TARGET_BYTES: Final = 1024
 """For a request that was rejected during parsing, only this many bytes of the target are used to find its
@@ -133,6 +133,8 @@ class ProxiedService:
         if self.key is not None:
             lines = request.head if self.key_lines is None else self.key_lines.select(request.head)
             key = self.key(lines, request.target, client, key)
+        if key != request.request_id or request.has_client_id():
+            key = ClientKey(key)
         if sticky is None:
             return RetryState(key, (), client)
         if isinstance(sticky, StickyHeader):

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from loadbalancer.routing.keys import ClientKey
 from loadbalancer.routing.policies import ConsistentHash
 from loadbalancer.routing.ring import Ring
 from loadbalancer.routing.ring_lookup import RingLookup, make_ring_lookup
@@ -40,13 +41,16 @@ def make_lookup(snapshot: Snapshot) -> RingLookup:
         ([1, 2, 3, 4], "classic", 1.1, 0),
     ],
 )
-def test_matches_snapshot(numbers: list[int], ring: str, factor: float, limit: int) -> None:
+@pytest.mark.parametrize("key_type", [str, ClientKey])
+def test_matches_snapshot(
+    key_type: type[str], numbers: list[int], ring: str, factor: float, limit: int
+) -> None:
     snapshot, rng = make_snapshot(numbers, ring, factor, limit), random.Random(2)
     lookup, in_flight = make_lookup(snapshot), list[Upstream]()
     for number in range(600):
         snapshot.upstreams[0].share = 0.0 if number > 500 else 1.0
-        upstream = lookup.pick(str(number))
-        assert upstream is snapshot.pick(str(number))
+        upstream = lookup.pick(key_type(number))
+        assert upstream is snapshot.pick(key_type(number))
         if upstream is not None:
             upstream.acquire()
             in_flight.append(upstream)
