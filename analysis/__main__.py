@@ -30,7 +30,7 @@ EXPERIMENTS = {*(module.name for module in iter_modules(experiments.__path__)), 
 """The subcommands that `analysis.commands` defines."""
 
 HELP_SECTIONS = {
-    "Benchmark and coursework experiments": ("load", "a1", "a2", "a3", "a4", "report"),
+    "Benchmark and coursework experiments": ("load", "a1", "a2", "a3", "a4", "hang", "report"),
     "Routing and scaling experiments": ("disruption", "bounded", "policies", "cache", "scale", "scaling"),
     "Throughput": ("requests-per-replica", "peers"),
     "Sample services": ("client", "likes-rate", "bookings-rate"),

@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from loadbalancer.config.settings import Settings
+from loadbalancer.routing.policies import MIN_CLIENT_KEY_BOUND
 
 DEFAULT_FACTOR: float = Settings.model_fields["load_factor"].default
 
@@ -38,11 +39,13 @@ _CACHES = (
 
 EVEN_LOAD = Comparison("random keys, equal replicas: peak to mean", *_RANDOM_KEYS, "peak_to_mean", ".3f")
 SKEWED_LOAD = Comparison("popular keys: peak to mean", *_POPULAR_KEYS, "peak_to_mean", ".3f")
+SPILLOVER = Comparison("popular keys: requests that spill over", *_POPULAR_KEYS, "away", ".1%")
 SLOW_SHARE = Comparison("one slow replica: its share of the requests", *_SLOW_REPLICA, "slow_share", ".1%")
 
 COMPARISONS = (
     EVEN_LOAD,
     SKEWED_LOAD,
+    SPILLOVER,
     Comparison("popular keys: peak in flight on one replica", *_POPULAR_KEYS, "peak_in_flight", "d"),
     Comparison("popular keys: p99, ms", *_POPULAR_KEYS, "p99", ".0f", scale=1000),
     Comparison("popular keys: requests/s", *_POPULAR_KEYS, "rate", ",.0f"),
@@ -54,7 +57,8 @@ COMPARISONS = (
 
 INTRODUCTION = (
     f"With bounded loads, a request passes over a replica that already has {DEFAULT_FACTOR:g} times the mean "
-    "number of requests in flight. The bound evens out the requests in flight, not the totals that A-1 and "
+    "number of requests in flight. For a key that the client supplies, the replica must also have at least "
+    f"{MIN_CLIENT_KEY_BOUND}. The bound evens out the requests in flight, not the totals that A-1 and "
     "A-2 count. A replica that happens to be slower for a while gets fewer requests, so the totals can be "
     "less even than those of the hash function alone. The table collects the results above that show what "
     "the bound costs and what it gains."
@@ -62,7 +66,9 @@ INTRODUCTION = (
 
 LIMITS = (
     "The bound does not keep all requests away from a slow replica, as its p99 shows; `peak-ewma` and "
-    "`prequal` avoid it, but ignore the key. The experiment with popular keys shows a more even load, but "
+    "`prequal` avoid it, but ignore the key. That experiment sends no keys. With keys from the client, a "
+    f"slow replica keeps its full share until it has {MIN_CLIENT_KEY_BOUND} requests in flight. "
+    "The experiment with popular keys shows a more even load, but "
     "it is no evidence of lower latency: its replicas share the same cores, so relieving one of them adds no "
     "capacity. If each key must always reach the same replica, set `--load-factor 0`."
 )
@@ -84,7 +90,9 @@ def format_section(saved: Sequence[dict[str, Any]]) -> list[str]:
             f"| {comparison.label} | {unbounded:{comparison.form}} | {bounded:{comparison.form}} "
             f"| {comparison.experiment} | {entry.get('commit') or 'not recorded'} |"
         )
-    conclusion = _format_conclusion(*(figures[row.label] for row in (EVEN_LOAD, SKEWED_LOAD, SLOW_SHARE)))
+    conclusion = _format_conclusion(
+        *(figures[row.label] for row in (EVEN_LOAD, SKEWED_LOAD, SPILLOVER, SLOW_SHARE))
+    )
     header = ["| | no bound | bounded | experiment | commit |", "|---" * 5 + "|"]
     title = "## Why bounded loads are the default"
     return [title, "", INTRODUCTION, "", *header, *rows, "", f"**Conclusion.** {conclusion}", "", LIMITS, ""]
@@ -99,19 +107,24 @@ def _find_figure(entry: dict[str, Any], comparison: Comparison, fields: Mapping[
 
 
 def _format_conclusion(
-    even: tuple[float, float], skewed: tuple[float, float], slow: tuple[float, float]
+    even: tuple[float, float],
+    skewed: tuple[float, float],
+    spilled: tuple[float, float],
+    slow: tuple[float, float],
 ) -> str:
     """Weigh the cost against the gains. Each argument holds a figure without and with the bound."""
     cost = even[1] - even[0]
     gain = skewed[0] - skewed[1]
     verdict = (
-        "A default must cope with keys and replicas that it does not know, so these gains outweigh the cost."
+        "These gains outweigh the cost if any replica can serve any key, so that a spilled request costs at "
+        "most a cache miss. The default assumes that."
         if gain > max(cost, 0) and slow[1] < slow[0]
         else "These results do **not** support the default."
     )
     return (
         f"With random keys and equal replicas, the busiest replica exceeds the mean by {even[1] - 1:.1%} "
         f"with the bound and by {even[0] - 1:.1%} without. With popular keys, it exceeds the mean by "
-        f"{skewed[1] - 1:.0%} instead of {skewed[0] - 1:.0%}. A slow replica gets {slow[1]:.1%} of the "
+        f"{skewed[1] - 1:.0%} instead of {skewed[0] - 1:.0%}, but {spilled[1]:.0%} of the requests "
+        f"miss the replica that owns their key. A slow replica gets {slow[1]:.1%} of the "
         f"requests instead of {slow[0]:.1%}. {verdict}"
     )

@@ -131,6 +131,7 @@ class ExperimentContext:
             "seed": self.seed,
             "commit": describe_commit(),
             "machine": describe_machine(),
+            "load_average": os.getloadavg()[0],
             "warnings": self.warnings,
             "result": dict(result),
         }

@@ -15,6 +15,7 @@ from analysis.experiments import (
     bounded,
     cache,
     disruption,
+    hang,
     load,
     policies,
     scale,
@@ -34,6 +35,7 @@ EXPERIMENTS: dict[str, Any] = {
     "a2": a2,
     "a3": a3,
     "a4": a4,
+    "hang": hang,
     "disruption": disruption,
     "bounded": bounded,
     "policies": policies,
@@ -98,8 +100,12 @@ def write_report(
         "and plots, and `make analysis ARGS=a3` repeats one of them. The data of each plot is in a JSON file beside it. "
         f"The comparison with nginx and HAProxy is in [Performance benchmarks]({link('docs/reference/performance.md')}).",
         "",
+        "*The coursework* is a well-known distributed systems assignment: build a load balancer with `/rep`, `/add`, `/rm` and a "
+        "hash ring of 512 slots. A-1 to A-4 are its four experiments, and the `classic` rings have its hash functions.",
+        "",
         "The load generator, the load balancer and the replicas share the cores. Absolute figures hold only for the "
-        "[measured setup](#setup), so compare the rows of a table with each other."
+        "[measured setup](#setup), so compare the rows of a table with each other. Unless a section gives a range, each row is "
+        "a single run, and a small difference between two rows may be chance."
         + ("" if minutes is None else f" The experiments took {minutes:.0f} minutes."),
         "",
     ]
@@ -115,6 +121,8 @@ def write_report(
 def _format_command(saved: dict[str, Any]) -> str:
     name = saved["experiment"]
     commit = f"Commit: {saved.get('commit') or 'not recorded'}."
+    if "load_average" in saved:
+        commit += f" Load average at the end, including other programs: {saved['load_average']:.1f}."
     if name not in _BACKEND_EXPERIMENTS:
         return f"Command: `python -m analysis {name}`. {commit}"
     backend = " --backend docker" if saved["backend"] == "docker" else ""

@@ -1,5 +1,7 @@
 """A-2: the mean and standard deviation of the load when the same requests go to two to six replicas."""
 
+from dataclasses import replace
+from statistics import median
 from typing import Any
 
 from matplotlib.figure import Figure
@@ -10,6 +12,9 @@ from analysis.request_distribution import DistributionCase
 
 TITLE = "A-2: load by number of replicas"
 
+RUNS = 3
+"""How often each case is measured, with other request IDs each time."""
+
 
 def build_cases(context: ExperimentContext) -> list[DistributionCase]:
     """Return a case for every replica count, first without and then with bounded loads."""
@@ -19,10 +24,14 @@ def build_cases(context: ExperimentContext) -> list[DistributionCase]:
 
 
 async def run(context: ExperimentContext) -> dict[str, Any]:
-    measured, half = (
-        await request_distribution.measure_spread(context, build_cases(context)),
-        len(context.sizes),
-    )
+    """Measure every case several times. A case holds its first run, and lists the others under `repeats`."""
+    cases = build_cases(context)
+    runs = [
+        await request_distribution.measure_spread(replace(context, seed=context.seed + offset), cases)
+        for offset in range(1 if context.quick else RUNS)
+    ]
+    measured = [{**first, "repeats": repeats} for first, *repeats in zip(*runs, strict=True)]
+    half = len(context.sizes)
     return {
         "ring": context.ring or "default",
         "requests": context.requests,
@@ -31,19 +40,32 @@ async def run(context: ExperimentContext) -> dict[str, Any]:
     }
 
 
+def _list_values(case: dict[str, Any], name: str) -> list[float]:
+    """Return one statistic from each run of a case."""
+    return [row[name] for row in (case, *case.get("repeats", ()))]
+
+
+def _format_range(case: dict[str, Any], name: str, form: str) -> str:
+    values = _list_values(case, name)
+    return f"{median(values):{form}} ({min(values):{form}} to {max(values):{form}})"
+
+
 def plot(result: dict[str, Any]) -> dict[str, Figure]:
     """Plot the mean, maximum and standard deviation of the requests per replica against the replica count."""
     figure, (left, right) = plots.create_panels(1, 2, f"{result['requests']:,} requests on N replicas")
     sizes = [case["replicas"] for case in result["hashed"]]
     left.plot(sizes, [case["mean"] for case in result["hashed"]], marker="o", label="mean")
     for name, label in (("hashed", "busiest, no bound"), ("bounded", "busiest, bounded loads")):
-        left.plot(
-            sizes, [max(case["counts"]) for case in result[name]], marker="s", linestyle="--", label=label
-        )
+        peaks = [median(_list_values(case, "peak_to_mean")) * case["mean"] for case in result[name]]
+        left.plot(sizes, peaks, marker="s", linestyle="--", label=label)
     left.set_title("Requests per replica")
     for name, label, colour in (("hashed", "no bound", "C1"), ("bounded", "bounded loads", "C2")):
-        right.plot(sizes, [case["deviation"] for case in result[name]], marker="s", color=colour, label=label)
-    right.set_title("Standard deviation of requests per replica")
+        deviations = [_list_values(case, "deviation") for case in result[name]]
+        right.plot(sizes, list(map(median, deviations)), marker="s", color=colour, label=label)
+        right.fill_between(
+            sizes, list(map(min, deviations)), list(map(max, deviations)), color=colour, alpha=0.15
+        )
+    right.set_title("Standard deviation: median and range")
     for axis in (left, right):
         axis.set_xlabel("N")
         axis.set_xticks(sizes)
@@ -55,23 +77,28 @@ def plot(result: dict[str, Any]) -> dict[str, Figure]:
 def format_result(result: dict[str, Any]) -> str:
     lines = [
         f"The ring `{result.get('ring', 'default')}` spreads {result['requests']:,} requests over N replicas: first without a bound on the load "
-        "(`--load-factor 0`), then with bounded loads (`--load-factor 1.25`).",
+        "(`--load-factor 0`), then with bounded loads (`--load-factor 1.25`). "
+        f"Runs of each case: {len(_list_values(result['hashed'][0], 'mean'))}, each with other ids. The table gives the median and the range. "
+        "Without a bound, the ids alone decide the counts. With it, a replica that waits longer for a core gets fewer requests.",
         "",
         "| N | mean | standard deviation, no bound | bounded | peak to mean, no bound | bounded |",
         "|---|---|---|---|---|---|",
     ]
     for unbounded, bounded in zip(result["hashed"], result["bounded"], strict=True):
-        lines.append(
-            f"| {unbounded['replicas']} | {unbounded['mean']:,.0f} | {unbounded['deviation']:.0f} | {bounded['deviation']:.0f} "
-            f"| {unbounded['peak_to_mean']:.3f} | {bounded['peak_to_mean']:.3f} |"
-        )
+        cells = [
+            _format_range(case, name, form)
+            for name, form in (("deviation", ".0f"), ("peak_to_mean", ".3f"))
+            for case in (unbounded, bounded)
+        ]
+        lines.append(f"| {unbounded['replicas']} | {unbounded['mean']:,.0f} | {' | '.join(cells)} |")
     return "\n".join(lines)
 
 
 def format_conclusion(result: dict[str, Any]) -> str:
     first, last = result["hashed"][0], result["hashed"][-1]
     unbounded, bounded = (
-        max(case["peak_to_mean"] for case in result[name]) - 1 for name in ("hashed", "bounded")
+        max(max(_list_values(case, "peak_to_mean")) for case in result[name]) - 1
+        for name in ("hashed", "bounded")
     )
     return (
         f"From {first['replicas']} to {last['replicas']} replicas, the mean load goes from {first['mean']:,.0f} to "

@@ -97,6 +97,13 @@ def format_result(result: dict[str, Any]) -> str:
             f"| {name} | {rows[0]['size']}…{rows[-1]['size']} | {sum(joins) / len(joins):.2f} | {max(joins):.2f} "
             f"| {sum(leaves) / len(leaves):.2f} | {max(leaves):.2f} | {shown} |"
         )
+    lines += [
+        "",
+        "The keys that move between others on the classic rings are an effect of this implementation, not of the coursework's "
+        "ring. After a removal, this load balancer places all remaining virtual servers again, so that equal members always give "
+        "an equal ring. A virtual server that had collided may then get another slot. The coursework only frees the slots of "
+        "the replica that leaves, which moves no other key. The *leave* columns include this effect.",
+    ]
     return "\n".join(lines)
 
 

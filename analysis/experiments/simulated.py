@@ -20,17 +20,18 @@ from analysis.load.record import percentile
 from analysis.simulation.fleet_requests import RequestBatch
 from analysis.simulation.fleet_simulation import FleetSimulation, FleetSimulationSettings
 from loadbalancer.config.loader.custom_ring import generate_request_ids
+from loadbalancer.routing.keys import ClientKey
 
 TITLE = "Simulated against real: shares and latencies"
 
-SIZES = (3, 5, 10)
-RATE = 300.0
+SIZES = (3, 10)
+RATE = 40.0
 """Requests per second."""
 
-CONCURRENCY = 24
-"""How many requests a replica handles concurrently."""
+CONCURRENCY = 2
+"""How many requests a replica handles concurrently. With many slots, none would queue under any policy."""
 
-UTILIZATION = 0.6
+UTILIZATION = 0.8
 """The mean fraction of a replica's request slots that are busy. The mean service time is derived from it."""
 
 POLICIES = {
@@ -44,8 +45,9 @@ POLICIES = {
 async def run(context: ExperimentContext) -> dict[str, Any]:
     """Compare a simulated and a real fleet for each size and policy. The real replicas are always processes."""
     sizes = SIZES[:1] if context.quick else SIZES
-    cases = [await _compare(context, size, policy) for size in sizes for policy in POLICIES]
-    return {"requests": context.requests, "real_time": _has_real_time_priority(), "cases": cases}
+    requests = max(context.requests // 8, 200)
+    cases = [await _compare(context, size, policy, requests) for size in sizes for policy in POLICIES]
+    return {"requests": requests, "real_time": _has_real_time_priority(), "cases": cases}
 
 
 def _has_real_time_priority() -> bool:
@@ -53,14 +55,14 @@ def _has_real_time_priority() -> bool:
     return hasattr(os, "sched_getscheduler") and os.sched_getscheduler(0) in (os.SCHED_RR, os.SCHED_FIFO)
 
 
-async def _compare(context: ExperimentContext, size: int, policy: str) -> dict[str, Any]:
+async def _compare(context: ExperimentContext, size: int, policy: str, requests: int) -> dict[str, Any]:
     """Send the same requests to a simulated and a real fleet of `size` replicas.
 
     Raises:
         ExperimentError: A request failed, so the counts are incomplete.
     """
     mean = UTILIZATION * CONCURRENCY * size / RATE
-    batch = _generate_requests(context.requests, mean, context.seed)
+    batch = _generate_requests(requests, mean, context.seed)
     simulated = (
         FleetSimulation(FleetSimulationSettings(size, policy, concurrency=CONCURRENCY, seed=context.seed))
         .run([batch])
@@ -70,8 +72,8 @@ async def _compare(context: ExperimentContext, size: int, policy: str) -> dict[s
     options = ("--command", command, *POLICIES[policy])
     async with run_system("process", size, options) as system:
         target = LoadTarget.parse(system.url("/home"))
-        load = LoadProfile(context.requests, concurrency=2_000, rate=RATE, seed=context.seed)
-        with context.progress_bar(f"{size} replicas, {policy}", context.requests) as bar:
+        load = LoadProfile(requests, concurrency=2_000, rate=RATE, seed=context.seed)
+        with context.progress_bar(f"{size} replicas, {policy}", requests) as bar:
             record = await run_load(
                 target,
                 load,
@@ -90,11 +92,11 @@ async def _compare(context: ExperimentContext, size: int, policy: str) -> dict[s
         "policy": policy,
         "service_mean": mean,
         "real": {
-            "shares": [counted.get(name, 0) / context.requests for name in names],
+            "shares": [counted.get(name, 0) / requests for name in names],
             "percentiles": {p: percentile(latencies, float(p)) for p in ("50", "90", "99")},
         },
         "simulated": {
-            "shares": [simulated["by_replica"][name] / context.requests for name in names],
+            "shares": [simulated["by_replica"][name] / requests for name in names],
             "percentiles": {p: simulated["latency"]["percentiles"][p] for p in ("50", "90", "99")},
         },
     }
@@ -110,9 +112,8 @@ def _generate_requests(requests: int, mean: float, seed: int) -> RequestBatch:
     for _ in range(requests):
         now += arrivals.expovariate(RATE)
         times.append(now)
-    return RequestBatch(
-        times, generate_request_ids(requests, seed), [rng.expovariate(1 / mean) for _ in range(requests)]
-    )
+    keys = [ClientKey(key) for key in generate_request_ids(requests, seed)]
+    return RequestBatch(times, keys, [rng.expovariate(1 / mean) for _ in range(requests)])
 
 
 def share_error(case: dict[str, Any]) -> float:
@@ -160,7 +161,8 @@ def plot(result: dict[str, Any]) -> dict[str, Figure]:
 def format_result(result: dict[str, Any]) -> str:
     lines = [
         f"Load: {result['requests']:,} requests in an open loop, {RATE:g} per second. Each replica works on {CONCURRENCY} requests "
-        "at once; service times are exponential. `python -m analysis fleet-simulation` and the real load balancer get the same "
+        f"at once and queues the others. The replicas are {UTILIZATION:.0%} utilized, so the policy decides how long requests queue. "
+        "The client supplies the keys, and service times are exponential. `python -m analysis fleet-simulation` and the real load balancer get the same "
         "arrivals, keys and service times. The simulation has the load balancer's own policy, ring and bounds, and leaves out "
         "its time and the network. `power-of-two` draws at random, so its shares differ also between two real runs.",
         "",
@@ -188,7 +190,15 @@ def format_result(result: dict[str, Any]) -> str:
 def format_conclusion(result: dict[str, Any]) -> str:
     median, tail = (max(abs(percentile_error(case, p)) for case in result["cases"]) for p in ("50", "99"))
     share = max(map(share_error, result["cases"]))
+    size = result["cases"][-1]["replicas"]
+    medians = {
+        case["policy"]: case["real"]["percentiles"]["50"] * 1000
+        for case in result["cases"]
+        if case["replicas"] == size
+    }
+    best, *_, worst = sorted(medians, key=medians.__getitem__)
     return (
+        f"On {size} real replicas, the median latency ranges from {medians[best]:,.0f} ms with `{best}` to {medians[worst]:,.0f} ms with `{worst}`. "
         f"The simulation predicts the median latency within {median:.1%}, the p99 within {tail:.1%}, and each replica's "
         f"share of the requests within {share * 100:.1f} percentage points."
     )
