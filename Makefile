@@ -182,52 +182,13 @@ ifeq ($(realpath $(BIN)/python),)
 .PHONY: $(VENV)/.created
 endif
 
-IS_SUPPORTED := -c 'import sys; sys.exit(sys.version_info < (3, 11))'
-INSTALL_UV   := -m pip install --quiet --disable-pip-version-check --require-hashes -r requirements-uv.lock
-
-# Each marker is written last, so a step that fails or is interrupted runs again. A usable environment is kept.
-# If PYTHON is too old or lacks `venv`, uv creates the environment, and finds or downloads a Python for it.
+# Each marker is written last, so a step that fails or is interrupted runs again.
 $(VENV)/.created:
-	@is_usable() { $(BIN)/python $(IS_SUPPORTED) && { command -v $(UV) || $(BIN)/python -m pip --version; }; }; \
-	create_with_venv() { $(PYTHON) $(IS_SUPPORTED) && rm -rf $(VENV) && $(PYTHON) -m venv $(VENV); }; \
-	find_uv() { \
-		uv=$$(command -v uv) && return; \
-		uv=$$scratch/bin/uv; \
-		{ $(PYTHON) -m venv "$$scratch" && "$$scratch/bin/python" $(INSTALL_UV); } || \
-			{ rm -rf "$$scratch/bin" && $(PYTHON) $(INSTALL_UV) --target "$$scratch"; }; \
-	}; \
-	is_usable > /dev/null 2>&1 && exit; \
-	echo "Installing into $(VENV). This happens once and takes a few seconds."; \
-	create_with_venv > /dev/null 2>&1 && exit; \
-	if $(PYTHON) $(IS_SUPPORTED) 2> /dev/null; then \
-		problem="cannot create a virtual environment"; \
-		wanted=$$($(PYTHON) -c 'import sys; print(sys.executable)'); \
-		package=$$($(PYTHON) -c 'import sys; print("python%d.%d-venv" % sys.version_info[:2])'); \
-	else \
-		problem="is missing or older than Python 3.11"; wanted='>=3.11'; package=; \
-	fi; \
-	echo "$(PYTHON) $$problem. Trying uv instead."; \
-	scratch=$$(mktemp -d) || exit; \
-	trap 'rm -rf "$$scratch"' EXIT; \
-	rm -rf $(VENV); \
-	if find_uv > /dev/null 2>&1; then \
-		"$$uv" venv --quiet --no-project --seed --python "$$wanted" $(VENV) && exit; \
-		advice="Install Python 3.11 or later, and select it: make PYTHON=python3.13 $(MAKECMDGOALS)"; \
-	elif command -v brew > /dev/null; then \
-		advice="Install uv, and try again: brew install uv"; \
-	else \
-		advice="Install uv, and try again in a new terminal: curl -LsSf https://astral.sh/uv/install.sh | sh"; \
-	fi; \
-	if [ -n "$$package" ] && command -v apt-get > /dev/null; then \
-		advice="Install the missing package, and try again: sudo apt-get install $$package"; \
-	fi; \
-	rm -rf $(VENV); \
-	echo "That failed too. $$advice" >&2; \
-	exit 1
+	@PYTHON="$(PYTHON)" VENV="$(VENV)" UV="$(UV)" $(SHELL) tools/create-venv.sh $(MAKECMDGOALS)
 	@touch $@
 
 $(BIN)/uv: $(VENV)/.created
-	@[ -x $@ ] || $(BIN)/python $(INSTALL_UV)
+	@[ -x $@ ] || $(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r requirements-uv.lock
 	@touch $@
 
 $(VENV)/.installed: requirements-build.lock requirements.lock pyproject.toml $(VENV)/.created | $(UV)

@@ -1,5 +1,6 @@
-"""Adds the variables of new options to `docker-compose.yml`. Run it as `python -m tools.compose_variables`.
+"""Adds the variables of new options to `compose-variables.yml`, which `docker-compose.yml` extends.
 
+Run it as `python -m tools.compose_variables`.
 Compose passes a variable from the shell to a container only if the file names it.
 """
 
@@ -8,10 +9,10 @@ from pathlib import Path
 
 from loadbalancer.config.settings import FLAG_OPTIONS, is_repeatable, list_env_names
 
-COMPOSE_FILE = Path(__file__).parent.parent / "docker-compose.yml"
+COMPOSE_FILE = Path(__file__).with_name("compose-variables.yml")
 
-FIXED_VARIABLES = frozenset({"LB_HOST", "LB_PORT"})
-"""The image sets these. `LB_PUBLISH` sets the published address instead."""
+FIXED_VARIABLES = frozenset({"LB_HOST", "LB_PORT", "LB_FLEET"})
+"""The image sets the address, and `docker-compose.yml` the fleet. `LB_PUBLISH` is the published address."""
 
 _VARIABLE_LINE = re.compile(r"^      (LB_[A-Z0-9_]+):.*\n", re.MULTILINE)
 

@@ -49,9 +49,9 @@ def test_key_reference_repairs_a_stale_row_and_needs_every_table() -> None:
 
 
 def test_compose_file_passes_every_option() -> None:
-    passed = set(
-        re.findall(r"^      (LB_[A-Z0-9_]+):", (ROOT / "docker-compose.yml").read_text(), re.MULTILINE)
-    )
+    text = (ROOT / "docker-compose.yml").read_text()
+    (extended,) = re.findall(r"extends:\n +file: (.+)", text)
+    passed = set(re.findall(r"^      (LB_[A-Z0-9_]+):", text + (ROOT / extended).read_text(), re.MULTILINE))
     fixed = {"LB_HOST", "LB_PORT"}  # Fixed in the image; LB_PUBLISH sets the published address.
     assert passed == {name for field in FLAG_OPTIONS for name in list_env_names(field)} - fixed
 

@@ -78,6 +78,8 @@ class Machine:
 @pytest.fixture
 def machine(tmp_path: Path) -> Machine:
     shutil.copy(ROOT / "Makefile", tmp_path)
+    (tmp_path / "tools").mkdir()
+    shutil.copy(ROOT / "tools/create-venv.sh", tmp_path / "tools")
     (tmp_path / "bin").mkdir()
     for name in ("cp", "make", "mkdir", "mktemp", "rm", "touch"):
         (tmp_path / "bin" / name).symlink_to(shutil.which(name) or pytest.skip(f"{name} is not installed"))
