@@ -25,7 +25,7 @@ SHOP = f"""
 host = "shop.test"
 folder = "."
 env-file = "secrets"
-command = "{PYTHON} -S app.py"
+command = '{PYTHON} -S app.py'
 replicas = 1
 static = {{"/static" = "public"}}
 """

@@ -28,7 +28,7 @@ HTTPServer(("127.0.0.1", int(os.environ["PORT"])), Handler).serve_forever()
 TABLE = f"""
 [service.shop]
 folder = "."
-command = "{PYTHON} -S app.py"
+command = '{PYTHON} -S app.py'
 replicas = 1
 skew-window = 0
 """

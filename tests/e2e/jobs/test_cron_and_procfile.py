@@ -1,11 +1,12 @@
 """A Procfile and cron jobs with real processes and the real command line."""
 
+import sys
 from pathlib import Path
 
 import pytest
 
 from loadbalancer.log_codes import LogCode
-from tests.support.harness import PYTHON, LoadBalancer, loadbalancer
+from tests.support.harness import LoadBalancer, loadbalancer
 
 PROCFILE = """# Saved on Windows.
 web: cd public && "$PYTHON" -m http.server --bind 127.0.0.1 ${PORT:-1}
@@ -30,7 +31,7 @@ def test_commands_run_in_the_deployed_folder(tmp_path: Path) -> None:
     (site / "other.txt").touch()
     (procfile := site.parent / "Procfile").write_text(PROCFILE, encoding="utf-8-sig", newline="\r\n")
     (config := tmp_path / "lb.toml").write_text(CONFIG)
-    options = ("--folder", str(site.parent), "--env", f"PYTHON={PYTHON}", "--env", "STATUS=3")
+    options = ("--folder", str(site.parent), "--env", f"PYTHON={sys.executable}", "--env", "STATUS=3")
     with LoadBalancer("--config", str(config), *options, replicas=1) as lb:
         url = f"http://127.0.0.1:{lb.port}"
         assert lb.call("GET", "/index.html").body == b"released\n"
