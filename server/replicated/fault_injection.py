@@ -11,8 +11,8 @@ OFFLINE, CUT_OFF = "offline", "cut off"
 STATUSES = ("active", "overloaded", OFFLINE, CUT_OFF)
 """The statuses that fault injection can give a replica.
 
-An `overloaded` replica gets half its share of requests, an `offline` one serves no clients, and a `cut off`
-one is partitioned from its peers.
+An `overloaded` replica gets half its share of requests, an `offline` one leaves the rotation, and a
+`cut off` one is partitioned from its peers.
 """
 
 

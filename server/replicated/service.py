@@ -141,14 +141,20 @@ class ReplicatedService:
     @property
     def node(self) -> ReplicatedNode:
         """Return the node, or raise `ReplicaNotReadyError` if it cannot serve clients."""
+        node = self.joined_node
+        if node.status == OFFLINE:
+            raise ReplicaNotReadyError("this replica is offline, until somebody sets it to active")
+        return node
+
+    @property
+    def joined_node(self) -> ReplicatedNode:
+        """Return the node even if it is offline, or raise `ReplicaNotReadyError` if it lacks the data."""
         if self._node is None:
             raise ReplicaNotReadyError("this replica waits for the list of members")
         if self._node.stage is ReplicaStage.JOINING:
             raise ReplicaNotReadyError("this replica does not have all updates yet")
         if self._node.stage is ReplicaStage.LOST:
             raise ReplicaNotReadyError("this replica is no longer a member of the fleet")
-        if self._node.status == OFFLINE:
-            raise ReplicaNotReadyError("this replica is offline, until somebody sets it to active")
         return self._node
 
     @property

@@ -80,7 +80,11 @@ class CausalSessions:
         return update
 
     def _open_session(self) -> tuple[ReplicatedNode, dict[str, int]]:
-        g.session = self._service.node, self._read_label()
+        # The load balancer learns that a replica is offline only from its next heartbeat. The replica
+        # serves the requests that are forwarded until then, because their clients cannot choose another.
+        is_forwarded = "X-Forwarded-For" in request.headers
+        node = self._service.joined_node if is_forwarded else self._service.node
+        g.session = node, self._read_label()
         session: tuple[ReplicatedNode, dict[str, int]] = g.session
         return session
 

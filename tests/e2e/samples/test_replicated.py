@@ -339,6 +339,7 @@ def test_a_status_is_set_through_any_replica(pair: list[ReplicaProcess]) -> None
     assert b.send("GET", "/heartbeat").headers["X-Load"] == "overloaded"
     set_status(a, "Server-2", "offline")
     assert (b.heartbeat(), b.send("GET", "/likes/x").status) == (503, 503)
+    assert b.send("GET", "/likes/x", X_Forwarded_For="192.0.2.1").status == 200
     assert a.send("POST", "/likes/offline").status == 201, "it goes on to keep copies"
     refused = a.send("PUT", "/replicas/Server-1", {"status": "offline"})
     assert refused.status == 409
