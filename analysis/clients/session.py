@@ -68,16 +68,16 @@ class InteractiveSession:
         exits.
         """
         click.echo(self.request("GET", ""))
-        for name, (description, _, _) in commands.items():
-            click.echo(f"  {name:<8} {description}")
-        click.echo("  exit     leave")
+        _print_commands(commands)
         while True:
             try:
                 name, *arguments = click.prompt(self._service, prompt_suffix="> ").split() or [""]
                 if name in ("exit", "quit"):
                     return
-                if name not in commands:
-                    click.echo(f"unknown command {name!r}; choose one of {', '.join(commands)}, exit")
+                if name in ("help", "?"):
+                    _print_commands(commands)
+                elif name not in commands:
+                    click.echo(f"unknown command {name!r}; choose one of {', '.join(commands)}, help, exit")
                 elif len(arguments) not in commands[name][1]:
                     click.echo(f"{name} {commands[name][0]}")
                 else:
@@ -85,6 +85,13 @@ class InteractiveSession:
             except click.Abort:
                 click.echo()
                 return
+
+
+def _print_commands(commands: Commands) -> None:
+    for name, (description, _, _) in commands.items():
+        click.echo(f"  {name:<8} {description}")
+    click.echo("  help     list the commands")
+    click.echo("  exit     leave")
 
 
 def print_response(response: Any, format_message: Callable[[Any], str]) -> None:

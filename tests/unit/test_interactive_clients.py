@@ -26,3 +26,11 @@ def test_likes_commands_default_to_the_previous_topic(monkeypatch: pytest.Monkey
     monkeypatch.setattr(InteractiveSession, "request", request)
     assert CliRunner().invoke(client, ["likes"], input="like\nlike dogs\nunlike\nshow\nexit\n").exit_code == 0
     assert requests[1:] == [("POST", "cats"), ("POST", "dogs"), ("DELETE", "dogs"), ("GET", "dogs")]
+
+
+@pytest.mark.parametrize("service", ["likes", "ratings", "bookings"])
+def test_help_repeats_the_commands(monkeypatch: pytest.MonkeyPatch, service: str) -> None:
+    monkeypatch.setattr(InteractiveSession, "request", lambda *_: "greeting")
+    output = CliRunner().invoke(client, [service], input="help\nexit\n").output
+    at_start, after_help, _ = output.split(f"{service}> ")
+    assert after_help.removeprefix("help") == at_start.removeprefix("greeting")
