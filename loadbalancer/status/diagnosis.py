@@ -85,12 +85,20 @@ class ReplicaProblem:
         reason: The cause, which may include the replica's last output.
         is_out_of_rotation: Whether the replica is currently out of rotation.
         crashes: The number of crashes within `CRASH_WINDOW_SECONDS`.
+        is_first_start: Whether the replica is starting, and has never failed.
     """
 
     hostname: str
     reason: str
     is_out_of_rotation: bool = True
     crashes: int = 0
+    is_first_start: bool = False
+
+    @property
+    def is_still_starting(self) -> bool:
+        """Whether a new replica has merely not opened its port, which is normal until the start timeout."""
+        code = Reason.from_source(self.reason).code
+        return self.is_first_start and code in (ReasonCode.NOT_LISTENING, ReasonCode.PORT_UNREACHABLE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -307,7 +315,8 @@ def _find_worst_problem(inputs: DiagnosisInputs) -> ReplicaProblem | None:
     problems = [
         problem
         for problem in inputs.replica_problems
-        if problem.is_out_of_rotation or problem.crashes >= CRASH_LOOP_THRESHOLD
+        if (problem.is_out_of_rotation and not problem.is_still_starting)
+        or problem.crashes >= CRASH_LOOP_THRESHOLD
     ]
     return max(
         problems,

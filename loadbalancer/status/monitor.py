@@ -7,7 +7,7 @@ from dataclasses import replace
 import structlog
 
 from loadbalancer.fleet.model.reason_codes import Reason
-from loadbalancer.fleet.model.replica import Replica
+from loadbalancer.fleet.model.replica import Replica, ReplicaStatus
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.fleet.view import FleetView
 from loadbalancer.log_codes import LogCode
@@ -202,7 +202,9 @@ class StatusMonitor:
 
     def _build_problem(self, replica: Replica, reason: str) -> ReplicaProblem:
         is_out = not replica.is_in_rotation and replica.load is not ReportedLoad.BUSY
-        return ReplicaProblem(replica.hostname, reason, is_out, len(self._list_recent_crashes(replica)))
+        crashes = len(self._list_recent_crashes(replica))
+        is_first_start = replica.state is ReplicaStatus.STARTING and not replica.down_count
+        return ReplicaProblem(replica.hostname, reason, is_out, crashes, is_first_start)
 
     def _list_recent_crashes(self, replica: Replica) -> list[float]:
         return [

@@ -143,3 +143,20 @@ def test_warns_only_about_near_miss_routes(host: str, path: str, meant: tuple[st
     (problem,) = list_problems(SERVICES, [], [], [UnmatchedRequest(0.0, host, path)])
     assert (problem.services, problem.level) == (meant, Severity.WARN if meant else Severity.GOOD)
     assert host + path in problem.trouble
+
+
+@pytest.mark.parametrize(
+    ("code", "is_first_start", "up", "expected"),
+    [
+        (ReasonCode.PORT_UNREACHABLE, True, 0, ServiceStatus.STARTING),
+        (ReasonCode.NOT_LISTENING, True, 0, ServiceStatus.STARTING),
+        (ReasonCode.PORT_UNREACHABLE, True, 1, ServiceStatus.SERVING),
+        (ReasonCode.PORT_UNREACHABLE, False, 0, ServiceStatus.DOWN),
+        (ReasonCode.WRONG_PORT, True, 0, ServiceStatus.DOWN),
+    ],
+)
+def test_slow_first_start_is_no_outage(
+    code: ReasonCode, is_first_start: bool, up: int, expected: ServiceStatus
+) -> None:
+    problem = ReplicaProblem("shop-1", Reason("any wording", code), is_first_start=is_first_start)
+    assert diagnose(replace(HEALTHY, up=up, replica_problems=[problem])).state is expected
