@@ -19,6 +19,12 @@ BAR_WIDTH = 40
 CONNECT_TIMEOUT = 5.0
 REQUEST_TIMEOUT = 60.0
 
+LOST_CONNECTIONS_HINT = (
+    "Some requests got no response. If Docker publishes this port, its docker-proxy may have run out of open "
+    "files. Run `docker compose restart lb`, and then lower --concurrency or use the container's address "
+    "(docs/guides/troubleshooting.md#a-load-test-closes-the-published-port)."
+)
+
 
 async def send_request(session: aiohttp.ClientSession, url: str) -> tuple[int, bytes]:
     """Send one request. Return its status and body, or 0 and the name of the error."""
@@ -108,7 +114,8 @@ def requests_per_replica(url: str, requests: int, concurrency: int) -> None:
     except OSError as error:
         raise click.ClickException(
             f"cannot connect to {target.host}:{target.port} ({error.strerror or error}); "
-            "start the load balancer with `make run` in another terminal, or pass its URL"
+            "start the load balancer with `make run` in another terminal, or pass its URL. "
+            "If an earlier load test has closed the port of Compose, run `docker compose restart lb`"
         ) from None
     if sys.platform != "win32":
         from loadbalancer.net.fd_limit import raise_fd_limit
@@ -116,5 +123,7 @@ def requests_per_replica(url: str, requests: int, concurrency: int) -> None:
         raise_fd_limit()  # Each client needs an open file, and the usual limit is 1,024.
     record = asyncio.run(send_requests(url, requests, concurrency))
     click.echo(format_report(record))
+    if 0 in record.status:
+        click.echo(LOST_CONNECTIONS_HINT, err=True)
     if record.errors:
         raise SystemExit(1)
