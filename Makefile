@@ -37,6 +37,12 @@ unexport PYTHONDONTWRITEBYTECODE
 help: ## list all targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## /\t/' | expand -t 16
 
+# The sample has its own fleet, so that it neither resumes nor replaces what you have deployed with `loadbalancer serve`.
+OWN_SERVICE_OPTIONS := --config% --command% --image% --folder% --static% --procfile% --upstream --upstream=% --empty
+OWN_SERVICE_VARIABLES := LB_CONFIG LB_COMMAND LB_IMAGE LB_FOLDER LB_STATIC LB_PROCFILE LB_UPSTREAM LB_EMPTY
+ifeq ($(filter $(OWN_SERVICE_OPTIONS),$(ARGS))$(filter $(OWN_SERVICE_VARIABLES),$(.VARIABLES)),)
+run: export LB_FLEET ?= sample
+endif
 # The stateful sample services need more packages than the sample replica.
 run: $(VENV)/.installed$(if $(findstring server/,$(ARGS) $(LB_CONFIG)),-server) ## serve on http://127.0.0.1:5000 with three local replicas (ARGS="--replicas 5")
 	@PATH="$(abspath $(BIN)):$$PATH" exec $(BIN)/loadbalancer serve $(ARGS)

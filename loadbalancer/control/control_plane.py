@@ -243,6 +243,8 @@ class ControlPlane:
                 remedy="to change the services, run: loadbalancer apply FILE; to discard the saved state, "
                 "run: serve --fresh",
             )
+        if not own and not context.has_started and self._is_sample_configured():
+            _log_replaced_sample(desired)
         await self._manager.start(desired, StartupContext(serving, fresh), storage)
         for name in desired.retired if fresh else ():  # Last, so that a failed start removes nothing.
             if name in self._desired.retired:
@@ -255,9 +257,11 @@ class ControlPlane:
         """Return whether the sample service is configured and nothing is stored, as after a start without the
         sample image. The image may have been built since.
         """
+        return self._is_sample_configured() and not (desired.wanted or desired.services or desired.retired)
+
+    def _is_sample_configured(self) -> bool:
         default = self._context.configuration.services[0]
-        is_configured = default.has_replicas and is_sample(default.settings.service_spec())
-        return is_configured and not (desired.wanted or desired.services or desired.retired)
+        return default.has_replicas and is_sample(default.settings.service_spec())
 
     async def _retire_all(self, storage: StateStorage) -> DesiredServices:
         """Return a desired state that lists every previously saved service as removed, so that `--fresh` can
@@ -375,3 +379,13 @@ class ControlPlane:
     def _force_shutdown(self) -> None:
         for controller in self._manager.controllers.values():
             controller.fleet.force_shutdown()
+
+
+def _log_replaced_sample(desired: DesiredServices) -> None:
+    log.info(
+        "resuming from saved state instead of starting the sample service",
+        code=LogCode.DESIRED_STATE_RESTORED,
+        services=", ".join(entry.name for entry in desired.wanted) or "none",
+        remedy="to run the sample and keep that state, run: serve --fleet NEW_NAME; to discard every "
+        "deployed service and version, run: serve --fresh",
+    )

@@ -1,8 +1,10 @@
 """A load balancer without any service."""
 
 import pytest
+from structlog.testing import capture_logs
 
 from loadbalancer.error_codes import ErrorCode
+from loadbalancer.log_codes import LogCode
 from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 
 
@@ -52,3 +54,12 @@ async def test_routes_of_a_service_name_up(world: ControlPlaneRig) -> None:
         status, message = await world.admin_request("GET", path)
         assert (status, world.last_error_code) == (404, ErrorCode.UNKNOWN_SERVICE), path
         assert "`loadbalancer up` adds one" in message
+
+
+@scenario
+async def test_says_why_the_sample_does_not_start(world: ControlPlaneRig) -> None:
+    await remove_last_service(world)
+    with capture_logs() as records:
+        await world.restart("stop")
+    (record,) = (record for record in records if record.get("code") == LogCode.DESIRED_STATE_RESTORED)
+    assert "--fresh" in record["remedy"]
