@@ -13,7 +13,13 @@ from loadbalancer.config.loader.sources import load_configuration
 from tests.support.harness import loadbalancer
 
 ROOT = Path(__file__).parent.parent.parent
-PAGES = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), ROOT / "analysis/results/report/README.md"]
+PAGES = [
+    *ROOT.glob("*.md"),
+    ROOT / "server/README.md",
+    ROOT / "analysis/README.md",
+    *ROOT.glob("docs/**/*.md"),
+    ROOT / "analysis/results/report/README.md",
+]
 CODE = [
     *(
         path
