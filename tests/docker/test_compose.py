@@ -89,7 +89,9 @@ def test_a_port_on_loopback_causes_no_warning(project: ComposeProject) -> None:
 
 
 def test_readme_examples(project: ComposeProject) -> None:
-    run_console_examples(project.port, requests=300)
+    # The published port depends on the open file limit of the Docker daemon.
+    address = docker("exec", f"{project.name}-lb-1", "hostname", "-i").strip()
+    run_console_examples(project.port, benchmark_address=f"{address}:5000")
 
 
 def test_load_balancer_log_has_size_limits(project: ComposeProject) -> None:

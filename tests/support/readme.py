@@ -9,11 +9,26 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 BIN = Path(sys.executable).parent
 
+NO_INSTALLATION = "--old-file .venv/.installed --old-file .venv/.installed-server"
+"""Options that keep make from installing into the environment that the tests are using."""
 
-def find_examples(language: str) -> list[str]:
-    """Return the README's code blocks in a language."""
-    readme = (ROOT / "README.md").read_text()
-    return re.findall(rf"^```{language}\n(.*?)^```", readme, re.DOTALL | re.MULTILINE)
+
+def find_examples(language: str, page: str = "README.md") -> list[str]:
+    """Return a page's code blocks in a language."""
+    return re.findall(rf"^```{language}\n(.*?)^```", (ROOT / page).read_text(), re.DOTALL | re.MULTILINE)
+
+
+def split_steps(example: str) -> list[tuple[str, str]]:
+    """Return each command of a console example with its output."""
+    return re.findall(r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)", example, re.MULTILINE)
+
+
+def make_environment(**variables: str) -> dict[str, str]:
+    """Return the environment of a reader's shell, without the settings of the make that runs the tests."""
+    inherited = {
+        name: value for name, value in os.environ.items() if name not in ("ARGS", "MAKEFLAGS", "MAKELEVEL")
+    }
+    return {**inherited, "PATH": f"{BIN}:{os.environ['PATH']}", **variables}
 
 
 def find_commands(start: str) -> list[str]:
@@ -24,23 +39,23 @@ def find_commands(start: str) -> list[str]:
 
 def run_in_shell(command: str, port: int, directory: Path = ROOT) -> str:
     """Run a command against the load balancer on `port` instead of 5000, and return its output."""
-    environment = {**os.environ, "PATH": f"{BIN}:{os.environ['PATH']}", "LB_URL": f"http://127.0.0.1:{port}"}
-    argv = ["sh", "-c", command.replace("localhost:5000", f"127.0.0.1:{port}")]
+    environment = make_environment(LB_URL=f"http://127.0.0.1:{port}")
+    argv = ["sh", "-c", re.sub(r"(localhost|127\.0\.0\.1):5000\b", f"127.0.0.1:{port}", command)]
     result = subprocess.run(argv, cwd=directory, env=environment, capture_output=True, text=True)
     assert result.returncode == 0, result.stdout + result.stderr
     return result.stdout
 
 
-def run_console_examples(port: int, requests: int) -> None:
+def run_console_examples(port: int, benchmark_address: str = "") -> None:
     """Run every command that the README shows with its output against three sample replicas, and compare.
 
-    The benchmark sends `requests` requests, all at once.
+    The benchmark sends its 10,000 concurrent requests to `benchmark_address`, or else to `port`.
     """
-    steps = re.findall(r"^\$ (.*)\n((?:[^$\n].*\n)+)", "\n".join(find_examples("console")), re.MULTILINE)
+    steps = split_steps("".join(find_examples("console")))
     assert len(steps) == 5
     for command, shown in steps:
         if command.startswith("make load"):
-            _check_benchmark(command, port, requests)
+            check_benchmark(command, port, benchmark_address)
         else:
             assert _mask_random_names(run_in_shell(command, port)) == _mask_random_names(shown)
 
@@ -49,10 +64,11 @@ def _mask_random_names(output: str) -> str:
     return re.sub(r"Server-\d{3}-\d{3}", "Server-XXX-YYY", output).strip()
 
 
-def _check_benchmark(command: str, port: int, requests: int) -> None:
-    command = command.replace('ARGS="', f'ARGS="http://127.0.0.1:{port}/home --requests {requests} ')
-    # The tests' environment is in use, so make must not install into it.
-    output = run_in_shell(f"{command} --old-file .venv/.installed", port)
+def check_benchmark(command: str, port: int, address: str = "") -> None:
+    """Run a `make load` command, and check that three replicas served all of its 10,000 requests."""
+    arguments = command.partition("ARGS=")[2].strip('"')
+    url = f"http://{address or 'localhost:5000'}/home"
+    output = run_in_shell(f'make load ARGS="{url} {arguments}" {NO_INSTALLATION}', port)
     counts = dict(re.findall(r"^(Server-\d) +([\d,]+) ", output, re.MULTILINE))
     assert list(counts) == ["Server-1", "Server-2", "Server-3"]
-    assert sum(int(count.replace(",", "")) for count in counts.values()) == requests
+    assert sum(int(count.replace(",", "")) for count in counts.values()) == 10_000

@@ -1,35 +1,135 @@
 """The README's examples with process replicas. The tests in `tests/docker` run those that need Compose."""
 
 import json
+import os
 import re
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
-from tests.support.harness import LoadBalancer
-from tests.support.readme import ROOT, find_commands, find_examples, run_console_examples, run_in_shell
+from tests.support.harness import WAIT_TIMEOUT, eventually, free_port, request
+from tests.support.readme import (
+    NO_INSTALLATION,
+    ROOT,
+    check_benchmark,
+    find_commands,
+    find_examples,
+    make_environment,
+    run_console_examples,
+    run_in_shell,
+    split_steps,
+)
+
+SAMPLES_PAGE = "docs/learning/sample-services.md"
 
 
-@pytest.mark.parametrize("requests", [300, pytest.param(10_000, marks=pytest.mark.long)])
-def test_commands_print_what_is_shown(requests: int) -> None:
-    with LoadBalancer("--backend", "process") as lb:
-        run_console_examples(lb.port, requests)
-        assert lb.call("GET", "/lb/").status == 200
+class Checkout:
+    """A directory in which every example gets the same port and the same state directory."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.port = free_port()
+        for name in ("Makefile", "server"):
+            (folder / name).symlink_to(ROOT / name)
+        (folder / ".venv").symlink_to(sys.prefix)
+
+    @contextmanager
+    def serve(self, command: str, replicas: int) -> Iterator[None]:
+        """Run a command that starts a load balancer, and end it as Ctrl-C does."""
+        environment = make_environment(LB_PORT=str(self.port), XDG_STATE_HOME=str(self.folder / "state"))
+        argv = ["sh", "-c", "exec " + command.replace("make run", f"make run {NO_INSTALLATION}")]
+        log = self.folder / "log"
+        with log.open("w") as file:
+            process = subprocess.Popen(
+                argv, cwd=self.folder, env=environment, stderr=file, start_new_session=True
+            )
+        try:
+            eventually(
+                lambda: process.poll() is not None or self._count_replicas() == replicas, f"{command} serves"
+            )
+            assert process.poll() is None
+            yield
+        finally:
+            if process.poll() is None:
+                os.killpg(process.pid, signal.SIGINT)
+            process.wait(WAIT_TIMEOUT)
+            print(log.read_text())  # pytest shows it after a failure.
+        assert "Traceback" not in log.read_text()
+
+    def _count_replicas(self) -> int | None:
+        try:
+            response = request(self.port, "GET", "/lb/services")
+        except OSError:
+            return None
+        if response.status != 200:
+            return None
+        return sum(service["up"] for service in response.json["message"]["services"])
 
 
-def test_whole_application_deploys_and_rolls_back(tmp_path: Path) -> None:
+def deploy_and_roll_back(shop: Path, port: int) -> None:
     (table,) = find_examples("toml")
-    (tmp_path / "lb.toml").write_text(table)
-    (tmp_path / "index.html").write_text("Version 1\n")
+    shop.mkdir()
+    (shop / "lb.toml").write_text(table)
+    (shop / "index.html").write_text("Version 1\n")
     pages = []
-    with LoadBalancer("--backend", "process", "--empty", replicas=None) as lb:
-        for command in find_commands("loadbalancer up  "):
-            run_in_shell(command, lb.port, tmp_path)
-            pages.append(lb.call("GET", "/").body)
-        assert pages == [b"Version 1\n", b"Version 1\n", b"Version 2\n", b"Version 1\n"]
-        assert lb.call("GET", "/lb.toml").status == 404
-        assert "shop-worker-1" in run_in_shell("loadbalancer status", lb.port)
-        assert "cleaning up" in run_in_shell("loadbalancer cron run nightly", lb.port)
+    for command in find_commands("loadbalancer up  "):
+        run_in_shell(command, port, shop)
+        pages.append(request(port, "GET", "/").body)
+    assert pages == [b"Version 1\n", b"Version 1\n", b"Version 2\n", b"Version 1\n"]
+    assert request(port, "GET", "/lb.toml").status == 404
+    assert "shop-worker-1" in run_in_shell("loadbalancer status", port, shop)
+    assert "cleaning up" in run_in_shell("loadbalancer cron run nightly", port, shop)
+
+
+def run_sample_example(example: str, port: int) -> None:
+    """Run the commands of a console example, and check that each prints the lines that are shown."""
+    for command, shown in split_steps(example):
+        if command.startswith("curl -N"):
+            output = read_first_event(command, port)
+        else:
+            output = run_in_shell(command, port)
+        for line in shown.splitlines():
+            # An ellipsis, a causal label and a booking's ID stand for any text.
+            parts = re.split(r"…|Server-\d~\S+|[0-9a-f-]{36}", line)
+            assert re.search(".+".join(map(re.escape, parts)), output), f"{command} printed {output}"
+
+
+def read_first_event(command: str, port: int) -> str:
+    argv = [*command.replace(":5000/", f":{port}/").split(), "--max-time", str(WAIT_TIMEOUT)]
+    with subprocess.Popen(argv, stdout=subprocess.PIPE, text=True) as curl:
+        assert curl.stdout is not None
+        event = curl.stdout.readline() + curl.stdout.readline()
+        curl.terminate()
+    return event
+
+
+@pytest.mark.timeout(900)
+def test_examples_work_in_order(tmp_path: Path) -> None:
+    checkout = Checkout(tmp_path)
+    port = checkout.port
+    with checkout.serve("make run", replicas=3):
+        run_console_examples(port)
+        assert request(port, "GET", "/lb/").status == 200
+    with checkout.serve("loadbalancer serve --empty", replicas=0):
+        deploy_and_roll_back(tmp_path / "shop", port)
+
+    commands = find_examples("sh", SAMPLES_PAGE)[0].splitlines()
+    examples = find_examples("console", SAMPLES_PAGE)
+    for command, example, replicas in zip(commands, examples, (3, 3, 5), strict=True):
+        assert command in (ROOT / "README.md").read_text()
+        with checkout.serve(command, replicas):
+            run_sample_example(example, port)
+            assert request(port, "GET", "/page").status == 200
+
+    with checkout.serve("make run", replicas=3):
+        check_benchmark("make load", port)
+    with checkout.serve("loadbalancer serve --empty", replicas=3):
+        assert request(port, "GET", "/").body == b"Version 1\n", "no example discards a deployment"
 
 
 def test_pictures_exist() -> None:
