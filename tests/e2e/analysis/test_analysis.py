@@ -286,7 +286,18 @@ def test_simulation_matches_real_fleet(tmp_path: Path) -> None:
         assert simulated.share_error(case) < (drawn if case["policy"] == "power-of-two" else 0.05)
         real, computed = case["real"]["percentiles"]["50"], case["simulated"]["percentiles"]["50"]
         # No upper bound: a busy machine adds any time to the real one. The report has figures.
-        assert computed <= real, "the load balancer adds its own time"
+        if case["policy"] == "round-robin":  # Only this policy gives both fleets the same queues.
+            assert computed <= real, "the load balancer adds its own time"
+    medians = {case["simulated"]["percentiles"]["50"] for case in result["cases"]}
+    assert len(medians) == len(result["cases"]), "without queueing, all policies look alike"
+
+
+@pytest.mark.long
+def test_hung_replica_is_replaced(tmp_path: Path) -> None:
+    (case,) = run_analysis(tmp_path, "hang")["cases"]
+    (run,) = case["runs"]
+    assert (case["misses"] - 1) * case["interval"] < run["detected"] <= run["replaced"]
+    assert run["failed"] == 0
 
 
 async def test_report_warns_about_disturbed_cases(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from loadbalancer.routing.snapshot import snapshot_maker
-from tests.unit.proxy.rig import TRACE, parse_request, proxy_rig
+from tests.support.proxy.rig import TRACE, parse_request, proxy_rig
 
 ALICE = b"X-Request-Id: alice\r\n"
 
