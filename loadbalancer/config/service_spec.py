@@ -138,7 +138,7 @@ class ServiceSpec(VersionOptions):
     configs: tuple[str, ...] = ()
     """Swarm configs to mount, each `NAME` or `NAME:FILE`."""
     heartbeat_path: str = ""
-    """The heartbeat's request path, or empty if an earlier release saved this version without one."""
+    """The heartbeat's request path. If it is not set, `with_defaults` supplies it."""
     heartbeat_host: str = ""
     """The heartbeat's `Host` header, or empty to use the replica's address."""
     heartbeat_status: str = "<500"
@@ -155,7 +155,7 @@ class ServiceSpec(VersionOptions):
     label, a log or an error.
     """
     upstream_protocol: Literal["", "http1", "h2c"] = ""
-    """The protocol that replicas speak, or empty if an earlier release saved this version without one."""
+    """The protocol that replicas speak. If it is not set, `with_defaults` supplies it."""
     update_order: UpdateOrder = "start-first"
     static: NameValuePairs = ()
     """The static files that the load balancer serves itself, as pairs of URL prefix and directory. A prefix

@@ -85,7 +85,7 @@ def compute_replica_count(desired: DesiredFleet, options: FleetOptions) -> int:
     is kept, so that `/add` and `/rm` are not undone. With autoscaling, the configured count applies only at
     the first start.
     """
-    size = len(desired.members or ())
+    size = len(desired.members)
     if options.scaling is not None and (size or desired.applied_replicas):
         return size
     return size if desired.applied_replicas == options.size else options.size

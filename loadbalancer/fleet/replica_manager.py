@@ -322,7 +322,7 @@ class ReplicaManager:
             joining[ReplicaIdentity(name, number)] = target
         if joining:
             return desired.add_members(joining)
-        surplus = {member.hostname for member in desired.members or () if member.number > servers}
+        surplus = {member.hostname for member in desired.members if member.number > servers}
         if running is None and (surplus or desired.applied_replicas):
             # A later version with replicas of our own starts from the configured count.
             return desired.remove_members(surplus).model_copy(update={"applied_replicas": 0})
@@ -425,7 +425,7 @@ class ReplicaManager:
     def apply_state(self, desired: DesiredFleet) -> None:
         """Add and drain replicas so that the members match the desired state."""
         replica_set = self._replica_set
-        absent = {member.hostname: member for member in desired.members or ()}
+        absent = {member.hostname: member for member in desired.members}
         leaving = [
             replica
             for replica in replica_set.replicas
@@ -468,7 +468,7 @@ class ReplicaManager:
         """
         members = {
             ReplicaIdentity(member.hostname, member.number): desired.get_version(member.version)
-            for member in desired.members or ()
+            for member in desired.members
         }
         for identity, version in (members | adoption.collect_workers(desired, found)).items():
             replica = self._create_replica(identity, version)

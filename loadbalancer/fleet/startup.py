@@ -20,8 +20,8 @@ from loadbalancer.fleet.state import adoption, reconfiguration
 from loadbalancer.fleet.state.changes import ChangeStage
 from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.fleet.state.reconfiguration import ConfigRequest
-from loadbalancer.fleet.state.request_headers import complete_request_headers
 from loadbalancer.fleet.state.shared_replicas import restore_inherited_version
+from loadbalancer.fleet.state.upgrade import SavedFleet, complete_version, upgrade_state
 from loadbalancer.fleet.state.version_plan import plan_version
 from loadbalancer.fleet.static_files import MISSING_STATIC_FILES_ERRORS
 from loadbalancer.util.clock_and_random import WallClock, to_datetime
@@ -92,22 +92,32 @@ class FleetStartup:
         self, serving: Collection[str], new_options: FleetOptions, *, fresh: bool
     ) -> DesiredFleet | None:
         """Return the saved state merged with the instances found, or None if there is nothing to resume."""
-        found, options = await self._find_instances(was_watched=bool(serving)), self._replica_set.options
-        stored = None if fresh else await DesiredFleet.load(self._backend.storage)
-        is_discarded = stored is not None and _has_nothing_to_resume(stored, new_options.service, found)
-        self._was_waiting = stored is not None and is_discarded and not stored.current
-        if fresh or is_discarded or (stored is None and not found):
+        found = await self._find_instances(was_watched=bool(serving))
+        options = self._replica_set.options
+        now = to_datetime(self._wall_clock())
+        self._was_waiting = False
+        saved = None if fresh else await SavedFleet.load(self._backend.storage)
+        if fresh or (saved is None and not found):
             return None
-        stored = complete_request_headers(stored or DesiredFleet(), options.service)
-        self._replica_set.restore_replica_headers(stored.replica_headers or ())
+        saved = saved or SavedFleet()
+        stored = upgrade_state(saved, options, now, found, serving)
+        if not saved.is_partial and _has_nothing_to_resume(stored, new_options.service, found):
+            self._was_waiting = not stored.current
+            return None
+        self._replica_set.restore_replica_headers(stored.replica_headers)
         for instance in found:
             instance.complete_version(restore_inherited_version(instance, stored))
             instance.complete_version(adoption.restore_process_types(instance, stored))
-            instance.complete_version(adoption.complete_version(instance.version, stored, options.service))
-        desired = adoption.adopt_instances(stored, found, serving, options, to_datetime(self._wall_clock()))
+            instance.complete_version(complete_version(instance.version, stored, options.service))
+        desired = adoption.adopt_instances(stored, found, serving, now)
         if compute_replica_count(desired, options) > options.capacity:
             check_capacity(compute_replica_count(desired, new_options), new_options)
         return desired
+
+    async def load_history(self) -> DesiredFleet | None:
+        """Return the saved state of a fleet that has no instances left, or None if there is none."""
+        saved = await SavedFleet.load(self._backend.storage)
+        return saved and upgrade_state(saved, self._replica_set.options, to_datetime(self._wall_clock()))
 
     async def create_state(
         self, options: FleetOptions, *, may_wait: bool
@@ -118,7 +128,7 @@ class FleetStartup:
         the error) instead of raising that error.
         """
         check_capacity(options.size, options)
-        desired, failure, now = DesiredFleet(members=()), None, to_datetime(self._wall_clock())
+        desired, failure, now = DesiredFleet(), None, to_datetime(self._wall_clock())
         request = ConfigRequest.from_options(options)
         version = plan_version(desired, request.to_version_request()).version
         version = version.model_copy(update={"created_at": now})
@@ -190,9 +200,9 @@ def _has_nothing_to_resume(stored: DesiredFleet, spec: ServiceSpec, found: Seque
     The service then starts over with a first version built from the current, possibly corrected, options and
     files.
     """
-    if stored.served or stored.running or (stored.applied is None and stored.members is None):
+    if stored.served or stored.running:
         return False
     if not stored.current:  # Starting over would deploy a first version that a user has aborted.
         return stored.change is None or stored.change.stage is not ChangeStage.ABORTED
-    is_changed = bool(spec.folder) or stored.applied not in (None, spec)
+    is_changed = bool(spec.folder) or stored.applied != spec
     return is_changed and not stored.deployments and all(instance.exited.done() for instance in found)

@@ -1,4 +1,4 @@
-"""Converts the state that releases before 1.0 saved into the format that `fleet.state.migration` reads.
+"""Converts the state that releases before 1.0 saved into the format that `fleet.state.upgrade` reads.
 
 Those releases stored deployment progress and scale-to-zero state in separate objects, and the configured
 replica count in a label on each container.
@@ -12,7 +12,8 @@ from typing import Any
 from pydantic import BaseModel, ValidationError
 
 from loadbalancer.config.service_spec import ServiceVersion
-from loadbalancer.fleet.state.desired import DeploymentStage, DesiredFleet
+from loadbalancer.fleet.state.desired import DeploymentStage
+from loadbalancer.fleet.state.upgrade import SavedFleet
 
 LABEL_RECORD = "loadbalancer.record"
 """The label of an object in which a release before 1.0 saved a deployment's progress. The value is the fleet
@@ -87,10 +88,8 @@ def merge_legacy_state(legacy_json: str, stored_json: str) -> str:
     if not legacy_json or not stored_json:
         return legacy_json or stored_json
     try:
-        newer, older = (
-            DesiredFleet.model_validate_json(legacy_json),
-            DesiredFleet.model_validate_json(stored_json),
-        )
+        newer = SavedFleet.model_validate_json(legacy_json)
+        older = SavedFleet.model_validate_json(stored_json)
     except ValidationError:
         return legacy_json
     taken = {version.number for version in newer.versions}
@@ -101,7 +100,7 @@ def merge_legacy_state(legacy_json: str, stored_json: str) -> str:
         rejected=(*(number for number in older.rejected if number in served), *newer.rejected),
         applied=older.applied,
         applied_replicas=newer.applied_replicas or older.applied_replicas,
-    ).model_dump_json()
+    ).serialize()
 
 
 def _parse_record(record: LegacyRecord) -> dict[str, Any]:

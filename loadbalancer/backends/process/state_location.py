@@ -28,7 +28,7 @@ from pydantic import BaseModel, ConfigDict
 
 from loadbalancer.backends.fleet_parts import is_locked
 from loadbalancer.config.services import is_sample
-from loadbalancer.fleet.state.desired import DesiredFleet
+from loadbalancer.fleet.state.upgrade import SavedFleet
 from loadbalancer.log_codes import LogCode
 from loadbalancer.util import private_files
 
@@ -168,7 +168,7 @@ def _has_only_the_sample(folder: Path, fleet: str, slot: str) -> bool:
     service_list = f"{fleet}._plan-{slot}.json"
     try:
         states = [
-            DesiredFleet.model_validate_json(file.read_bytes())
+            SavedFleet.model_validate_json(file.read_bytes())
             for file in list_slot_files(folder, fleet, slot)
             if file.suffix == ".json" and file.name != service_list
         ]

@@ -38,7 +38,7 @@ class VersionHistory:
     def list_versions(self) -> list[KnownVersion]:
         """Return every version that can be rolled back to or that a replica currently runs, newest first."""
         desired = self._store.desired
-        counts = Counter(member.version for member in desired.members or ())
+        counts = Counter(member.version for member in desired.members)
         known = [version for version in desired.versions if version.number in {*desired.served, *counts}]
         known.sort(key=lambda version: version.number, reverse=True)
         by_number = {version.number: version for version in desired.versions}

@@ -155,7 +155,7 @@ class RolloutRunner:
         stage, whether the current version has started serving, and the request headers of own replicas.
         """
         now = to_datetime(self._wall_clock())
-        stored_versions = {member.hostname: member.version for member in desired.members or ()}
+        stored_versions = {member.hostname: member.version for member in desired.members}
         replaced = {
             replica.identity: replica.version
             for replica in self._replica_set.members()

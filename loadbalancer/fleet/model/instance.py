@@ -454,9 +454,7 @@ class Instance:
             self.problem = ""
 
     def complete_version(self, version: ServiceVersion) -> None:
-        """Replace the version of an adopted instance with a copy in which the settings that older releases
-        did not store are filled in. See `adoption.complete_version`.
-        """
+        """Replace the version of an adopted instance with a copy that has what its label lacks."""
         self.version = version
 
     def make_output_private(self) -> None:

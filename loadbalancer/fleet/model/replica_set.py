@@ -150,7 +150,8 @@ class ReplicaSet:
 
     def restore_replica_headers(self, saved: tuple[str, ...]) -> None:
         """Take over the `replica_headers` of the previous load balancer process."""
-        # An earlier release has saved none, and the start may bring an `upstream` before the first snapshot.
+        # The configured ones are remembered now, because the start may
+        # bring an `upstream` before the first snapshot.
         self._last_replica_headers = saved if self.options.service.upstream else self.options.request_headers
 
     @property

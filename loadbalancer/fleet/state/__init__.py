@@ -8,8 +8,9 @@ The modules, in reading order:
 - `version_plan`: decides which version a request creates. No I/O.
 - `reconfiguration`: records a configuration change in the desired state. No I/O.
 - `variables`: says where each variable of a version came from. No I/O.
-- `migration`: converts the saved state from and to the format of earlier releases. No I/O.
-- `request_headers`: gives the versions of earlier releases their request headers. No I/O.
+- `upgrade`: the chain of steps that completes the saved state of an earlier release. No I/O.
+- `migration`: converts the keys of a saved state from and to the first format. No I/O.
+- `request_headers`: the step of `upgrade` that gives versions their request headers. No I/O.
 - `cron`: the state of cron jobs, and the decisions about which times fire. No I/O.
 - `store`: persists each update before it takes effect.
 - `config_merge`: merges changed options into the running version. No I/O.

@@ -1,15 +1,13 @@
 """Merges the saved state of a previous run with the instances found at startup. No I/O.
 
-The saved state may be one step behind the instances, and older releases saved less of it or none at all.
+The saved state may be one step behind the instances.
 """
 
 from collections.abc import Collection, Sequence
 from datetime import datetime
 
-from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
-from loadbalancer.fleet.model.options import FleetOptions
-from loadbalancer.fleet.state import config_merge
 from loadbalancer.fleet.state.desired import DeploymentStage, DesiredFleet
 
 _RESUMED_STAGES = {
@@ -19,16 +17,6 @@ _RESUMED_STAGES = {
 """Maps the final stage of a deployment to the stage in which it resumes if, at startup, some replicas still
 run another version.
 """
-
-
-def complete_version(
-    version: ServiceVersion, desired: DesiredFleet, configured: ServiceSpec
-) -> ServiceVersion:
-    """Fill in the heartbeat and protocol settings that older releases did not store with a version."""
-    stored_specs = [stored.spec for stored in desired.versions if stored.number == version.number]
-    for spec in (*stored_specs, desired.applied or configured, configured):
-        version = version.with_defaults(spec)
-    return version
 
 
 def restore_process_types(instance: Instance, desired: DesiredFleet) -> ServiceVersion:
@@ -65,11 +53,10 @@ def adopt_instances(
     desired: DesiredFleet,
     found: Sequence[Instance],
     serving: Collection[str],
-    options: FleetOptions,
     now: datetime,
 ) -> DesiredFleet:
     """Return the saved desired state, corrected to match the instances found at startup. The members get the
-    versions that they actually run, and whatever older releases did not save is filled in.
+    versions that they actually run.
 
     Args:
         desired: The saved state.
@@ -79,33 +66,12 @@ def adopt_instances(
     Raises:
         BackendError: The saved state refers to a version that it does not contain.
     """
-    configured, is_scaled_to_zero = options.service, desired.members == ()
-    found = [instance for instance in found if not instance.identity.is_worker]
-    desired = desired.model_copy(
-        update={
-            "versions": tuple(complete_version(version, desired, configured) for version in desired.versions)
-        }
-    )
-    if desired.members is None and not found:  # Only the options can provide the replica count.
-        desired = desired.retire()
-    members = {
-        identity: survivor.version
-        if (survivor := find_surviving_instance(identity, found, serving))
-        else version
-        for identity, version in _collect_members(desired, found).items()
-    }
-    if not desired.current and not desired.deployments and members:  # No state was saved.
-        numbers = [version.number for version in members.values()]
-        majority = max(numbers, key=lambda number: (numbers.count(number), -number))
-        desired = desired.model_copy(update={"current": majority})
-    desired = _restore_deployment(desired.add_members(members), now)
-    if desired.applied is not None:
-        return desired.copy_with(applied=desired.applied.with_defaults(configured))
-    first_spec = next((stored.spec for stored in desired.versions if stored.number == 1), None)
-    return desired.copy_with(
-        applied=first_spec or config_merge.infer_legacy_options(desired.current_version.spec, configured),
-        applied_replicas=desired.applied_replicas or (options.size if found or is_scaled_to_zero else 0),
-    )
+    members = {}
+    for member in desired.members:
+        identity = ReplicaIdentity(member.hostname, member.number)
+        survivor = find_surviving_instance(identity, found, serving)
+        members[identity] = survivor.version if survivor else desired.get_version(member.version)
+    return _restore_deployment(desired.add_members(members), now)
 
 
 def collect_workers(
@@ -121,30 +87,6 @@ def collect_workers(
     return workers
 
 
-def _collect_members(
-    desired: DesiredFleet, found: Sequence[Instance]
-) -> dict[ReplicaIdentity, ServiceVersion]:
-    """Return a mapping from replica identity to version for the saved members. If the saved state has no
-    members field, derive the mapping from the instances in `found`.
-    """
-    if desired.members is not None:
-        # Older releases could omit a version when one deployment superseded another.
-        known = {version.number: version for version in desired.versions}
-        return {
-            ReplicaIdentity(member.hostname, member.number): known.get(member.version)
-            or desired.current_version
-            for member in desired.members
-        }
-    members: dict[ReplicaIdentity, ServiceVersion] = {}
-    for instance in found:
-        if all(
-            instance.identity.hostname != identity.hostname and instance.identity.number != identity.number
-            for identity in members
-        ):
-            members[instance.identity] = instance.version
-    return members
-
-
 def _restore_deployment(desired: DesiredFleet, now: datetime) -> DesiredFleet:
     """Return the desired state with its deployment records corrected after a restart.
 
@@ -153,12 +95,10 @@ def _restore_deployment(desired: DesiredFleet, now: datetime) -> DesiredFleet:
     """
     if (interrupted := desired.preparing) is not None:
         desired = desired.record(interrupted.interrupt(now))
-    present = {member.version for member in desired.members or ()}
-    last, stray = desired.latest, present - {desired.current}
-    if last is not None and last.is_rolling_forward and last.new in {*desired.incomplete} - present:
-        reason = "the load balancer stopped before it had started a replica of the new version"
-        desired = desired.record(last.update(now, stage=DeploymentStage.ROLLING_BACK, reason=reason))
-    elif last and last.stage in _RESUMED_STAGES and len(present) == 1 and stray & {*desired.served}:
+    present = {member.version for member in desired.members}
+    last = desired.latest
+    stray = present - {desired.current}
+    if last and last.stage in _RESUMED_STAGES and len(present) == 1 and stray & {*desired.served}:
         # Only a rollback replaces replicas before it is saved, which a full disk can prevent.
         desired = desired.roll_back(min(stray), "", now, "")
     elif stray and last is None:
@@ -168,4 +108,4 @@ def _restore_deployment(desired: DesiredFleet, now: datetime) -> DesiredFleet:
         )
     elif stray and last is not None and last.stage in _RESUMED_STAGES:
         desired = desired.record(last.update(now, stage=_RESUMED_STAGES[last.stage]))
-    return desired.copy_with(incomplete=())
+    return desired

@@ -153,18 +153,6 @@ def add_deployed_variables(
     return options.model_copy(update={"env": tuple(env.items())}) if len(env) > len(options.env) else options
 
 
-def infer_legacy_options(running: ServiceSpec, configured: ServiceSpec) -> ServiceSpec:
-    """Return a best guess of the service spec that was last applied from the configuration. This is needed if
-    an older release saved neither that spec nor the service's first version.
-
-    If the running version differs from the configuration in its image, command or a variable's value,
-    `deploy` may have caused that, so the running value is preserved. Any other difference must come from a
-    configuration change.
-    """
-    env = tuple((name, value) for name, value in configured.env if name in dict(running.env))
-    return running.model_copy(update={"image": configured.image, "command": configured.command, "env": env})
-
-
 def format_deploy_command(running: ServiceSpec, configured: ServiceSpec) -> str:
     """Return the `deploy` command that would change the `running` spec back to the configured image, command
     and variables. The command and the variable values are shown as placeholders.

@@ -12,7 +12,7 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any, Self
 
-from pydantic import BaseModel, ConfigDict, Field, ValidationInfo, model_serializer, model_validator
+from pydantic import BaseModel, ConfigDict, Field, model_serializer
 
 from loadbalancer.advice import cli_hint
 from loadbalancer.api.deployments import Outcome
@@ -184,12 +184,11 @@ def _has_key(stored: Iterable[str], key: str) -> bool:
 
 
 class DesiredFleet(StoredState):
-    """The desired state of one service: its replicas, versions and deployments. `migration` converts it from
-    and to earlier formats.
+    """The desired state of one service: its replicas, versions and deployments. Read a saved one through
+    `upgrade`.
 
     Args:
-        members: The replicas. None means that an older release wrote the state, and that every instance found
-            at startup is a member.
+        members: The replicas of the web process.
         versions: All versions that the state refers to.
         current: The number of the current version. A new version becomes current only when its deployment is
             done.
@@ -199,22 +198,20 @@ class DesiredFleet(StoredState):
         rejected: The versions that a user rolled back. `rollback` skips them unless it is given their number.
         is_rolled_back: Whether the current version became current through a user's rollback.
         deployments: The most recent deployments, oldest first.
-        change: The latest configuration change, or None if an earlier release has saved this state.
+        change: The latest configuration change, or None if none is recorded yet.
         controls: The access controls under which each version last served.
         applied: The configured spec that has taken effect. Only differences from it are deployed.
-        applied_replicas: The configured replica count that has taken effect, or 0 if it is unknown.
+        applied_replicas: The configured replica count that has taken effect, or 0 if none has.
         worker_counts: The replica count of each process type other than `web`. A type that is missing has the
             count of its `ProcessSpec`. The workers themselves are not stored, because their names follow from
             the counts.
         applied_worker_counts: The configured counts that have taken effect.
-        replica_headers: See `ReplicaSet.replica_headers`. None if an earlier release saved the state, whose
-            versions then lack their `upstream_headers` too.
-        incomplete: The versions whose environment an older release did not store.
+        replica_headers: See `ReplicaSet.replica_headers`.
         maintenance: Whether requests are rejected until a user resumes them.
         cron: The state of each cron job, by name.
     """
 
-    members: tuple[MemberEntry, ...] | None = None
+    members: tuple[MemberEntry, ...] = ()
     versions: tuple[ServiceVersion, ...] = ()
     current: int = NO_VERSION.number
     last_version: int = 0
@@ -228,15 +225,9 @@ class DesiredFleet(StoredState):
     applied_replicas: int = 0
     worker_counts: dict[str, int] = {}  # noqa: RUF012
     applied_worker_counts: dict[str, int] = {}  # noqa: RUF012
-    replica_headers: tuple[str, ...] | None = Field(default=None, repr=False)
-    incomplete: tuple[int, ...] = ()
+    replica_headers: tuple[str, ...] = Field(default=(), repr=False)
     maintenance: bool = False
     cron: dict[str, CronState] = {}  # noqa: RUF012 (pydantic copies it)
-
-    @model_validator(mode="before")
-    @classmethod
-    def _read_earlier_format(cls, data: Any, info: ValidationInfo) -> Any:
-        return migration.upgrade(data) if info.mode == "json" and isinstance(data, dict) else data
 
     @model_serializer(mode="wrap", when_used="json")
     def _write_earlier_format(self, serialize: Callable[[Self], dict[str, Any]]) -> dict[str, Any]:
@@ -278,7 +269,7 @@ class DesiredFleet(StoredState):
     @property
     def serving_versions(self) -> set[int]:
         """The numbers of the versions that have replicas or are about to get some."""
-        numbers = {self.current, *(member.version for member in self.members or ())}
+        numbers = {self.current, *(member.version for member in self.members)}
         if (running := self.running) is not None:
             numbers |= {running.old, running.new}
         return numbers
@@ -354,7 +345,7 @@ class DesiredFleet(StoredState):
         """Return a copy of this state with the given replicas as members, each at its given version. An
         existing member with the same hostname is replaced.
         """
-        members = {member.hostname: member for member in self.members or ()}
+        members = {member.hostname: member for member in self.members}
         for identity, version in replicas.items():
             members[identity.hostname] = MemberEntry(
                 hostname=identity.hostname, number=identity.number, version=version.number
@@ -364,7 +355,7 @@ class DesiredFleet(StoredState):
 
     def remove_members(self, hostnames: Collection[str]) -> Self:
         return self.copy_with(
-            members=tuple(member for member in self.members or () if member.hostname not in hostnames)
+            members=tuple(member for member in self.members if member.hostname not in hostnames)
         )
 
     def retire(self) -> Self:
@@ -654,7 +645,7 @@ class DesiredFleet(StoredState):
         """
         desired = self.model_copy(update=fields)
         known = {version.number: version for version in (*self.versions, *versions)}
-        referenced = {desired.current, *desired.served, *(member.version for member in desired.members or ())}
+        referenced = {desired.current, *desired.served, *(member.version for member in desired.members)}
         recent = desired.deployments[-2 if desired.preparing else -1 :]  # A preparation may be withdrawn.
         for record in filter(None, (*recent, desired.running)):
             referenced |= {record.old, record.new}

@@ -12,6 +12,9 @@ Json = dict[str, Any]
 
 FORMAT = 2
 
+REQUIRED_KEYS = ("members", "replica_headers")
+"""The lists that are written even if they are empty, because their absence marks an earlier format."""
+
 LEGACY_MANUAL_REASON = "a user asked for it"
 """Earlier releases store no cause, and recognize a manual rollback by this reason. Never reword it."""
 
@@ -81,4 +84,4 @@ def add_earlier_format(state: Json) -> Json:
             last["old"] = current or last["old"]
         options = last.pop("options", None)
         earlier.update(deployment=last, bringing=options if last["stage"] in _RUNNING_STAGES else None)
-    return {"format": FORMAT, **state, **earlier}
+    return {"format": FORMAT, **{key: [] for key in REQUIRED_KEYS}, **state, **earlier}

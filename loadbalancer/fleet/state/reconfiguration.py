@@ -12,7 +12,6 @@ from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.state import config_merge
 from loadbalancer.fleet.state.changes import ChangeStage, ConfigChange
 from loadbalancer.fleet.state.desired import DesiredFleet
-from loadbalancer.fleet.state.version_controls import VersionControls
 from loadbalancer.fleet.state.version_plan import VersionPlan, VersionRequest, plan_version
 
 
@@ -132,7 +131,7 @@ def begin_change(desired: DesiredFleet, request: ConfigRequest) -> DesiredFleet:
         spec=request.spec,
         controls=request.controls,
         fields=tuple(dict.fromkeys(fields)),
-        aborted_fields=previous.aborted_fields if previous else _infer_aborted_fields(desired),
+        aborted_fields=previous.aborted_fields if previous else (),
     )
     controls = desired.controls.refresh(request.controls)
     return desired.model_copy(update={"change": change, "controls": controls})
@@ -159,24 +158,3 @@ def record_refusal(desired: DesiredFleet, request: ConfigRequest, reason: str) -
     """Return a copy of `desired` in which the change for `request` has failed without a deployment."""
     desired = begin_change(desired, request)
     return desired.with_change(desired.change and desired.change.fail(reason))
-
-
-def assume_controls(desired: DesiredFleet, enforced: Controls) -> DesiredFleet:
-    """Give all versions the `enforced` access controls, if an earlier release has saved `desired` without
-    their own.
-    """
-    if desired.change is not None:
-        return desired
-    return desired.model_copy(update={"controls": VersionControls(applied=enforced)})
-
-
-def _infer_aborted_fields(desired: DesiredFleet) -> tuple[str, ...]:
-    """Return the aborted fields of a state that an earlier release has saved without a change record."""
-    record = desired.find_deployment(lambda record: record.is_config and not record.has_failed)
-    if record is None or not record.is_manual_rollback or record.old != desired.current:
-        return ()
-    if record.new in desired.served:  # The change was done before the user rolled it back.
-        return ()
-    specs = {version.number: version.spec for version in desired.versions}
-    aborted = specs.get(record.new, desired.applied)
-    return tuple(config_merge.diff_fields(desired.current_version.spec, aborted)) if aborted else ()

@@ -8,14 +8,12 @@ from loadbalancer.fleet.state.desired import DesiredFleet
 
 
 def complete_request_headers(desired: DesiredFleet, active: ServiceSpec) -> DesiredFleet:
-    """Return `desired` with the headers that its external servers were getting, if it lacks them.
+    """Return `desired` with the headers that its external servers were getting.
 
     Args:
         active: The spec of the options that the earlier release last had in effect.
     """
-    if desired.replica_headers is not None:
-        return desired
-    serving = {member.version for member in desired.members or ()}
+    serving = {member.version for member in desired.members}
     recipients = {*active.upstream}
     for version in desired.versions:
         if version.number in serving:
@@ -41,6 +39,5 @@ def complete_request_headers(desired: DesiredFleet, active: ServiceSpec) -> Desi
             "versions": tuple(map(complete_version, desired.versions)),
             "applied": complete_spec(desired.applied),
             "deployments": deployments,
-            "replica_headers": (),
         }
     )

@@ -29,9 +29,7 @@ def restore_inherited_version(instance: Instance, desired: DesiredFleet) -> Serv
     """Return the version of an instance that was found at startup. The backend knows only the version in
     which the instance started, and the instance may have passed to another one since.
     """
-    numbers = [
-        member.version for member in desired.members or () if member.hostname == instance.identity.hostname
-    ]
+    numbers = [member.version for member in desired.members if member.hostname == instance.identity.hostname]
     # Workers are not stored. If a rollout had already moved one on, it does so again when it resumes.
     numbers.append(desired.current)
     if desired.running is not None:

@@ -121,7 +121,7 @@ def test_stalled_store_delays_neither_requests_nor_replacement(fault: str) -> No
                 asyncio.get_running_loop().call_later(60, backend.is_store_up.set)
                 # A strict update, as of a deployment, waits for the store without a limit.
                 strict = fleet._store.update(
-                    lambda state: state.model_copy(update={"members": (*reversed(state.members or ()),)}),
+                    lambda state: state.model_copy(update={"members": (*reversed(state.members),)}),
                     strict=True,
                 )
                 commands = [

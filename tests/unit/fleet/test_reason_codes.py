@@ -14,6 +14,7 @@ from loadbalancer.fleet.deploy.rollout import RolloutStateMachine
 from loadbalancer.fleet.model import exit_reasons
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.state.desired import Deployment, DesiredFleet, RollbackCause
+from loadbalancer.fleet.state.upgrade import SavedFleet
 from loadbalancer.status.diagnosis import Diagnosis, ServiceStatus
 from loadbalancer.status.summary import ServiceConfigProblem, list_problems
 from tests.support.fleet.deployment_records import make_deployment
@@ -32,7 +33,7 @@ STORED_BY_DEA37D5 = {
 
 
 def read(**changes: Any) -> Deployment:
-    stored = DesiredFleet.model_validate_json(json.dumps({"deployment": {**STORED_BY_DEA37D5, **changes}}))
+    stored = SavedFleet.model_validate_json(json.dumps({"deployment": {**STORED_BY_DEA37D5, **changes}}))
     return stored.deployments[-1]
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import json
 
 import pytest
 
@@ -13,7 +14,6 @@ from loadbalancer.fleet.health.probe import HeartbeatMiss, HeartbeatOutcome
 from loadbalancer.fleet.model.exit_reasons import describe_exit
 from loadbalancer.fleet.model.instance import ReplicaIdentity
 from loadbalancer.fleet.model.reason_codes import ReasonCode
-from loadbalancer.fleet.state.desired import DesiredFleet
 from tests.support.error_assertions import assert_mentions, get_reason_code, raises_code
 from tests.support.fleet.fakes import (
     FakeBackend,
@@ -274,7 +274,7 @@ def test_changed_replica_count_keeps_existing_replicas(
 ) -> None:
     async def body() -> None:
         backend = FakeBackend()
-        backend.engine.saved_state = DesiredFleet(applied_replicas=stored).model_dump_json() if stored else ""
+        backend.engine.saved_state = json.dumps({"asked": stored}) if stored else ""
         left = [
             create_leftover_container(backend, name, n).id
             for n, name in enumerate(("Server-1", "b", "Server-3"), 1)
@@ -291,7 +291,7 @@ def test_changed_replica_count_keeps_existing_replicas(
 async def test_generated_hostnames_are_unique_ignoring_case() -> None:
     """Hostnames are the same in upper and lower case."""
     backend = FakeBackend()
-    backend.engine.saved_state = DesiredFleet(applied_replicas=1).model_dump_json()
+    backend.engine.saved_state = json.dumps({"asked": 1})
     create_leftover_container(backend, "server-2", 1)
     async with running_fleet(backend, replicas=3) as (fleet, _):
         assert await fleet.members() == ["server-2", "Server-1", "Server-3"]

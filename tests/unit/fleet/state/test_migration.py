@@ -12,6 +12,7 @@ from pydantic import ValidationError
 
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet.state.desired import DeploymentStage, DesiredFleet
+from loadbalancer.fleet.state.upgrade import SavedFleet
 from tests.support.releases import WITH_MIDDLEWARE, extract_release
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
@@ -40,7 +41,7 @@ def read_earlier(stage: str, old: int, new: int, reason: str | None = None) -> D
         "maintenance": True,
         "deployment": {**deployment, "old": old, "new": new, "batch": 2, "canary": 50, "bake": 3.0},
     }
-    return DesiredFleet.model_validate_json(json.dumps(stored))
+    return SavedFleet.model_validate_json(json.dumps(stored))
 
 
 @pytest.mark.parametrize(
@@ -64,13 +65,13 @@ def test_earlier_state_opens_whole(deployment: tuple[Any, ...], expected: tuple[
     (record,) = desired.deployments
     assert (record.id, record.batch, desired.last_version, desired.maintenance) == (7, 2, 4, True)
     assert record.options == (ServiceSpec(command="bringing") if record.is_running else None)
-    assert DesiredFleet.model_validate_json(desired.model_dump_json(exclude_defaults=True)) == desired
+    assert SavedFleet.model_validate_json(desired.serialize()) == desired
 
 
 @pytest.mark.parametrize("text", ['{"deployment": {"id": 1}}', '{"versions": [3]}', '{"good": 3}'])
 def test_malformed_earlier_state_is_rejected(text: str) -> None:
     with pytest.raises(ValidationError):
-        DesiredFleet.model_validate_json(text)
+        SavedFleet.model_validate_json(text)
 
 
 @pytest.mark.slow
@@ -89,6 +90,6 @@ def test_history_survives_standby_of_previous_release(tmp_path: Path) -> None:
         check=True,
     ).stdout.splitlines()
     for state, text in zip(states, rewritten, strict=True):
-        read = DesiredFleet.model_validate_json(text)
+        read = SavedFleet.model_validate_json(text)
         for field in ("current", "served", "rejected", "rollback_target", "applied", "versions", "members"):
             assert getattr(read, field) == getattr(state, field), field

@@ -19,7 +19,7 @@ from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.health.probe import HeartbeatMiss, HeartbeatOutcome
 from loadbalancer.fleet.model.instance import ReplicaIdentity
 from loadbalancer.fleet.state.config_merge import OPTION_BY_FIELD, merge_spec
-from loadbalancer.fleet.state.desired import DesiredFleet
+from loadbalancer.fleet.state.upgrade import SavedFleet
 from loadbalancer.log_codes import LogCode
 from tests.support.error_assertions import raises_code
 from tests.support.fleet.fakes import (
@@ -211,7 +211,7 @@ def test_superseding_deployment_resumes(how: str, written_by: str) -> None:
             await advance_time(1.5)
             await stop_fleet(fleet, how, engine)
         if written_by == "an earlier one":
-            written = DesiredFleet.model_validate_json(engine.saved_state)
+            written = SavedFleet.model_validate_json(engine.saved_state)
             fewer = tuple(one for one in written.versions if one.image != "shop:2")
             engine.saved_state = written.model_copy(update={"versions": fewer}).model_dump_json()
         async with start_fleet(engine, ServiceSpec(image="shop:4")) as fleet:
@@ -486,7 +486,7 @@ def test_completes_interrupted_removal() -> None:
         engine = SimulatedEngine()
         async with start_fleet(engine) as fleet:
             await stop_fleet(fleet, "killed", engine)
-        kept = DesiredFleet.model_validate_json(engine.saved_state)
+        kept = SavedFleet.model_validate_json(engine.saved_state)
         assert kept.members is not None
         engine.saved_state = kept.model_copy(update={"members": kept.members[:2]}).model_dump_json()
         async with start_fleet(engine) as fleet:
@@ -533,16 +533,17 @@ def make_legacy_record(stage: str) -> LegacyRecord:
 
 
 def test_converts_legacy_record() -> None:
-    read = DesiredFleet.model_validate_json(convert_legacy_state([make_legacy_record("rolling-back")], [], 3))
+    read = SavedFleet.model_validate_json(convert_legacy_state([make_legacy_record("rolling-back")], [], 3))
     (record,) = read.deployments
-    assert (read.members, read.applied_replicas, read.incomplete) == (None, 3, (5,))
+    assert ("members" in read.missing, read.applied_replicas, read.incomplete) == (True, 3, (5,))
     assert (record.old, record.new, record.stage) == (4, 5, "rolling-back")
     assert read.get_version(4) == OLD
 
 
 def test_legacy_sleeping_fleet_stays_asleep() -> None:
     slept = LegacyRecord({"loadbalancer.spec": OLD.to_label()}, ENVIRONMENT)
-    read = DesiredFleet.model_validate_json(convert_legacy_state([], [slept], 3))
+    read = SavedFleet.model_validate_json(convert_legacy_state([], [slept], 3))
+    assert "members" not in read.missing
     assert (read.members, read.versions) == ((), (OLD,))
 
 

@@ -1,0 +1,72 @@
+"""The upgrade chain completes what earlier releases saved, and leaves a current state as it is."""
+
+import json
+from datetime import UTC, datetime
+from typing import Any
+from unittest import mock
+
+import pytest
+
+from loadbalancer.backends.docker.legacy_state import merge_legacy_state
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.state import reconfiguration
+from loadbalancer.fleet.state.desired import DesiredFleet
+from loadbalancer.fleet.state.reconfiguration import ConfigRequest
+from loadbalancer.fleet.state.upgrade import SavedFleet, upgrade_state
+
+NOW = datetime(2026, 1, 1, tzinfo=UTC)
+SPEC = ServiceSpec(image="shop:1", heartbeat_path="/up", upstream_protocol="h2c")
+OPTIONS = FleetOptions(mock.Mock(), SPEC, controls={"allow_ip": ["10.0.0.0/8"]}, fingerprint="abc")
+VERSIONS = [{"number": number, "spec": {"image": f"shop:{number}"}} for number in (1, 2)]
+
+
+def load(text: str, *running_versions: int, options: FleetOptions = OPTIONS) -> DesiredFleet:
+    found = [
+        Instance(ReplicaIdentity(f"shop-{number}", number), ServiceVersion(number=version))
+        for number, version in enumerate(running_versions, 1)
+    ]
+    return upgrade_state(SavedFleet.model_validate_json(text), options, NOW, found)
+
+
+@pytest.mark.parametrize("text", ["{}", '{"members": null}'])
+async def test_instances_are_the_members_of_a_state_that_lists_none(text: str) -> None:
+    desired = load(text, 3, 2, 3)
+    assert [member.version for member in desired.members] == [3, 2, 3]
+    assert (desired.current, desired.applied_replicas) == (3, OPTIONS.size)
+    assert {version.spec.heartbeat_path for version in desired.versions} == {"/up"}
+
+
+async def test_empty_lists_are_not_mistaken_for_an_earlier_format() -> None:
+    text = DesiredFleet().serialize()
+    assert json.loads(text)["members"] == json.loads(text)["replica_headers"] == []
+    assert load(text, 1).members == ()
+
+
+async def test_state_of_a_downgrade_takes_its_members_from_the_instances() -> None:
+    before_downgrade = load("{}", 1).serialize()
+    assert len(load(merge_legacy_state("{}", before_downgrade), 1, 1).members) == 2
+
+
+def test_member_with_an_omitted_version_gets_the_current_one() -> None:
+    member = {"hostname": "shop-1", "number": 1, "version": 7}
+    desired = load(json.dumps({"format": 2, "members": [member], "versions": VERSIONS, "current": 2}))
+    assert [member.version for member in desired.members] == [2]
+
+
+def test_aborted_change_of_an_earlier_release_stays_aborted() -> None:
+    record: dict[str, Any] = {"id": 1, "stage": "rolled-back", "since": NOW.isoformat(), "old": 1, "new": 2}
+    record.update(is_config=True, cause="manual", reason="a user asked for it")
+    stored = {"format": 2, "members": [], "versions": VERSIONS, "current": 1, "deployments": [record]}
+    desired = load(json.dumps(stored))
+    assert desired.controls.get(1) == OPTIONS.controls
+    change = reconfiguration.begin_change(desired, ConfigRequest.from_options(OPTIONS)).change
+    assert change is not None
+    assert (change.id, change.aborted_fields) == (1, ("image",))
+
+
+async def test_current_state_does_not_depend_on_the_options_or_the_instances() -> None:
+    desired = reconfiguration.record_without_deployment(load("{}", 1), ConfigRequest.from_options(OPTIONS))
+    other = FleetOptions(mock.Mock(), ServiceSpec(heartbeat_path="/other", upstream_protocol="http1"))
+    assert load(desired.serialize(), 5, 5, options=other).serialize() == desired.serialize()
