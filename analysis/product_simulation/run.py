@@ -37,7 +37,8 @@ from loadbalancer.fleet.model.timing import FleetTiming
 from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.log_codes import LogCode
 
-TIMING = FleetTiming(start=5.0, drain=12.0, stop=2.0, eject=2.0, eject_max=30.0)
+START_TIMEOUT_SECONDS = 5.0
+TIMING = FleetTiming(drain=12.0, stop=2.0, eject=2.0, eject_max=30.0)
 
 SETTLE_TIMEOUT_SECONDS = 300.0
 """How long the fleet may take to reach its required final state after the faults are cleared.
@@ -136,6 +137,7 @@ class ProductWorld:
             TIMING,
             queue_limits,
             schedule.scaling,
+            service=ServiceSpec(start_timeout=START_TIMEOUT_SECONDS),
         )
         self._run: SimulatedBalancerProcess
         self._runs = 0
@@ -309,7 +311,7 @@ class ProductWorld:
 
     async def _do_apply(self, release: float) -> None:
         """Apply a configuration with `release` in the environment. A new value starts a deployment."""
-        service = ServiceSpec(env=(("OPTIONS", f"{release:g}"),))
+        service = ServiceSpec(start_timeout=START_TIMEOUT_SECONDS, env=(("OPTIONS", f"{release:g}"),))
         self._setup = replace(self._setup, service=service)
         self._submit_operation(0, self._run.apply(service))
 

@@ -32,3 +32,6 @@ def format_listen_url(text: str) -> str:
     """Return the URL that the CLI uses to connect to an `--admin-listen` address."""
     path = text.removeprefix("unix:")
     return f"unix:{path}" if path.startswith("/") else f"http://{text}"
+
+
+DEFAULT_START_TIMEOUT_SECONDS = 30.0

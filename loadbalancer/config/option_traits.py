@@ -28,6 +28,7 @@ class Versioned:
         has_pairs: Whether the field holds name-value pairs. A change then replaces only the pairs that it
             names, and keeps those that `deploy` has set.
         needs_deployment: Whether a changed value is reason enough for a new version.
+        restarts_replicas: If false, a version that differs only in such options keeps the running replicas.
         belongs_to: Another option without which this one is not part of a version. A change to either takes
             both from the configuration, so a version never combines values that were not configured together.
     """
@@ -37,7 +38,15 @@ class Versioned:
     _: KW_ONLY
     has_pairs: bool = False
     needs_deployment: bool = True
+    restarts_replicas: bool = True
     belongs_to: str = ""
+
+
+@dataclass(frozen=True)
+class Derived:
+    """Marks a field of `ServiceSpec` that is not compared, because it follows from the fields `sources`."""
+
+    sources: tuple[str, ...]
 
 
 @dataclass(frozen=True)

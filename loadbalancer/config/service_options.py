@@ -9,7 +9,7 @@ from loadbalancer.config.access_rules import (
     HiddenEndpoint,
 )
 from loadbalancer.config.cron_options import CronOptions, build_cron_specs
-from loadbalancer.config.defaults import DEFAULT_REPLICAS, DEFAULT_RING
+from loadbalancer.config.defaults import DEFAULT_REPLICAS, DEFAULT_RING, DEFAULT_START_TIMEOUT_SECONDS
 from loadbalancer.config.middleware_options import MiddlewareOptions
 from loadbalancer.config.option_traits import (
     FileOnly,
@@ -117,8 +117,9 @@ class ServiceOptions(
     max_fail_count: int = Field(
         3, ge=1, le=1000, description="consecutive missed heartbeats after which a replica is replaced"
     )
-    start_timeout: Seconds = Field(
-        30.0, description="maximum seconds from a replica's start to its first successful heartbeat"
+    start_timeout: Annotated[Seconds, Versioned(restarts_replicas=False)] = Field(
+        DEFAULT_START_TIMEOUT_SECONDS,
+        description="maximum seconds from a replica's start to its first successful heartbeat",
     )
     build_command: Annotated[
         StrictCommandLine | None,
@@ -154,7 +155,10 @@ class ServiceOptions(
         HoldsPath("file", base="version"),
     ] = Field("", description="Procfile in each version's folder or image, which provides the commands")
     cron: Annotated[
-        dict[str, CronOptions], Versioned(convert=build_cron_specs), NeedsReplicas(), FileOnly()
+        dict[str, CronOptions],
+        Versioned(convert=build_cron_specs, restarts_replicas=False),
+        NeedsReplicas(),
+        FileOnly(),
     ] = Field({}, description="the commands that run on a schedule, by name")
     depends_on: Annotated[tuple[str, ...], BeforeValidator(split_lines), NeedsReplicas(), FileOnly()] = Field(
         (), description="the services that must be healthy before this one starts, and that stop after it"

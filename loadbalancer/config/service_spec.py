@@ -7,13 +7,15 @@ Engine stores the container's environment anyway.
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import datetime
-from typing import Any, Literal
+from typing import Annotated, Any, Literal, Self
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import BaseModel, ConfigDict, Field, model_serializer
 
 from loadbalancer.config.container_template import ContainerTemplate
+from loadbalancer.config.defaults import DEFAULT_START_TIMEOUT_SECONDS
+from loadbalancer.config.option_traits import Derived
 from loadbalancer.config.upstream_options import make_origin
 from loadbalancer.config.validators import NameValuePairs as NameValuePairs
 from loadbalancer.config.version_options import PullPolicy as PullPolicy
@@ -98,12 +100,12 @@ class ServiceSpec(VersionOptions):
     command: str = ""
     """The command line. If empty, a container runs its image's command and a process runs the sample server.
     """
-    release_command: str = ""
+    release_command: Annotated[str, Derived(("procfile",))] = ""
     """The release command from this version's Procfile. The option `--release-command` takes precedence."""
     folder: str = ""
     """The directory given with `serve --folder`. Process replicas of the first version run in a copy of it.
     """
-    files: str = ""
+    files: Annotated[str, Derived(("folder", "code"))] = ""
     """The stored copy of a folder in which process replicas run (see `artifacts.folder_manager`). If empty,
     they run in the load balancer's working directory.
     """
@@ -129,8 +131,8 @@ class ServiceSpec(VersionOptions):
     """The Docker networks that containers join. Requests are forwarded over the first one. If empty, the load
     balancer finds or creates a network.
     """
-    start_timeout: float = 0.0
-    """Seconds that a new replica has to pass its first heartbeat, or 0 to use `--start-timeout`."""
+    start_timeout: float = DEFAULT_START_TIMEOUT_SECONDS
+    """Seconds that a new replica has to pass its first heartbeat."""
     placement: tuple[str, ...] = ()
     """Swarm placement: `ATTRIBUTE==VALUE`, `ATTRIBUTE!=VALUE` or `spread=ATTRIBUTE`."""
     secrets: tuple[str, ...] = ()
@@ -171,13 +173,21 @@ class ServiceSpec(VersionOptions):
     """The process types other than `web`."""
     procfile: str = ""
     """The path of a Procfile among the version's files, or empty if it has none."""
-    procfile_commands: NameValuePairs = ()
+    procfile_commands: Annotated[NameValuePairs, Derived(("procfile",))] = ()
     """The commands that the Procfile has contributed, by process type (see `config.procfile`). An empty `web`
     command means that the version has no web process because the Procfile has none.
     """
     cron: tuple[CronSpec, ...] = ()
     container_template: ContainerTemplate | None = None
     """The container that replicas and jobs are cloned from. `command` and `env` override its values."""
+
+    @model_serializer(mode="wrap", when_used="json")
+    def _write_start_timeout(self, serialize: Callable[[Self], dict[str, Any]]) -> dict[str, Any]:
+        """Store even the default timeout, because a stored spec without one gets the configured value."""
+        fields = serialize(self)
+        if "start_timeout" in self.model_fields_set:
+            fields["start_timeout"] = self.start_timeout
+        return fields
 
     @property
     def all_volumes(self) -> tuple[str, ...]:
@@ -260,10 +270,12 @@ class ServiceSpec(VersionOptions):
         return bool(self.folder) and not self.files
 
     def with_defaults(self, defaults: "ServiceSpec") -> "ServiceSpec":
-        """Return this spec with any missing heartbeat and protocol settings taken from `defaults`."""
+        """Return this spec with any missing health check and protocol settings taken from `defaults`."""
         missing = () if self.heartbeat_path else HEARTBEAT_FIELDS
         if not self.upstream_protocol:
             missing += ("upstream_protocol",)
+        if "start_timeout" not in self.model_fields_set or not self.start_timeout:
+            missing += ("start_timeout",)
         return (
             self.model_copy(update={name: getattr(defaults, name) for name in missing}) if missing else self
         )
@@ -301,14 +313,14 @@ class ServiceVersion(BaseModel):
     configured_env: tuple[str, ...] = ()
     """The names of the variables whose values came from the configuration, and not from `deploy`."""
     replicas_of: int | None = None
-    """The number of the earlier version whose replicas this one keeps, because only cron jobs differ."""
+    """The number of the earlier version whose replicas this one keeps, because no difference affects them."""
 
     def shares_replicas_with(self, other: "ServiceVersion") -> bool:
         """Return whether a replica of one version can pass to the other without a restart."""
         return (self.replicas_of or self.number) == (other.replicas_of or other.number)
 
     def with_defaults(self, defaults: ServiceSpec) -> "ServiceVersion":
-        """Return this version with any missing heartbeat and protocol settings taken from `defaults`."""
+        """Return this version with any missing health check and protocol settings taken from `defaults`."""
         return self.model_copy(update={"spec": self.spec.with_defaults(defaults)})
 
     def for_process(self, name: str) -> "ServiceVersion":

@@ -44,14 +44,14 @@ class ObservedService:
         desired: The stored state of its fleet, or None until the service has a version.
         is_settled: Whether its last change is done or aborted.
         runs_sample: Whether it runs the sample program.
-        has_moved_tag: Whether the request follows the image's tag, and that now points to another image.
+        has_other_code: The result of `VersionHistory.has_other_code`, if the request is forced.
         image_id: The image to which the requested tag points, if it was looked up.
     """
 
     desired: DesiredFleet | None = None
     is_settled: bool = False
     runs_sample: bool = False
-    has_moved_tag: bool = False
+    has_other_code: bool = False
     image_id: str | None = None
 
 
@@ -104,7 +104,7 @@ def plan_change(
                 fingerprint=entry.compute_fingerprint(),
                 project=entry.project,
                 force=request.force,
-                has_moved_tag=service.has_moved_tag,
+                has_other_code=service.has_other_code,
             )
             change = _describe_update(name, keys, plan_deployment(service.desired, config))
             if change["keys"]:

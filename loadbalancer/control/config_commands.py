@@ -354,10 +354,10 @@ async def _observe(controller: ServiceController, request: ChangeRequest) -> Obs
     """Collect what a plan needs to know about a service. An image is looked up only if it can matter."""
     fleet = controller.fleet
     spec = request.specs.get(controller.active.name)
-    has_moved_tag = False
+    has_other_code = False
     image_id = None
-    if request.project and spec is not None and controller.has_version:
-        has_moved_tag = await fleet.history.has_moved_tag(spec)
+    if request.force and spec is not None and controller.has_version:
+        has_other_code = await fleet.history.has_other_code(spec, is_project=bool(request.project))
         if spec.container_template is not None:
             image_id = spec.container_template.image_id
         elif spec.image and not spec.code and projects.list_rolled_back(fleet.desired):
@@ -367,7 +367,7 @@ async def _observe(controller: ServiceController, request: ChangeRequest) -> Obs
         desired=fleet.desired if controller.has_version else None,
         is_settled=change is not None and change.stage in (ChangeStage.DONE, ChangeStage.ABORTED),
         runs_sample=controller.runs_sample,
-        has_moved_tag=has_moved_tag,
+        has_other_code=has_other_code,
         image_id=image_id,
     )
 

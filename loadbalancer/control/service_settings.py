@@ -85,7 +85,6 @@ def _build_timing(settings: ServiceOptions) -> FleetTiming:
     return FleetTiming(
         interval=settings.heartbeat_interval,
         max_fail_count=settings.max_fail_count,
-        start=settings.start_timeout,
         before=settings.before_timeout,
         drain=settings.drain_timeout,
         stop=settings.stop_timeout,

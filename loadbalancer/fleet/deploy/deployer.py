@@ -133,7 +133,11 @@ class Deployer:
         """
         if (run := self._runner.run) is None or not run.state_machine.is_rolling_forward:
             return choose_versions(self.active_version)
-        return choose_versions(self.version, run.new)
+        versions = choose_versions(self.version, run.new)
+        if run.record.canary == 100 and not run.record.bake:
+            # All replicas are replaced at once, so an added one must not bring the old version back.
+            versions |= choose_versions(run.new)
+        return versions
 
     @property
     def is_preparing(self) -> bool:

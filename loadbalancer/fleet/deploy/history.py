@@ -73,11 +73,19 @@ class VersionHistory:
         version = plan_version(self._store.desired, VersionRequest(spec=options, force=force)).version
         return await self.find_drift(version, options) + await self.find_folder_drift(version)
 
-    async def has_moved_tag(self, options: ServiceSpec) -> bool:
-        """Return whether an `up` of `options` finds another image behind the running version's tag."""
-        if options.code:  # An uploaded image is named after its contents.
+    async def has_other_code(self, options: ServiceSpec, *, is_project: bool) -> bool:
+        """Return whether a forced change must deploy its code although that has the running version's name.
+
+        For `up`, the image's tag may have moved. For `apply --force`, `deploy --folder` may have replaced the
+        copy of `folder` with other files.
+        """
+        base = self._store.desired.baseline[1]
+        if is_project:
+            # An uploaded image is named after its contents.
+            return not options.code and MOVED_TAG in await self.find_drift(base, options)
+        if not (options.folder and base.spec.files and self._is_uploaded(base)):
             return False
-        return MOVED_TAG in await self.find_drift(self._store.desired.baseline[1], options)
+        return await self._differs_from_folder(base.spec.files, options.folder)
 
     async def find_folder_drift(self, version: ServiceVersion, max_age: float = 0.0) -> list[str]:
         """Return `[EDITED_FOLDER]` if `version` runs a copy of `folder` and the original has changed since.
@@ -88,18 +96,25 @@ class VersionHistory:
         spec = version.spec
         if not (spec.folder and spec.files):
             return []
-        sharing = [other for other in self._store.desired.versions if other.spec.files == spec.files]
-        if min(sharing, key=lambda other: other.number, default=version).cause == "deploy":
-            return []  # An upload has replaced the copy.
+        if self._is_uploaded(version):
+            return []
         now = asyncio.get_running_loop().time()
         if self._compared_files != spec.files or now - self._compared_at >= max_age:
-            is_edited = False
-            with suppress(LoadBalancerError):  # A version does not need the original.
-                is_edited = not await self._backend.folders().matches(spec.files, Path(spec.folder))
+            is_edited = await self._differs_from_folder(spec.files, spec.folder)
             self._compared_files = spec.files
             self._compared_at = now
             self._is_folder_edited = is_edited
         return [EDITED_FOLDER] if self._is_folder_edited else []
+
+    def _is_uploaded(self, version: ServiceVersion) -> bool:
+        """Return whether the version's files came from `deploy --folder`."""
+        sharing = [other for other in self._store.desired.versions if other.spec.files == version.spec.files]
+        return min(sharing, key=lambda other: other.number, default=version).cause == "deploy"
+
+    async def _differs_from_folder(self, files: str, folder: str) -> bool:
+        with suppress(LoadBalancerError):  # A version does not need the original.
+            return not await self._backend.folders().matches(files, Path(folder))
+        return False
 
     async def find_drift(
         self,

@@ -181,7 +181,9 @@ class VersionPreparation:
         self._command_state, ending = "running", "failed"
         try:
             if self._list_dependencies():
-                ready = wait_for_dependencies(self._list_dependencies, timing.start, is_command=True)
+                ready = wait_for_dependencies(
+                    self._list_dependencies, version.spec.start_timeout, is_command=True
+                )
                 if not await wait_for_first(self.cancelled, work=ready):
                     return
             for request in requests:

@@ -276,7 +276,7 @@ class HealthMonitor:
             reason: str
             load, reason = ReportedLoad.UNREADY, Reason.from_source(outcome.reason).wrap("not ready: ")
             self._unready_since = self._unready_since or now
-            if now - self._unready_since >= (limit := self._timing.start_timeout_for(self._instance.version)):
+            if now - self._unready_since >= (limit := self._instance.version.spec.start_timeout):
                 return Reason.from_source(outcome.reason).wrap(
                     f"not ready for {limit:g} s (--start-timeout): "
                 )

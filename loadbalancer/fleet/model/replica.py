@@ -325,6 +325,9 @@ class Replica:
         """
         self.target = version
         for instance in self.live_instances:
+            timeout = version.spec.for_process(self.identity.process).start_timeout
+            if instance.phase is InstancePhase.STARTING and instance.version.spec.start_timeout != timeout:
+                continue  # Its old timeout is running, and would make the new version fail.
             if instance.version.number != version.number and instance.version.shares_replicas_with(version):
                 instance.switch_version(version)
         self.retry_now()

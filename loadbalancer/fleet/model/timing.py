@@ -3,7 +3,6 @@
 import random
 from dataclasses import dataclass
 
-from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.util.backoff import jittered_backoff
 from loadbalancer.util.clock_and_random import new_rng
 
@@ -15,7 +14,6 @@ class FleetTiming:
     Args:
         interval: Time between heartbeats.
         max_fail_count: Consecutive missed heartbeats after which a replica counts as dead or busy.
-        start: Timeout for starting an instance, and again for its first successful heartbeat.
         before: Timeout for the pre-deploy command.
         drain: Timeout for the in-flight requests of a draining replica.
         stop: Grace period between SIGTERM and SIGKILL.
@@ -35,7 +33,6 @@ class FleetTiming:
 
     interval: float = 1.0
     max_fail_count: int = 3
-    start: float = 30.0
     before: float = 600.0
     drain: float = 10.0
     stop: float = 5.0
@@ -50,10 +47,6 @@ class FleetTiming:
     stand_in: float = 10.0
     min_uptime: float = 5.0
     skew: float = 0.0
-
-    def start_timeout_for(self, version: ServiceVersion) -> float:
-        """Return the version's own start timeout if its deployment set one, otherwise the default."""
-        return version.spec.start_timeout or self.start
 
 
 class RestartBackoff:

@@ -169,7 +169,7 @@ class InstanceRunner:
                 return
             # Extend the timeout if recent starts were slow or earlier attempts failed.
             limit = max(
-                self._timing.start_timeout_for(instance.version),
+                instance.version.spec.start_timeout,
                 START_TIMEOUT_FACTOR * max(self._start_durations, default=0.0),
             )
             timeout, started_at = limit * 2 ** min(replica.down_count, MAX_TIMEOUT_DOUBLINGS), self._clock()
@@ -210,9 +210,7 @@ class InstanceRunner:
     async def _start_worker(self, instance: Instance, worker: ProcessSpec) -> None:
         """Wait until a running worker is healthy, and mark it as ready. Raise `BackendError` if it fails."""
         phase_changed, timing = instance.phase_changed, self._timing
-        healthy = wait_until_healthy(
-            instance, worker, timing.min_uptime, timing.start_timeout_for(instance.version)
-        )
+        healthy = wait_until_healthy(instance, worker, timing.min_uptime, instance.version.spec.start_timeout)
         if await wait_for_first(instance.exited, phase_changed, work=healthy):
             await self._mark_ready(instance)
         elif not phase_changed.done():
@@ -231,7 +229,7 @@ class InstanceRunner:
         instance.report_problem("")
 
     async def _start_with_timeout(self, instance: Instance) -> None:
-        timeout = self._timing.start_timeout_for(instance.version)
+        timeout = instance.version.spec.start_timeout
         await self._wait_for_dependencies(instance, timeout)
 
         def extend_timeout(reason: Reason) -> None:

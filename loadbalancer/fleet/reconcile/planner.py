@@ -327,7 +327,7 @@ def _plan_health_actions(
         elif all_failing and has_first_replacement:
             # The trial has yet to show whether a new instance does any better.
             yield instance, defer(ALL_FAILING_REASON)
-        elif copies_state and down and silence < timing.start_timeout_for(instance.version):
+        elif copies_state and down and silence < instance.version.spec.start_timeout:
             # A replacement may need this instance's data, if it recovers. A start takes no longer than this.
             yield instance, defer(LAST_COPY_REASON)
         else:

@@ -14,6 +14,6 @@ The modules, in reading order:
 - `cron`: the state of cron jobs, and the decisions about which times fire. No I/O.
 - `store`: persists each update before it takes effect.
 - `config_merge`: merges changed options into the running version. No I/O.
-- `shared_replicas`: keeps the replicas when only cron jobs change. No I/O.
+- `shared_replicas`: keeps the replicas when a change does not affect them. No I/O.
 - `adoption`: merges the saved state with the instances found at startup. No I/O.
 """

@@ -21,7 +21,7 @@ class ConfigRequest:
 
     Args:
         force: Whether to undo what `deploy` and `rollback` have changed.
-        has_moved_tag: Whether to deploy the build to which the image's tag now points.
+        has_other_code: Whether the configured tag or folder holds other code than the running version.
     """
 
     spec: ServiceSpec
@@ -31,7 +31,7 @@ class ConfigRequest:
     commit: str | None = None
     is_leaving: bool = False
     force: bool = False
-    has_moved_tag: bool = False
+    has_other_code: bool = False
 
     @classmethod
     def from_options(cls, options: FleetOptions) -> Self:
@@ -49,7 +49,8 @@ class ConfigRequest:
             spec=self.spec,
             force=self.force,
             keeps_variables=bool(self.project),  # Unlike `apply --force`, `up` deletes no variable.
-            resolves_image=self.has_moved_tag,
+            resolves_image=self.has_other_code,
+            copies_folder=self.has_other_code,
             commit=self.commit,
         )
 

@@ -1,21 +1,29 @@
-"""Lets versions that differ only in their cron jobs share their replicas. No I/O.
+"""Lets versions share their replicas if no difference between them affects a running replica. No I/O.
 
-Cron jobs run beside the replicas, so changing one is no reason to restart them. The change is a version all
-the same, and its rollout passes the running instances on to that version.
+A changed cron job or start timeout is no reason to restart the replicas. The change is a version all the
+same, and its rollout passes the running instances on to that version.
 """
 
 from loadbalancer.config.service_spec import ServiceVersion
+from loadbalancer.config.settings import VERSION_OPTIONS
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.state import config_merge
 from loadbalancer.fleet.state.desired import DesiredFleet
 
+_RESTART_FREE_OPTIONS = {
+    config_merge.OPTION_BY_FIELD[trait.field]
+    for trait in VERSION_OPTIONS.values()
+    if not trait.restarts_replicas
+}
+
 
 def inherit_replicas(new: ServiceVersion, base: ServiceVersion) -> ServiceVersion:
-    """Return the resolved version `new`, marked as keeping the replicas of `base` if only cron jobs differ.
-    A version without any difference does not keep them, because it is a requested restart.
+    """Return the resolved version `new`, marked as keeping the replicas of `base` if they need no restart.
+    A version from `deploy` never keeps them, because that command also asks for a restart.
     """
-    is_cron_change = config_merge.diff_options(base.spec, new.spec) == ["cron"]
-    if not base.number or not is_cron_change or _identify_code(new) != _identify_code(base):
+    changed = {*config_merge.diff_options(base.spec, new.spec)}
+    needs_restart = new.cause == "deploy" or not changed or not changed <= _RESTART_FREE_OPTIONS
+    if not base.number or needs_restart or _identify_code(new) != _identify_code(base):
         return new
     return new.model_copy(update={"replicas_of": base.replicas_of or base.number})
 

@@ -24,6 +24,7 @@ class VersionRequest:
         resolves_image: Whether to deploy the image to which the tag points now. Otherwise an unchanged tag
             keeps its image, so that an unrelated change never deploys another build.
         image_id: That image, if the client has uploaded it.
+        copies_folder: Whether to copy `folder` again although its path is unchanged.
         commit: The Git commit of the code in `spec`.
         deployed_variables: The names of the variables that this `deploy` sets or removes.
     """
@@ -34,6 +35,7 @@ class VersionRequest:
     keeps_variables: bool = False
     resolves_image: bool = False
     image_id: str | None = None
+    copies_folder: bool = False
     commit: str | None = None
     deployed_variables: Collection[str] = ()
 
@@ -66,6 +68,9 @@ def plan_version(desired: DesiredFleet, request: VersionRequest) -> VersionPlan:
         fields = config_merge.diff_fields(base.spec, spec)
         if request.resolves_image and spec.image and "image" not in fields:
             fields.append("image")
+        if request.copies_folder and spec.folder and spec.files:
+            spec = spec.model_copy(update={"files": ""})
+            fields.append("folder")
         if not fields and request.cause == "config":
             return VersionPlan(base, is_new=False)
     version = ServiceVersion(

@@ -70,3 +70,16 @@ def test_status_gives_the_latest_reason_for_which_a_service_has_no_version(tmp_p
 
         assert apply(lb, tmp_path, 'procfile = "Otherfile"\nreplicas = 1').returncode == 1
         assert "Otherfile" in describe(lb, "status")["problems"][0]["trouble"]
+
+
+def test_force_and_up_replace_an_uploaded_folder(tmp_path: Path) -> None:
+    write_files(tmp_path, {"site/index.html": "configured", "other/index.html": "uploaded"})
+    options = 'folder = "site"\nstatic = "."\n'
+    file = str(tmp_path / "lb.toml")
+    with create_server(tmp_path) as lb:
+        assert_succeeds(apply(lb, tmp_path, options))
+        for command in (("apply", "--force", file), ("up", "--config", file)):
+            assert_succeeds(loadbalancer("deploy", "--folder", str(tmp_path / "other"), "--url", url_of(lb)))
+            assert lb.call("GET", "/").body == b"uploaded"
+            assert_succeeds(loadbalancer(*command, "--url", url_of(lb)))
+            assert lb.call("GET", "/").body == b"configured"

@@ -15,7 +15,6 @@ from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_set import ReplicaSet
-from loadbalancer.fleet.model.timing import FleetTiming
 from loadbalancer.fleet.reconcile.instance_runner import InstanceRunner
 from tests.support.fleet.fakes import FakeEventRecorder, make_snapshot
 from tests.support.harness import PYTHON, LoadBalancer, free_port, has_ipv6_loopback, wait_until
@@ -41,10 +40,10 @@ class ReplicaStarter:
             program: The Python code of the service.
             time_out_when: The start timeout fires once a heartbeat has failed and this returns true.
         """
-        version = ServiceVersion(spec=ServiceSpec(command=f'{PYTHON} -c "{SERVER}{program}"'))
-        board = ReplicaSet(
-            FakeEventRecorder(), FleetOptions(make_snapshot, timing=FleetTiming(start=START_TIMEOUT))
+        version = ServiceVersion(
+            spec=ServiceSpec(command=f'{PYTHON} -c "{SERVER}{program}"', start_timeout=START_TIMEOUT)
         )
+        board = ReplicaSet(FakeEventRecorder(), FleetOptions(make_snapshot))
         runner = InstanceRunner(self.backend, self.prober, board)
         self.instance = Instance(IDENTITY, version)
         timeouts: list[asyncio.Timeout] = []

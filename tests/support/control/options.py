@@ -37,7 +37,7 @@ OPTIONS: dict[str, tuple[Any, dict[str, Any]]] = {
     "heartbeat_timeout": (1.5, {"check.timeout": 1.5}),
     "heartbeat_interval": (2.5, {"timing.interval": 2.5}),
     "max_fail_count": (7, {"timing.max_fail_count": 7}),
-    "start_timeout": (31, {"timing.start": 31}),
+    "start_timeout": (31, {"container.start_timeout": 31}),
     "release_command": ("0", {"fleet.release_command": "0"}),
     "before": ("1", {"fleet.before": "1"}),
     "keep_versions": (4, {"fleet.keep_versions": 4}),

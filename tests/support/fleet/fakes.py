@@ -140,8 +140,12 @@ def make_fleet(
     service: ServiceSpec | None = None,
     copies_state: bool = False,
     before: str = "",
+    start: float | None = None,
     **timing: Any,
 ) -> tuple[Fleet, FakeEventRecorder]:
+    service = service or ServiceSpec()
+    if start is not None:
+        service = service.model_copy(update={"start_timeout": start})
     recorder = FakeEventRecorder()
     fleet = Fleet(
         backend,
@@ -149,7 +153,7 @@ def make_fleet(
         recorder,
         FleetOptions(
             make_snapshot,
-            service or ServiceSpec(),
+            service,
             replicas,
             capacity,
             FleetTiming(**timing),

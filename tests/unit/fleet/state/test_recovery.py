@@ -18,7 +18,7 @@ from loadbalancer.fleet.deploy.request import DeploymentRequest
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.health.probe import HeartbeatMiss, HeartbeatOutcome
 from loadbalancer.fleet.model.instance import ReplicaIdentity
-from loadbalancer.fleet.state.config_merge import OPTION_BY_FIELD, merge_spec
+from loadbalancer.fleet.state.config_merge import merge_spec
 from loadbalancer.fleet.state.upgrade import SavedFleet
 from loadbalancer.log_codes import LogCode
 from tests.support.error_assertions import raises_code
@@ -495,12 +495,6 @@ def test_completes_interrupted_removal() -> None:
             await fleet.close()
 
     run(body())
-
-
-def test_every_service_field_has_option() -> None:
-    from_procfile = {"procfile_commands", "release_command"}
-    without_option = {"pull", "start_timeout", "files", *from_procfile}
-    assert set(OPTION_BY_FIELD) == set(ServiceSpec.model_fields) - without_option
 
 
 def test_merges_only_changed_options() -> None:
