@@ -8,5 +8,7 @@ The modules, in reading order:
 - `main`: the entry point, which sets up signals and the port first.
 - `early_bind`: binds the port before the configuration is loaded.
 - `build_info`: tells whether the data path is compiled, and how to compile it.
+- `errors`: the errors with which a command fails.
 - `shared_options`: option helpers that several commands share.
+- `deprecated`: the functions of earlier releases.
 """

@@ -26,7 +26,7 @@ from loadbalancer.artifacts.uploads import CorruptedUploadError, UploadStore, co
 from loadbalancer.backends.docker import client as engine
 from loadbalancer.backends.docker import image_loader
 from loadbalancer.backends.docker.backend import DockerBackend
-from loadbalancer.cli.client import resumable_transfer
+from loadbalancer.cli.client import waiting
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError
@@ -84,7 +84,7 @@ def deploy(url: str, *args: str) -> CommandResult:
 def test_push_survives_unreliable_network_and_sends_only_new_layers(
     fleet: str, site: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(resumable_transfer, "MAX_BACKOFF_SECONDS", 0.05)
+    monkeypatch.setattr(waiting, "MAX_BACKOFF_SECONDS", 0.05)
     data, cuts = write_random_file(site, 4_000_000), random.Random(2).sample(range(1000, 3_000_000), 20)
     with DockerBalancer(fleet, *FILE_SERVER_OPTIONS, replicas=1) as lb:
         docker("build", "--tag", f"{fleet}:1", str(site))

@@ -2,10 +2,14 @@
 
 The modules, in reading order:
 
-- `run_client`: connects the terminal to a remote command.
-- `admin_client`: the HTTP client for the admin API.
-- `docker_exec`: connects that client to the admin API in a container.
+- `admin_client`: the client, with a typed method for each endpoint.
+- `waiting`: the retry policy, and polling.
+- `connection`: sends requests, and explains why they got no response.
+- `response`: chooses the error of a response by its code.
+- `address`: the kinds of address, and the connector of each.
+- `docker_exec`: connects to the admin API in a container.
 - `relay`: carries those connections over the pipes of `docker exec`.
 - `upload`: uploads an image or a folder.
 - `resumable_transfer`: chunked uploads that survive connection failures.
+- `run_client`: connects the terminal to a remote command.
 """

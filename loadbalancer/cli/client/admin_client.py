@@ -1,477 +1,285 @@
-"""The HTTP client that the operator commands use to call the admin API.
-
-Functions import aiohttp and yarl when they need them. `--help` imports this module, and aiohttp alone would
-take longer than everything else that it does.
-"""
+"""`AdminClient`, through which every command calls the admin API."""
 
 from __future__ import annotations
 
 import asyncio
-import json
-import os
-import re
-import ssl
-import time
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
-from dataclasses import dataclass
-from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Self
-from urllib.parse import quote, unquote
+import copy
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
+from urllib.parse import quote, urlencode
 
-import click
-
-from loadbalancer.config.defaults import get_state_folder
-from loadbalancer.error_codes import ERROR_CODE_HEADER, ErrorCode, parse_error_code
-from loadbalancer.net.hostnames import is_loopback
-from loadbalancer.util.clock_and_random import new_token, precise_time
-from loadbalancer.util.printable import make_printable
+from loadbalancer.cli.client.address import build_service_url, parse_service_name, strip_service
+from loadbalancer.cli.client.connection import AdminConnection
+from loadbalancer.cli.client.response import AdminResponse
+from loadbalancer.cli.client.waiting import RetryCondition, is_interrupted, is_restarting, retry_during_outage
+from loadbalancer.util.clock_and_random import new_token
 
 if TYPE_CHECKING:
-    import aiohttp
+    from loadbalancer.api.deployments import (
+        DeploymentSchema,
+        VariableList,
+        VersionList,
+    )
+    from loadbalancer.api.jobs import CronJobList, JobDetails, JobList, JobState, StartedJob
+    from loadbalancer.api.plan import ApplyResult, ChangeState, ProjectResult
+    from loadbalancer.api.replicas import (
+        FleetState,
+        MemberList,
+        ProcessList,
+        ScalingState,
+        UsageReport,
+    )
+    from loadbalancer.api.status import (
+        CertificateList,
+        HotRestartResult,
+        ServiceList,
+        StatusReport,
+    )
+    from loadbalancer.api.uploads import (
+        FolderRoot,
+        ImagePlatform,
+    )
 
-CONNECT_TIMEOUT_SECONDS = 5.0
-"""Timeout for connecting to the admin API. There is no response timeout, because a request may wait for
-containers to start.
-"""
+T = TypeVar("T")
 
-RECONNECT_TIMEOUT_SECONDS, RECONNECT_INTERVAL_SECONDS = 60.0, 0.25
-"""How long, and at what interval, a request is retried while the load balancer may be restarting."""
-
-INSECURE_KEY = "loadbalancer.insecure"
-"""Key in Click's `Context.meta` whose value is true if `--insecure` disabled certificate verification."""
-
-WARNINGS_KEY = "loadbalancer.warned"
-"""Key in Click's `Context.meta` for the warnings that were already shown."""
-
-LOOKUP_FAILURE_KEY = "loadbalancer.lookup_failure"
-"""Key in Click's `Context.meta` for the reason why Docker could not tell if this is a Compose project."""
-
-SERVICES_PREFIX = "/lb/services/"
-
-CONTAINER_SCHEME = "docker://"
-"""`docker://CONTAINER` is the URL of an admin API that listens on `CONTAINER_SOCKET` in that container."""
-
-CONTAINER_SOCKET = "/tmp/admin.sock"  # noqa: S108 (the container has its own /tmp)
-
-_LEGACY_HTTPS_REQUIRED = "this port speaks HTTPS"
-"""The error text by which older load balancers, which send no error codes, report `ErrorCode.HTTPS_REQUIRED`.
-It must match their text exactly.
-"""
+Fields = Mapping[str, object]
+"""The body or the query of a request. The server validates it."""
 
 
-class CommandError(click.ClickException):
-    """A CLI command failed. The message is printed to standard error, and the exit status is 1.
+class _BlockingConnection:
+    """An `AdminConnection` with an event loop of its own. Both are created for the first request."""
+
+    def __init__(self, connect: Callable[[], AdminConnection]) -> None:
+        self._connect = connect
+        self._connection: AdminConnection | None = None
+        # With a factory, the runner does not replace the thread's current event loop.
+        self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
+
+    def run(self, use: Callable[[AdminConnection], Awaitable[T]]) -> T:
+        async def connect_and_use() -> T:
+            if self._connection is None:
+                self._connection = self._connect()
+            # The loop stands still between requests, so it has yet to see if the server has disconnected.
+            await asyncio.sleep(0)
+            return await use(self._connection)
+
+        return self._runner.run(connect_and_use())
+
+    def close(self) -> None:
+        if self._connection is not None:
+            self._runner.run(self._connection.close())
+            self._connection = None
+        self._runner.close()
+
+
+class AdminClient:
+    """A blocking client of one load balancer, with a typed method for each endpoint.
+
+    Use it as a context manager, from one thread. Its requests share a keep-alive connection. Each of them
+    raises `CommandError` if the load balancer is unreachable or refuses it.
 
     Args:
-        message: The human-readable reason.
-        code: The specific cause, or None for the default code of the class.
+        url: An address as the module `address` describes it.
+        insecure: Whether to skip the verification of certificates.
     """
 
-    code = ErrorCode.COMMAND_FAILED
+    def __init__(self, url: str, token: str | None = None, *, insecure: bool = False) -> None:
+        self.address = strip_service(url)
+        self.service = parse_service_name(url)
+        """The service that requests address. If it is empty, the load balancer chooses."""
+        self._token = token
+        self._insecure = insecure
+        self._connection = _BlockingConnection(lambda: AdminConnection(url, token, insecure=insecure))
 
-    def __init__(self, message: str, *, code: ErrorCode | None = None) -> None:
-        super().__init__(message)
-        if code is not None:
-            self.code = code
-
-
-class AdminUnavailableError(CommandError):
-    """The load balancer did not respond. A retry may succeed."""
-
-    code = ErrorCode.ADMIN_API_UNAVAILABLE
-
-
-class PayloadTooLargeError(CommandError):
-    """The load balancer, or a proxy in front of it, rejected the request body as too large."""
-
-
-class UploadRejectedError(CommandError):
-    """An upload was corrupted or incomplete on arrival."""
-
-    code = ErrorCode.UPLOAD_CORRUPTED
-
-
-class NotRunningError(AdminUnavailableError):
-    """No process is listening at the address of the admin API."""
-
-    code = ErrorCode.NOT_RUNNING
-
-
-_NOT_LISTENING_ERRORS = (ConnectionRefusedError, FileNotFoundError)
-
-
-class EndpointNotFoundError(CommandError):
-    """The load balancer responded with 404."""
-
-
-class OperationInProgressError(CommandError):
-    """The load balancer responded with 409, because a conflicting operation such as a deployment has to
-    finish first.
-    """
-
-
-_ERRORS_BY_STATUS: dict[int, type[CommandError]] = {
-    HTTPStatus.REQUEST_TIMEOUT: AdminUnavailableError,
-    HTTPStatus.REQUEST_ENTITY_TOO_LARGE: PayloadTooLargeError,
-    HTTPStatus.UNPROCESSABLE_ENTITY: UploadRejectedError,
-    HTTPStatus.BAD_GATEWAY: AdminUnavailableError,
-    HTTPStatus.SERVICE_UNAVAILABLE: AdminUnavailableError,
-    HTTPStatus.GATEWAY_TIMEOUT: AdminUnavailableError,
-}
-"""Maps the HTTP statuses after which an upload can be retried to their exception classes. The load balancer
-or a proxy in front of it may send them.
-"""
-
-
-@dataclass(frozen=True, slots=True)
-class AdminResponse:
-    """The status, body and redirect location of a response."""
-
-    status: int
-    body: bytes
-    location: str | None = None
-    code: ErrorCode | None = None
-    """The error code from the response header, or None if the header is missing or holds a code that this
-    release does not know.
-    """
-
-
-async def _read_response(response: aiohttp.ClientResponse) -> AdminResponse:
-    code = parse_error_code(response.headers.get(ERROR_CODE_HEADER))
-    return AdminResponse(response.status, await response.read(), response.headers.get("Location"), code)
-
-
-def build_service_url(url: str, name: str) -> str:
-    """Return `URL/lb/services/NAME`, the base URL that directs admin requests to the service `name`."""
-    return f"{url.rstrip('/')}{SERVICES_PREFIX}{quote(name, safe='')}"
-
-
-def parse_service_name(url: str) -> str:
-    """Return the service name in a URL from `build_service_url`, or an empty string for other URLs."""
-    return unquote(url.partition(SERVICES_PREFIX)[2])
-
-
-def call(url: str, method: str, path: str, token: str | None, payload: Any = None, key: str = "") -> Any:
-    """Send a request to the admin API, and return the `message` field of the JSON response.
-
-    `payload` is sent as the JSON body, and `key` as the `Idempotency-Key` header.
-
-    Raises:
-        CommandError: The load balancer is unreachable or rejected the request.
-    """
-    return _extract_message(asyncio.run(_fetch(url, method, path, token, payload, key)), url)
-
-
-def call_across_restart(url: str, method: str, path: str, token: str | None, payload: Any = None) -> Any:
-    """Like `call`, but retry if the connection is lost or the load balancer is not the active one, as during
-    a restart or failover.
-
-    Retries end after `RECONNECT_TIMEOUT_SECONDS`. All attempts share one idempotency key, so the request
-    takes effect only once.
-    """
-    key, deadline = new_token(16), None
-    while True:
-        try:
-            return call(url, method, path, token, payload, key)
-        except (AdminUnavailableError, OperationInProgressError) as error:
-            if (
-                isinstance(error, OperationInProgressError)
-                and error.code is not ErrorCode.SERVICE_NOT_STARTED
-            ):
-                raise
-            is_lost = error.code is ErrorCode.ADMIN_API_UNAVAILABLE and _is_connection_lost(error.__context__)
-            if deadline is None and (is_lost or error.code is ErrorCode.NOT_ACTIVE):
-                deadline = precise_time() + RECONNECT_TIMEOUT_SECONDS
-            if deadline is None or precise_time() > deadline:
-                raise
-            time.sleep(RECONNECT_INTERVAL_SECONDS)
-
-
-def _is_connection_lost(error: BaseException | None) -> bool:
-    """Return whether a connection was established and then broke."""
-    import aiohttp
-
-    return isinstance(
-        error, aiohttp.ServerDisconnectedError | aiohttp.ClientPayloadError | aiohttp.ClientOSError
-    ) and not isinstance(error, aiohttp.ClientConnectorError)
-
-
-def fetch(url: str, path: str, token: str | None) -> AdminResponse:
-    """Send a GET request, and return the unparsed response, whatever its status. `path` may include a query
-    string.
-
-    Raises:
-        CommandError: The load balancer is unreachable.
-    """
-    return asyncio.run(_fetch(url, "GET", path if path.startswith("/") else f"/{path}", token, None))
-
-
-def stream(url: str, path: str, token: str | None, write: Callable[[bytes], object]) -> None:
-    """Send a GET request, and pass each chunk of the response body to `write` as it arrives.
-
-    Raises:
-        CommandError: The load balancer is unreachable or rejected the request.
-    """
-    asyncio.run(_stream(url, path, token, write))
-
-
-async def _stream(url: str, path: str, token: str | None, write: Callable[[bytes], object]) -> None:
-    async with AdminConnection(url, token) as connection, connection.request("GET", path) as response:
-        if response.status != HTTPStatus.OK:
-            _extract_message(await _read_response(response), url)
-        async for chunk in response.content.iter_any():
-            write(chunk)
-
-
-async def check_stream(response: aiohttp.ClientResponse, url: str, content_type: str) -> None:
-    """Raise `CommandError` unless `response` is a successful one with a body of the given type."""
-    if (response.status, response.content_type) != (HTTPStatus.OK, content_type):
-        _extract_message(await _read_response(response), url)
-
-
-async def _fetch(
-    url: str, method: str, path: str, token: str | None, payload: Any, key: str = ""
-) -> AdminResponse:
-    headers = {"Idempotency-Key": key} if key else None
-    async with (
-        AdminConnection(url, token) as connection,
-        connection.request(method, path, json=payload, headers=headers) as response,
-    ):
-        return await _read_response(response)
-
-
-class AdminConnection:
-    """A keep-alive connection to the admin API. Use it as an async context manager."""
-
-    def __init__(self, url: str, token: str | None) -> None:
-        import aiohttp
-
-        if token:
-            _warn_about_plain_http(url)
-        self._url, self._ssl = url, _create_ssl_context(url)
-        connector, self._base_url = _create_connector(url)
-        self._session = aiohttp.ClientSession(
-            connector=connector,
-            timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT_SECONDS),
-            headers={"Authorization": f"Bearer {token}"} if token else {},
-        )
-
-    async def __aenter__(self) -> Self:
+    def __enter__(self) -> Self:
         return self
 
-    async def __aexit__(self, *args: object) -> None:
-        await self._session.close()
+    def __exit__(self, *args: object) -> None:
+        self._connection.close()
 
-    async def call(self, method: str, path: str, **options: Any) -> Any:
-        """Send a request, and return the `message` field of the JSON response, or raise `CommandError`.
-        `options` are passed to aiohttp.
+    @property
+    def url(self) -> str:
+        """The address, including the service."""
+        return build_service_url(self.address, self.service) if self.service else self.address
+
+    def for_service(self, name: str) -> Self:
+        """Return a client that addresses the service `name` over the same connection."""
+        view = copy.copy(self)
+        view.service = name
+        return view
+
+    def duplicate(self) -> AdminClient:
+        """Return a client with a connection of its own, for another thread."""
+        return AdminClient(self.url, self._token, insecure=self._insecure)
+
+    # Requests
+
+    def use_connection(self, use: Callable[[AdminConnection], Awaitable[T]]) -> T:
+        """Run a coroutine that needs the connection itself, for streams or concurrent requests."""
+        return self._connection.run(lambda connection: use(connection.for_service(self.service)))
+
+    def send(
+        self, method: str, path: str, body: object = None, *, key: str = "", timeout: float | None = None
+    ) -> object:
+        """Send a request once, and return the `message` of the response.
+
+        Args:
+            body: Bytes are sent as they are, and any other value as JSON.
+            key: The `Idempotency-Key`.
+            timeout: The seconds after which `TimeoutError` is raised.
         """
-        async with self.request(method, path, **options) as response:
-            return _extract_message(await _read_response(response), self._url)
+        options: dict[str, Any] = {"data": body} if isinstance(body, bytes) else {"json": body}
+        if key:
+            options["headers"] = {"Idempotency-Key": key}
 
-    @asynccontextmanager
-    async def request(self, method: str, path: str, **options: Any) -> AsyncIterator[aiohttp.ClientResponse]:
-        """Send a request, and yield the aiohttp response. Connection errors are raised as `CommandError`,
-        even while the caller reads the body.
+        async def request(connection: AdminConnection) -> object:
+            async with asyncio.timeout(timeout):
+                return await connection.call(method, path, **options)
+
+        return self.use_connection(request)
+
+    def call(
+        self, method: str, path: str, body: object = None, *, retry_if: RetryCondition | None = None
+    ) -> object:
+        """Like `send`, but wait for the end of an outage whose first failure meets `retry_if`. All attempts
+        share one idempotency key, so the request takes effect only once.
         """
-        import aiohttp
+        if retry_if is None:
+            return self.send(method, path, body)
+        key = new_token(16)
+        return retry_during_outage(lambda: self.send(method, path, body, key=key), retry_if)
 
-        from loadbalancer.cli.client.docker_exec import ExecError, NotListeningError
+    def fetch(self, path: str) -> AdminResponse:
+        """Send a GET request, and return the unparsed response, whatever its status."""
+        return self.use_connection(lambda connection: connection.fetch("GET", "/" + path.removeprefix("/")))
 
-        url = self._url
-        if SERVICES_PREFIX in url:
-            path = path.removeprefix("/lb")
-        try:
-            async with self._session.request(
-                method, self._base_url + path, allow_redirects=False, ssl=self._ssl, **options
-            ) as response:
-                _warn_about_implicit_service(response.headers.get("X-Service"))
-                yield response
-        # UnicodeError: invalid host
-        except (aiohttp.InvalidURL, aiohttp.NonHttpUrlClientError, UnicodeError):
-            raise CommandError(
-                f"{_redact_url(url)} is not an HTTP URL such as http://127.0.0.1:5000",
-                code=ErrorCode.INVALID_URL,
-            ) from None
-        except ExecError as error:
-            container = url.removeprefix(CONTAINER_SCHEME).partition(SERVICES_PREFIX)[0]
-            raise (NotRunningError if isinstance(error, NotListeningError) else AdminUnavailableError)(
-                f"cannot connect to the container {container} ({make_printable(str(error))}); see `docker "
-                f"logs {container}`, or start it with `loadbalancer up`"
-            ) from None
-        except BrokenPipeError:
-            raise  # This comes from writing to stdout, not from the connection.
-        except (aiohttp.ClientError, OSError) as error:
-            error_class = (
-                NotRunningError
-                if isinstance(getattr(error, "os_error", None), _NOT_LISTENING_ERRORS)
-                else AdminUnavailableError
-            )
-            raise error_class(_describe_connection_error(error, _redact_url(url))) from None
-        except ValueError:  # An invalid header value.
-            raise CommandError(
-                "the admin token contains characters that are not allowed in an HTTP header",
-                code=ErrorCode.INVALID_TOKEN,
-            ) from None
+    # The whole load balancer
 
+    def get_status(self, *, retry_if: RetryCondition | None = None) -> StatusReport:
+        return cast("StatusReport", self.call("GET", "/lb/status", retry_if=retry_if))
 
-def _warn_about_plain_http(url: str) -> None:
-    """Warn if the admin token is about to leave this machine unencrypted."""
-    from yarl import URL
+    def list_services(self) -> ServiceList:
+        return cast("ServiceList", self.call("GET", "/lb/services"))
 
-    try:
-        scheme, host = URL(url).scheme, URL(url).host
-    except ValueError:
-        return  # Sending the request will report the invalid URL.
-    if scheme == "http" and host and not is_loopback(host):
-        _warn_once(
-            f"the admin token is sent to {host} without HTTPS, and anyone who intercepts it can run "
-            "programs there; see `loadbalancer help https`, or use a tunnel (ssh -L)"
-        )
+    def list_certificates(self) -> CertificateList:
+        return cast("CertificateList", self.call("GET", "/lb/certificates"))
 
+    def retry_certificates(self) -> CertificateList:
+        return cast("CertificateList", self.call("POST", "/lb/certificates/retry"))
 
-def _warn_about_implicit_service(name: str | None) -> None:
-    """Warn that the load balancer applied a request to its first service, `name`, because the command
-    selected none. Do nothing if `name` is empty or None.
-    """
-    if name:
-        name = make_printable(name)
-        _warn_once(
-            f"no service was specified, so the first one, {name}, is used; pass --service {name} to be "
-            "explicit"
-        )
+    def hot_restart(self, request: Fields) -> HotRestartResult:
+        """Replace the process. A retry would do that twice, because no idempotency key outlives it."""
+        return cast("HotRestartResult", self.call("POST", "/lb/hot-restart", request))
 
+    # Configuration
 
-def _warn_once(warning: str) -> None:
-    context = click.get_current_context(silent=True)
-    if context is not None and warning not in (shown := context.meta.setdefault(WARNINGS_KEY, set())):
-        shown.add(warning)
-        click.echo(f"warning: {warning}", err=True)
+    def apply(self, table: Fields, query: Fields) -> ApplyResult:
+        path = _build_path("services", **query)
+        return cast("ApplyResult", self.call("PUT", path, table, retry_if=is_interrupted))
 
+    def update_project(self, name: str, request: Fields, *, check: bool) -> ProjectResult:
+        path = _build_path("projects", name, check="true" if check else None)
+        return cast("ProjectResult", self.call("PUT", path, request, retry_if=is_interrupted))
 
-def _create_ssl_context(url: str) -> ssl.SSLContext | bool:
-    """Return the value for aiohttp's `ssl` argument: False with `--insecure`, and normally True.
+    def remove_services(self, project: str, names: Sequence[str]) -> ApplyResult:
+        path = _build_path("projects", project, services=",".join(names))
+        return cast("ApplyResult", self.call("DELETE", path, retry_if=is_interrupted))
 
-    For a localhost URL, return an SSL context that also trusts the CA certificate of `--tls-local`, if that
-    file is readable.
-    """
-    context = click.get_current_context(silent=True)
-    if context is not None and context.meta.get(INSECURE_KEY):
-        return False
-    root = get_state_folder() / "certificates" / "local" / "root.crt"
-    if not re.match(r"https://(localhost|127\.0\.0\.1|\[::1\])(:\d+)?(/|$)", url) or not os.access(
-        root, os.R_OK
-    ):
-        return True
-    ssl_context = ssl.create_default_context()
-    ssl_context.load_verify_locations(root)
-    return ssl_context
+    def get_change(self, id: int) -> ChangeState:
+        return cast("ChangeState", self.call("GET", _build_path("change", id=id), retry_if=is_restarting))
 
+    def forget_service(self, name: str) -> str:
+        return cast("str", self.call("DELETE", _build_path("retired", name)))
 
-def _create_connector(url: str) -> tuple[aiohttp.BaseConnector | None, str]:
-    """Return the aiohttp connector and the base URL for requests. The connector is None, which selects TCP,
-    unless `url` has the form `unix:PATH` or `docker://CONTAINER`.
-    """
-    import aiohttp
+    # Replicas
 
-    if url.startswith(CONTAINER_SCHEME):
-        from loadbalancer.cli.client.docker_exec import DockerExecConnector
+    def list_members(self) -> MemberList:
+        return cast("MemberList", self.call("GET", "/lb/rep"))
 
-        container, services, name = url.removeprefix(CONTAINER_SCHEME).partition(SERVICES_PREFIX)
-        connector = DockerExecConnector(container.rstrip("/"), CONTAINER_SOCKET)
-        return connector, f"http://localhost{services}{name}"
-    if not url.startswith("unix:"):
-        return None, url.rstrip("/")
-    file, services, name = url.removeprefix("unix:").partition(SERVICES_PREFIX)
-    return aiohttp.UnixConnector(file), f"http://localhost{services}{name}"
+    def add_replicas(self, request: Fields) -> MemberList:
+        return cast("MemberList", self.call("POST", "/lb/add", request))
 
+    def remove_replicas(self, request: Fields) -> MemberList:
+        return cast("MemberList", self.call("DELETE", "/lb/rm", request))
 
-def _describe_connection_error(error: Exception, url: str) -> str:
-    """Explain why a request received no response, and suggest a fix."""
-    import aiohttp
+    def restart_replica(self, hostname: str) -> MemberList:
+        return cast("MemberList", self.call("POST", _build_path("replicas", hostname, "restart")))
 
-    match error:
-        case aiohttp.ClientConnectorCertificateError():
-            reason = str(getattr(error.certificate_error, "verify_message", error.certificate_error)).rstrip(
-                "."
-            )
-            hint = (
-                "set SSL_CERT_FILE to its CA certificate, or "
-                if "issuer" in reason or "signed" in reason
-                else ""
-            )
-            return (
-                f"the certificate of {url} is not trusted: {reason}; {hint}pass --insecure to skip "
-                "verification"
-            )
-        case aiohttp.ClientSSLError():
-            return f"{url} does not serve HTTPS, or has no certificate for that host; check --url or LB_URL"
-        case aiohttp.ClientConnectorDNSError():
-            reason = "host not found"
-        case TimeoutError():
-            reason = f"no connection within {CONNECT_TIMEOUT_SECONDS:g} s"
-        case aiohttp.ClientConnectorError():
-            reason = os.strerror(error.errno).lower() if error.errno else "no connection"
-        case aiohttp.ClientResponseError():
-            return f"{url} is not an HTTP server; check --url or LB_URL"
-        case _:
-            return f"{url} closed the connection before the response was complete"
-    hint = "start `loadbalancer serve`, or set its address with --url or LB_URL"
-    context = click.get_current_context(silent=True)
-    if context is not None and (failure := context.meta.get(LOOKUP_FAILURE_KEY)):
-        hint += f"\nthe load balancer of a Compose project could not be looked up either: {failure}"
-    return f"cannot connect to {url} ({reason}); {hint}"
+    def get_fleet(self) -> FleetState:
+        return cast("FleetState", self.call("GET", "/lb/replicas"))
+
+    def list_processes(self) -> ProcessList:
+        return cast("ProcessList", self.call("GET", "/lb/processes"))
+
+    def scale(self, process: str, count: int) -> ProcessList:
+        path = _build_path("processes", process, "scale")
+        return cast("ProcessList", self.call("POST", path, {"replicas": count}))
+
+    def get_scaling(self) -> ScalingState:
+        return cast("ScalingState", self.call("GET", "/lb/scaling"))
+
+    def get_usage(self) -> UsageReport:
+        return cast("UsageReport", self.call("GET", "/lb/usage"))
+
+    def pause(self, request: Fields) -> str:
+        return cast("str", self.call("POST", "/lb/pause", request))
+
+    def resume(self) -> str:
+        return cast("str", self.call("POST", "/lb/resume"))
+
+    def stream_logs(self, query: Fields, write: Callable[[bytes], object]) -> None:
+        self.use_connection(lambda connection: connection.stream(_build_path("logs", **query), write))
+
+    # Versions. `ResumableTransfer` sends the requests of an upload.
+
+    def deploy(self, request: Fields) -> DeploymentSchema:
+        return cast("DeploymentSchema", self.call("POST", "/lb/deploy", request, retry_if=is_interrupted))
+
+    def roll_back(self, version: int | None) -> DeploymentSchema:
+        path = _build_path("deploy", version=version)
+        return cast("DeploymentSchema", self.call("DELETE", path, retry_if=is_interrupted))
+
+    def get_deployment(
+        self, id: int | None = None, *, retry_if: RetryCondition | None = None
+    ) -> DeploymentSchema:
+        """Return the deployment `id`, or the latest one."""
+        return cast("DeploymentSchema", self.call("GET", _build_path("deploy", id=id), retry_if=retry_if))
+
+    def list_versions(self) -> VersionList:
+        return cast("VersionList", self.call("GET", "/lb/versions"))
+
+    def list_variables(self) -> VariableList:
+        return cast("VariableList", self.call("GET", "/lb/env"))
+
+    def get_image_platform(self) -> ImagePlatform:
+        return cast("ImagePlatform", self.call("GET", "/lb/images"))
+
+    def get_folder_root(self) -> FolderRoot:
+        return cast("FolderRoot", self.call("GET", "/lb/folders"))
+
+    # Jobs
+
+    def start_job(self, request: Fields) -> JobState:
+        return cast("JobState", self.call("POST", "/lb/jobs", request))
+
+    def list_jobs(self) -> JobList:
+        return cast("JobList", self.call("GET", "/lb/jobs"))
+
+    def get_job(self, id: str, offset: int) -> JobDetails:
+        return cast("JobDetails", self.call("GET", _build_path("jobs", id, offset=offset)))
+
+    def stop_job(self, id: str) -> JobState:
+        return cast("JobState", self.call("DELETE", _build_path("jobs", id)))
+
+    def list_cron_jobs(self) -> CronJobList:
+        return cast("CronJobList", self.call("GET", "/lb/cron"))
+
+    def run_cron_job(self, name: str) -> StartedJob:
+        return cast("StartedJob", self.call("POST", _build_path("cron", name, "run")))
 
 
-def _redact_url(url: str) -> str:
-    """Return a URL without credentials or service path, for use in messages."""
-    from yarl import URL
-
-    url = url.partition(SERVICES_PREFIX)[0]
-    try:
-        return str(URL(url).with_user(None)) if "@" in url else url
-    except ValueError:
-        return "the given URL"
-
-
-def _extract_message(response: AdminResponse, url: str) -> Any:
-    """Return the `message` field of an admin API response.
-
-    Raises:
-        CommandError: The response is an error, or comes from another program.
-    """
-    error_class = _ERRORS_BY_STATUS.get(response.status, CommandError)
-    try:
-        body = json.loads(response.body)
-        message, status = body["message"], body["status"]
-    except (ValueError, TypeError, KeyError):
-        if response.location:  # The plain HTTP port redirects to HTTPS.
-            raise CommandError(
-                f"{_redact_url(url)} redirects to {_redact_url(response.location)}; pass that address with "
-                "--url or LB_URL",
-                code=ErrorCode.UNEXPECTED_REDIRECT,
-            ) from None
-        raise error_class(
-            f"{_redact_url(url)} is not a loadbalancer admin API (status {response.status}); check --url or "
-            "LB_URL",
-            code=ErrorCode.UNEXPECTED_RESPONSE,
-        ) from None
-    code = response.code
-    if code is None and status != "successful" and _LEGACY_HTTPS_REQUIRED in str(message):
-        code = ErrorCode.HTTPS_REQUIRED
-    if code is ErrorCode.HTTPS_REQUIRED:
-        raise CommandError(
-            f"{_redact_url(url)} requires HTTPS; pass https://HOST:PORT with --url or LB_URL", code=code
-        )
-    if response.status == HTTPStatus.UNAUTHORIZED:
-        raise CommandError(
-            "the admin token is missing or wrong; pass it with --token or LB_ADMIN_TOKEN", code=code
-        )
-    if response.status == HTTPStatus.NOT_FOUND:
-        raise EndpointNotFoundError(str(message), code=code)
-    if response.status == HTTPStatus.CONFLICT:
-        raise OperationInProgressError(str(message), code=code)
-    if status != "successful":
-        raise error_class(str(message), code=code)
-    return message
+def _build_path(*segments: str, **query: object) -> str:
+    """Return the path of an endpoint below `/lb/`, with the query parameters that are not None."""
+    path = "/lb/" + "/".join(quote(segment, safe="") for segment in segments)
+    given = {name: value for name, value in query.items() if value is not None}
+    return f"{path}?{urlencode(given)}" if given else path

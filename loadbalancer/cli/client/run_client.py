@@ -4,6 +4,8 @@
 loop cannot wait for regular files, and making them non-blocking would affect the user's shell.
 """
 
+from __future__ import annotations
+
 import asyncio
 import io
 import json
@@ -18,12 +20,13 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import aiohttp
 
-from loadbalancer.cli.client import admin_client
-from loadbalancer.cli.output.job_output import JobJson
+from loadbalancer.cli.client.admin_client import AdminClient
+from loadbalancer.cli.client.connection import AdminConnection, check_stream
+from loadbalancer.cli.errors import AdminUnavailableError, CommandError
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.fleet.model.job_streams import (
     FRAME_HEADER,
@@ -35,6 +38,9 @@ from loadbalancer.fleet.model.job_streams import (
     STDOUT,
     WINDOW_BYTES,
 )
+
+if TYPE_CHECKING:
+    from loadbalancer.api.jobs import JobState
 
 T = TypeVar("T")
 
@@ -66,7 +72,7 @@ def has_terminal() -> bool:
     return sys.platform != "win32" and os.isatty(0) and os.isatty(1)
 
 
-def run_attached(url: str, token: str | None, body: dict[str, Any], *, terminal: bool) -> JobJson:
+def run_attached(client: AdminClient, body: dict[str, Any], *, terminal: bool) -> JobState:
     """Run the command that `body` describes, and return the final state of its job.
 
     Raises:
@@ -77,18 +83,17 @@ def run_attached(url: str, token: str | None, body: dict[str, Any], *, terminal:
         term = os.environ.get("TERM", "")
         body = {**body, "terminal": _get_terminal_size()}
         body |= {"term": term} if re.fullmatch(r"[\w.+-]{1,64}", term) else {}
-    return asyncio.run(_run(url, token, body))
+    return client.use_connection(lambda connection: _run(connection, client.address, body))
 
 
-async def _run(url: str, token: str | None, body: dict[str, Any]) -> JobJson:
-    async with admin_client.AdminConnection(url, token) as connection:
-        client = _RunClient(connection, url, body)
-        with client.handle_signals():
-            return await client.run()
+async def _run(connection: AdminConnection, url: str, body: dict[str, Any]) -> JobState:
+    client = _RunClient(connection, url, body)
+    with client.handle_signals():
+        return await client.run()
 
 
 class _RunClient:
-    def __init__(self, connection: admin_client.AdminConnection, url: str, body: dict[str, Any]) -> None:
+    def __init__(self, connection: AdminConnection, url: str, body: dict[str, Any]) -> None:
         self._connection, self._url, self._body = connection, url, body
         self._loop = asyncio.get_running_loop()
         self._path = ""
@@ -100,11 +105,11 @@ class _RunClient:
         self._control: dict[str, Any] = {}
         self._has_control = asyncio.Event()
         self._was_interrupted = False
-        self._result: asyncio.Future[JobJson] = self._loop.create_future()
+        self._result: asyncio.Future[JobState] = self._loop.create_future()
         self._tasks: list[asyncio.Task[None]] = []
         self._terminal_modes = ExitStack()
 
-    async def run(self) -> JobJson:
+    async def run(self) -> JobState:
         self._start(self._receive_output(), self._write_output())
         try:
             return await self._result
@@ -115,7 +120,7 @@ class _RunClient:
             self._terminal_modes.close()
 
     def _start(self, *coroutines: Any) -> None:
-        def on_done(task: "asyncio.Task[None]") -> None:
+        def on_done(task: asyncio.Task[None]) -> None:
             if not task.cancelled() and (error := task.exception()) is not None:
                 self._fail(error)
 
@@ -132,9 +137,9 @@ class _RunClient:
     async def _receive_output(self) -> None:
         try:
             async with self._connection.request("POST", "/lb/run", json=self._body) as response:
-                await admin_client.check_stream(response, self._url, "application/octet-stream")
+                await check_stream(response, self._url, "application/octet-stream")
                 await self._receive_frames(response.content)
-        except (admin_client.AdminUnavailableError, asyncio.IncompleteReadError):
+        except (AdminUnavailableError, asyncio.IncompleteReadError):
             if not self._path:
                 raise
             raise _make_lost_error() from None
@@ -145,7 +150,8 @@ class _RunClient:
                 kind, size = FRAME_HEADER.unpack(await content.readexactly(FRAME_HEADER.size))
             data = await content.readexactly(size)
             if kind == STATE and not self._path:
-                self._on_started(json.loads(data)["id"])
+                job: JobState = json.loads(data)
+                self._on_started(job["id"])
             elif kind in (STATE, STDOUT, STDERR):
                 self._output.put_nowait((kind, data))
                 if kind == STATE:
@@ -172,7 +178,7 @@ class _RunClient:
             except BrokenPipeError:
                 raise AbortedError(SIGPIPE) from None
             except OSError as error:
-                raise admin_client.CommandError(f"cannot write the output: {error.strerror}") from None
+                raise CommandError(f"cannot write the output: {error.strerror}") from None
             self._received += len(data)
             if self._received - reported >= WINDOW_BYTES // 4:
                 reported = self._received
@@ -185,7 +191,7 @@ class _RunClient:
             try:
                 data = await _call_in_thread(_read_stdin)
             except OSError as error:  # Reporting the end of the input would pass off a part as the whole.
-                raise admin_client.CommandError(f"cannot read the input: {error.strerror}") from None
+                raise CommandError(f"cannot read the input: {error.strerror}") from None
             await self._input.put(data)
             if not data:
                 return
@@ -215,9 +221,9 @@ class _RunClient:
         """Send a request about the command, and return whether it is still running."""
         try:
             await self._connection.call("POST", f"{self._path}/{action}", **options)
-        except admin_client.EndpointNotFoundError:
-            return False
-        except admin_client.CommandError as error:
+        except CommandError as error:
+            if error.code in (ErrorCode.UNKNOWN_JOB, ErrorCode.UNKNOWN_SERVICE):
+                return False
             # The command may have ended first, as it does when the load balancer shuts down.
             await asyncio.wait(self._tasks[:1], timeout=KEEPALIVE_SECONDS)
             if self._tasks[0].done():
@@ -252,8 +258,8 @@ class _RunClient:
         self._has_control.set()
 
 
-def _make_lost_error(detail: str = "") -> admin_client.CommandError:
-    return admin_client.CommandError(
+def _make_lost_error(detail: str = "") -> CommandError:
+    return CommandError(
         f"the connection to the load balancer was lost{detail}, which stops the command; use --detach for "
         "long commands",
         code=ErrorCode.ADMIN_API_UNAVAILABLE,

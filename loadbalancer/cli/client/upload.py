@@ -3,7 +3,8 @@
 Images are read with the `docker` CLI, which knows the user's contexts, builders and credentials.
 """
 
-import asyncio
+from __future__ import annotations
+
 import hashlib
 import json
 import os
@@ -11,10 +12,10 @@ import shlex
 import subprocess
 import tarfile
 import tempfile
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import IO, Any, TypeVar
+from typing import IO, TYPE_CHECKING, Any, TypeVar
 
 import click
 from rich.filesize import decimal
@@ -24,15 +25,14 @@ from loadbalancer.artifacts.disk import read_blocks
 from loadbalancer.artifacts.image import UNNAMED_IMAGE_REPOSITORY, ImageUpload, read_saved_image
 from loadbalancer.artifacts.manifest import ManifestEntry, encode_manifest
 from loadbalancer.artifacts.uploads import Blob, compute_blob
-from loadbalancer.cli.client import admin_client
-from loadbalancer.cli.client.admin_client import CommandError, UploadRejectedError
+from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.client.resumable_transfer import (
     MAX_UPLOAD_ATTEMPTS,
     ResumableTransfer,
     print_progress,
     retry_if_corrupted,
 )
-from loadbalancer.cli.output.deploy_progress import DeploymentJson
+from loadbalancer.cli.errors import CommandError, EndpointNotFoundError, UploadRejectedError
 from loadbalancer.cli.shared_options import ArtifactOptions as ArtifactOptions
 from loadbalancer.cli.shared_options import ImageBuild
 from loadbalancer.config.validators import check_image
@@ -40,6 +40,9 @@ from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
 from loadbalancer.util.clock_and_random import new_token
 from loadbalancer.util.printable import make_printable
+
+if TYPE_CHECKING:
+    from loadbalancer.api.deployments import DeploymentSchema
 
 STDERR_FD = 2
 
@@ -84,7 +87,7 @@ class Artifact:
         return start(self.fields)
 
 
-def upload_artifact(url: str, token: str | None, options: ArtifactOptions) -> Artifact | None:
+def upload_artifact(client: AdminClient, options: ArtifactOptions) -> Artifact | None:
     """Upload the image or folder that `--push`, `--build` or `--folder` selects. Return None if none of these
     options is set.
 
@@ -92,16 +95,14 @@ def upload_artifact(url: str, token: str | None, options: ArtifactOptions) -> Ar
         CommandError: The image or folder cannot be built, read or uploaded.
     """
     if options.folder is not None:
-        return _upload_folder(url, token, options.folder, options)
+        return _upload_folder(client, options.folder, options)
     if options.build is not None:
         build = ImageBuild(options.build, options.dockerfile, options.target, options.build_args)
-        return _upload_image(url, token, options.image, build)
-    return _upload_image(url, token, options.image, None) if options.push else None
+        return _upload_image(client, options.image, build)
+    return _upload_image(client, options.image, None) if options.push else None
 
 
-def describe_commit(
-    url: str, token: str | None, options: ArtifactOptions, commit: str | None
-) -> DeployFields:
+def describe_commit(client: AdminClient, options: ArtifactOptions, commit: str | None) -> DeployFields:
     """Return `{"commit": HASH}` for a deployment request. The hash is `commit`, or else the Git commit of the
     `--folder` or `--build` directory.
 
@@ -110,7 +111,7 @@ def describe_commit(
     if commit is None and (source := options.folder or options.build):
         commit = file_selection.find_commit(source)
     # A release that does not record commits would reject the field. It does not report `current` either.
-    if commit is None or "current" not in admin_client.call(url, "GET", "/lb/versions", token):
+    if commit is None or "current" not in client.list_versions():
         return {}
     return {"commit": commit}
 
@@ -124,19 +125,14 @@ def print_selected_files(folder: Path, options: ArtifactOptions) -> None:
     print_progress(f"{count:,} files, {decimal(size)}; nothing was uploaded")
 
 
-def start_deployment(url: str, token: str | None, request: dict[str, Any]) -> DeploymentJson:
+def start_deployment(client: AdminClient, request: dict[str, Any]) -> DeploymentSchema:
     """Send a deployment request, and return the deployment's initial state. Retries after a connection
     failure do not start a second deployment.
     """
-
-    async def post_request() -> DeploymentJson:
-        async with admin_client.AdminConnection(url, token) as connection:
-            return dict(await ResumableTransfer(connection).post("/lb/deploy", request))
-
-    return asyncio.run(post_request())
+    return ResumableTransfer(client).deploy(request)
 
 
-def _upload_image(url: str, token: str | None, name: str | None, build: ImageBuild | None) -> Artifact:
+def _upload_image(client: AdminClient, name: str | None, build: ImageBuild | None) -> Artifact:
     """Upload an image from the local Docker Engine, or raise `CommandError`.
 
     The image is built and uploaded without the tag `name`, which is applied only after the deployment
@@ -144,24 +140,22 @@ def _upload_image(url: str, token: str | None, name: str | None, build: ImageBui
     and the load balancer share a Docker Engine.
 
     Args:
-        url: The URL of the load balancer or of a service.
-        token: The admin token, or None.
         name: The image's name or ID, or None to let the load balancer name the built image.
         build: How to build the image, or None to upload an existing image.
     """
-    platform = _check_upload_support(url, token, "/lb/images")["platform"]
+    platform = _check_upload_support(client.get_image_platform, "/lb/images")["platform"]
     if name is not None:
         try:
             check_image(name)
         except ValueError as error:
             raise CommandError(f"image {error}", code=ErrorCode.INVALID_PARAMETER) from None
-    image_id = build_image(url, build, platform) if build else _get_image_id(str(name))
+    image_id = build_image(client.url, build, platform) if build else _get_image_id(str(name))
     if name and ("@" in name or image_id.removeprefix("sha256:").startswith(name.removeprefix("sha256:"))):
         name = None  # An id or digest cannot be used as a tag.
     image, files = _read_image(image_id, platform, name)
 
     def send() -> DeployFields:
-        fields = _run_transfer(url, token, lambda transfer: _transfer_image(transfer, image, files))
+        fields = _run_transfer(client, lambda transfer: _transfer_image(transfer, image, files))
         return {**fields, "image": name} if name else fields
 
     def move_tag() -> None:
@@ -169,7 +163,7 @@ def _upload_image(url: str, token: str | None, name: str | None, build: ImageBui
             return
         named = image.model_copy(update={"name": name})
         try:  # The server has all the layers by now, so this only names the image.
-            _run_transfer(url, token, lambda transfer: _transfer_image(transfer, named, files), is_quiet=True)
+            _run_transfer(client, lambda transfer: _transfer_image(transfer, named, files), is_quiet=True)
         except CommandError as error:
             click.echo(f"warning: the image is deployed, but not tagged {name}: {error}", err=True)
         if build:
@@ -179,10 +173,10 @@ def _upload_image(url: str, token: str | None, name: str | None, build: ImageBui
     return Artifact(send, move_tag)
 
 
-def send_image(url: str, token: str | None, image_id: str, platform: str) -> DeployFields:
+def send_image(client: AdminClient, image_id: str, platform: str) -> DeployFields:
     """Upload the layers of a local image that the server lacks. The server names the image."""
     image, files = _read_image(image_id, platform, None)
-    return _run_transfer(url, token, lambda transfer: _transfer_image(transfer, image, files))
+    return _run_transfer(client, lambda transfer: _transfer_image(transfer, image, files))
 
 
 def _read_image(image_id: str, platform: str, name: str | None) -> tuple[ImageUpload, dict[str, IO[bytes]]]:
@@ -255,26 +249,26 @@ def _save_image(image_id: str, platform: str, archive: IO[bytes]) -> None:
     archive.seek(0)
 
 
-def _upload_folder(url: str, token: str | None, folder: Path, options: ArtifactOptions) -> Artifact:
+def _upload_folder(client: AdminClient, folder: Path, options: ArtifactOptions) -> Artifact:
     """Upload the files of a folder, or raise `CommandError`."""
-    _check_upload_support(url, token, "/lb/folders")
+    _check_upload_support(client.get_folder_root, "/lb/folders")
     entries = _select_files(folder, options)  # Once, so that a later attempt never sends later edits.
 
     def send() -> DeployFields:
         with _translate_folder_errors():
-            return send_folder(url, token, folder, entries)
+            return send_folder(client, folder, entries)
 
     return Artifact(send)
 
 
-def send_folder(url: str, token: str | None, folder: Path, entries: Sequence[ManifestEntry]) -> DeployFields:
+def send_folder(client: AdminClient, folder: Path, entries: Sequence[ManifestEntry]) -> DeployFields:
     """Upload those of a folder's `entries` that the server lacks, and have it create a version folder.
 
     Raises:
         BadRequestError: A file cannot be read.
         CommandError: The upload failed.
     """
-    return _run_transfer(url, token, lambda transfer: _transfer_folder(transfer, folder, entries))
+    return _run_transfer(client, lambda transfer: _transfer_folder(transfer, folder, entries))
 
 
 def _select_files(folder: Path, options: ArtifactOptions) -> list[ManifestEntry]:
@@ -316,15 +310,15 @@ def _translate_folder_errors() -> Iterator[None]:
         raise CommandError(f"--folder: {error}", code=error.code) from None
 
 
-def _check_upload_support(url: str, token: str | None, path: str) -> Any:
-    """Return the `message` of a GET request to the upload endpoint `path`, or raise `CommandError` if the
+def _check_upload_support(request: Callable[[], T], path: str) -> T:
+    """Return the result of `request` to the upload endpoint `path`, or raise `CommandError` if the
     load balancer is too old to have it.
 
     Calling this first avoids building or reading files for an upload that cannot succeed.
     """
     try:
-        return admin_client.call(url, "GET", path, token)
-    except admin_client.EndpointNotFoundError as error:
+        return request()
+    except EndpointNotFoundError as error:
         # Releases without error codes include the unknown path in the message.
         if error.code is ErrorCode.NOT_FOUND or (
             error.code is ErrorCode.COMMAND_FAILED and path in str(error)
@@ -337,35 +331,31 @@ def _check_upload_support(url: str, token: str | None, path: str) -> Any:
 
 
 def _run_transfer(
-    url: str,
-    token: str | None,
-    send: Callable[[ResumableTransfer], Awaitable[DeployFields]],
+    client: AdminClient,
+    send: Callable[[ResumableTransfer], DeployFields],
     *,
     is_quiet: bool = False,
 ) -> DeployFields:
-    async def run() -> DeployFields:
-        async with admin_client.AdminConnection(url, token) as connection:
-            transfer = ResumableTransfer(connection)
-            fields = await retry_if_corrupted(lambda: send(transfer))
-        if not is_quiet:
-            print_progress(f"upload complete; {decimal(transfer.bytes_sent)} transferred")
-        return fields
-
-    return asyncio.run(run())
+    transfer = ResumableTransfer(client)
+    fields = retry_if_corrupted(lambda: send(transfer))
+    if not is_quiet:
+        print_progress(f"upload complete; {decimal(transfer.bytes_sent)} transferred")
+    return fields
 
 
-async def _transfer_image(
+def _transfer_image(
     transfer: ResumableTransfer, image: ImageUpload, files: dict[str, IO[bytes]]
 ) -> DeployFields:
-    await transfer.upload({image.config: files[image.config.digest]})
+    transfer.upload({image.config: files[image.config.digest]})
     for _ in range(MAX_UPLOAD_ATTEMPTS):
-        result = await transfer.post("/lb/images", image.model_dump())
-        if not (missing := result["missing"]):
+        result = transfer.import_image(image.model_dump())
+        missing = result["missing"]
+        if result["image"] is not None and result["image_id"] is not None:
             if image.name is None:  # The request that only adds a name would repeat the warnings.
                 for warning in result.get("warnings", ()):
                     click.echo(f"warning: {warning}", err=True)
             return {"image": result["image"], "image_id": result["image_id"]}
-        await transfer.upload(
+        transfer.upload(
             {layer: files[layer.digest] for layer in image.layers if layer.digest in missing},
             f"sending {len(missing)} of {len(image.layers)} layers",
         )
@@ -375,28 +365,26 @@ async def _transfer_image(
     )
 
 
-async def _transfer_folder(
+def _transfer_folder(
     transfer: ResumableTransfer, folder: Path, entries: Sequence[ManifestEntry]
 ) -> DeployFields:
-    payload = {"listing": (await _upload_blob(transfer, encode_manifest(entries))).model_dump()}
-    result = await transfer.post("/lb/folders", payload)
+    payload = {"listing": (_upload_blob(transfer, encode_manifest(entries))).model_dump()}
+    result = transfer.import_folder(payload)
     if missing := result["missing"]:
         title = f"sending {len(missing):,} of {sum(entry.is_file for entry in entries):,} files"
-        pack = await _upload_blob(
-            transfer, file_selection.build_content_archive(folder, entries, missing), title
-        )
-        result = await transfer.post("/lb/folders", {**payload, "pack": pack.model_dump()})
-    if result["missing"]:
+        pack = _upload_blob(transfer, file_selection.build_content_archive(folder, entries, missing), title)
+        result = transfer.import_folder({**payload, "pack": pack.model_dump()})
+    if result["folder"] is None:
         raise UploadRejectedError("the load balancer deleted files during the upload; deploy again")
     return {"folder": result["folder"]}
 
 
-async def _upload_blob(transfer: ResumableTransfer, contents: Iterable[bytes], title: str = "") -> Blob:
+def _upload_blob(transfer: ResumableTransfer, contents: Iterable[bytes], title: str = "") -> Blob:
     with _open_temp_file() as file:
         size = sum(map(file.write, contents))
         file.seek(0)
         blob = compute_blob(read_blocks(file, size))
-        await transfer.upload({blob: file}, title)
+        transfer.upload({blob: file}, title)
     return blob
 
 

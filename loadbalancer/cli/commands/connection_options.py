@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
-from loadbalancer.cli.client import admin_client
+from loadbalancer.cli.client.address import build_service_url
+from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.shared_options import env_option_kwargs
 from loadbalancer.config.defaults import (
     DEFAULT_HOST,
@@ -25,9 +26,20 @@ CommandFunction = Callable[..., Any]
 
 
 def add_connection_options(command: CommandFunction) -> CommandFunction:
-    """Decorate a command with `--url`, `--token` and `--insecure`, the options for connecting to a load
-    balancer.
-    """
+    """Decorate a command with `--url`, `--token` and `--insecure`. It receives them as one `client`."""
+    return _add_options(_pass_client(command))
+
+
+def _pass_client(command: CommandFunction) -> CommandFunction:
+    @functools.wraps(command)
+    def with_client(*args: Any, url: str, token: str | None, insecure: bool, **rest: Any) -> Any:
+        with AdminClient(url, token, insecure=insecure) as client:
+            return command(*args, client=client, **rest)
+
+    return with_client
+
+
+def _add_options(command: CommandFunction) -> CommandFunction:
     token = click.option("--token", **env_option_kwargs("ADMIN_TOKEN", "Admin token of the load balancer."))
     url = click.option(
         "--url",
@@ -41,8 +53,6 @@ def add_connection_options(command: CommandFunction) -> CommandFunction:
         "--insecure",
         "-k",
         is_flag=True,
-        expose_value=False,
-        callback=lambda ctx, _, is_set: ctx.meta.update({admin_client.INSECURE_KEY: is_set}),
         help="Skip certificate verification. Use only on this machine or a trusted network.",
     )
     return url(token(insecure(command)))
@@ -56,13 +66,13 @@ def add_load_balancer_options(command: CommandFunction) -> CommandFunction:
     @functools.wraps(command)
     def with_url(*args: Any, url: str, **rest: Any) -> Any:
         container = _find_compose_load_balancer(None, selector="--url")
-        return command(*args, url=container.url if container else url, **rest)
+        return _pass_client(command)(*args, url=container.url if container else url, **rest)
 
-    return add_connection_options(with_url)
+    return _add_options(with_url)
 
 
 def add_service_options(command: CommandFunction) -> CommandFunction:
-    """Decorate a command with `--service` and the connection options. The command receives a `url` that
+    """Decorate a command with `--service` and the connection options. The command receives a `client` that
     already addresses the selected service. In the directory of a Compose project, the default is that
     project's load balancer.
     """
@@ -72,12 +82,14 @@ def add_service_options(command: CommandFunction) -> CommandFunction:
         if container := _find_compose_load_balancer(service, selector="--service"):
             url = container.url
             service = container.service if service == container.web_service else service
-        return command(
-            *args, url=url if service is None else admin_client.build_service_url(url, service), **rest
-        )
+        if service == "":  # An unset shell variable must not select the first service.
+            raise click.UsageError("--service is empty; pass the name of a service")
+        if service is not None:
+            url = build_service_url(url, service)
+        return _pass_client(command)(*args, url=url, **rest)
 
     help_text = "Name of the service, if there are several; default: the unnamed service, or else the first."
-    return add_connection_options(click.option("--service", metavar="NAME", help=help_text)(with_service))
+    return _add_options(click.option("--service", metavar="NAME", help=help_text)(with_service))
 
 
 def _find_compose_load_balancer(service: str | None, *, selector: str) -> LoadBalancerContainer | None:

@@ -1,15 +1,20 @@
 """The command `cron`, which lists and starts scheduled jobs."""
 
+from __future__ import annotations
+
 import json
 import sys
-from typing import Any
-from urllib.parse import quote
+from typing import TYPE_CHECKING
 
 import click
 
-from loadbalancer.cli.client import admin_client
+from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.connection_options import add_service_options
+from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output import job_output
+
+if TYPE_CHECKING:
+    from loadbalancer.api.jobs import CronJobView
 
 
 @click.group(short_help="List and start scheduled jobs.")
@@ -20,11 +25,11 @@ def cron() -> None:
 @cron.command("list")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 @add_service_options
-def list_cron_jobs(as_json: bool, url: str, token: str | None) -> None:
+def list_cron_jobs(as_json: bool, client: AdminClient) -> None:
     """List the jobs with their last results and next times, in UTC."""
     from loadbalancer.cli.output import terminal
 
-    message = admin_client.call(url, "GET", "/lb/cron", token)
+    message = client.list_cron_jobs()
     if as_json:
         print(json.dumps(message))
     elif not message["jobs"]:
@@ -34,14 +39,15 @@ def list_cron_jobs(as_json: bool, url: str, token: str | None) -> None:
         terminal.print_table("cron jobs", headings, [*map(_format_row, message["jobs"])])
 
 
-def _format_row(job: dict[str, Any]) -> tuple[str, ...]:
-    last, problem = job["last_run"] or {}, job["problem"]
+def _format_row(job: CronJobView) -> tuple[str, ...]:
+    last = job["last_run"]
+    problem = job["problem"]
     further = f" and {problem['count'] - 1} more" if problem and problem["count"] > 1 else ""
     return (
         job["name"],
         f"{job['schedule']} ({job['timezone']})",
-        last.get("time", ""),
-        last.get("status", ""),
+        last["time"] if last else "",
+        last["status"] if last else "",
         job["next_time"] or "",
         f"{problem['time']}{further}: {problem['reason']}" if problem else "",
     )
@@ -51,10 +57,10 @@ def _format_row(job: dict[str, Any]) -> tuple[str, ...]:
 @click.argument("name")
 @click.option("--detach", "-d", is_flag=True, help="Do not wait, and print the ID for `jobs`.")
 @add_service_options
-def run_cron_job(name: str, detach: bool, url: str, token: str | None) -> None:
+def run_cron_job(name: str, detach: bool, client: AdminClient) -> None:
     """Start the job NAME now, and show its output. The exit status is 1 if it fails."""
-    id = admin_client.call(url, "POST", f"/lb/cron/{quote(name, safe='')}/run", token)["id"]
+    id = client.run_cron_job(name)["id"]
     if detach:
         print(id)
-    elif (job := job_output.follow_job(url, token, id, wait=True))["state"] != "succeeded":
-        raise admin_client.CommandError(f"the cron job {name} {job['reason']}")
+    elif (job := job_output.follow_job(client, id, wait=True))["state"] != "succeeded":
+        raise CommandError(f"the cron job {name} {job['reason']}")

@@ -5,27 +5,28 @@ from __future__ import annotations
 import json
 import os
 import sys
-from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from loadbalancer.advice import cli_hint, explain_held_controls
-from loadbalancer.cli.client import admin_client
+from loadbalancer.advice import explain_held_controls
+from loadbalancer.cli.client.address import CONTAINER_SCHEME
+from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.connection_options import add_service_options
-from loadbalancer.cli.output import job_output
+from loadbalancer.cli.errors import CommandError
+from loadbalancer.cli.output import deploy_progress
 from loadbalancer.cli.shared_options import ArtifactOptions
 from loadbalancer.config.defaults import (
     DEFAULT_BAKE_SECONDS,
     DEFAULT_BATCH_SIZE,
     DEFAULT_CANARY_PERCENT,
 )
-from loadbalancer.error_codes import ErrorCode
 
 if TYPE_CHECKING:
-    from loadbalancer.cli.output import deploy_progress
+    from loadbalancer.api.deployments import DeploymentSchema
+
 
 FOLDER_TYPE = click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path)
 
@@ -145,8 +146,7 @@ def deploy(
     env_file: tuple[str, ...],
     wait: bool,
     status: bool,
-    url: str,
-    token: str | None,
+    client: AdminClient,
     **rest: Any,
 ) -> int:
     """Roll out a new version to all replicas without dropping requests.
@@ -155,8 +155,6 @@ def deploy(
     rolled back, the exit status is 1 and the reason is printed to standard error. The previous version then
     serves already, so do not run `rollback` as well.
     """
-    from loadbalancer.cli.output import deploy_progress
-
     if image and named and image != named:
         raise click.UsageError(f"two images were specified: {image} and {named}; pass only one")
     changes = {"image": named or image, "env": _read_env_files(env_file) | _parse_env_options(env), **rest}
@@ -167,7 +165,7 @@ def deploy(
     if status:
         if provided or wait or commit or source != ArtifactOptions():
             raise click.UsageError("--status cannot be combined with deployment options")
-        print(deploy_progress.describe_deployment(admin_client.call(url, "GET", "/lb/deploy", token)))
+        print(deploy_progress.describe_deployment(client.get_deployment()))
         return 0
     source.validate()
     artifact = None
@@ -177,27 +175,16 @@ def deploy(
         if folder and dry_run:
             upload.print_selected_files(folder, source)
             return 0
-        provided |= upload.describe_commit(url, token, source, commit)
-        artifact = upload.upload_artifact(url, token, source)
+        provided |= upload.describe_commit(client, source, commit)
+        artifact = upload.upload_artifact(client, source)
 
-    def request() -> deploy_progress.DeploymentJson:
+    def request() -> DeploymentSchema:
         if artifact:
-            return artifact.deploy(lambda fields: upload.start_deployment(url, token, provided | fields))
-        state: deploy_progress.DeploymentJson = admin_client.call_across_restart(
-            url, "POST", "/lb/deploy", token, provided
-        )
-        return state
+            return artifact.deploy(lambda fields: upload.start_deployment(client, provided | fields))
+        return client.deploy(provided)
 
-    if wait:
-        initial = deploy_progress.start_when_idle(
-            request,
-            lambda: admin_client.call(url, "GET", "/lb/deploy", token),
-            admin_client.CommandError,
-            admin_client.OperationInProgressError,
-        )
-    else:
-        initial = request()
-    wait_for_deployment(initial, url, token, "done")
+    initial = deploy_progress.start_when_idle(client, request) if wait else request()
+    deploy_progress.wait_for_deployment(initial, client, "done")
     if artifact:
         artifact.on_deployed()
     return 0
@@ -206,28 +193,28 @@ def deploy(
 @click.command(short_help="Roll back to an earlier version.")
 @click.argument("version", type=click.IntRange(1), required=False)
 @add_service_options
-def rollback(version: int | None, url: str, token: str | None) -> int:
+def rollback(version: int | None, client: AdminClient) -> int:
     """Roll back to VERSION, or to the previous version, during or after a deployment."""
-    from loadbalancer.cli.output import deploy_progress
-
-    path = "/lb/deploy" if version is None else f"/lb/deploy?version={version}"
-    initial = admin_client.call_across_restart(url, "DELETE", path, token)
+    initial = client.roll_back(version)
     # Rolling back further than the latest deployment starts a new deployment, which ends as "done".
-    wait_for_deployment(
-        initial, url, token, "rolled-back" if deploy_progress.is_rolling_or_rolled_back(initial) else "done"
+    deploy_progress.wait_for_deployment(
+        initial, client, "rolled-back" if deploy_progress.is_rolling_or_rolled_back(initial) else "done"
     )
-    history: dict[str, Any] = {}
-    with suppress(admin_client.CommandError):  # The rollback has succeeded regardless.
-        history = admin_client.call(url, "GET", "/lb/versions", token)
-    print(deploy_progress.describe_rollback(initial, history.get("versions", ())), flush=True)
-    if url.startswith(admin_client.CONTAINER_SCHEME):
+    history = None
+    with suppress(CommandError):  # The rollback has succeeded regardless.
+        history = client.list_versions()
+    print(deploy_progress.describe_rollback(initial, history["versions"] if history else ()), flush=True)
+    if client.address.startswith(CONTAINER_SCHEME):
         print(
             "the rollback covers the web service and its workers; it does not restore other Compose "
             "services, mounted files or data",
             file=sys.stderr,
         )
-    print(deploy_progress.describe_unversioned_keys(history.get("unversioned_keys", ())), file=sys.stderr)
-    drift = {admin_client.parse_service_name(url): history.get("drift", ())}
+    keys = history.get("unversioned_keys", ()) if history else ()
+    print(deploy_progress.describe_unversioned_keys(keys), file=sys.stderr)
+    if history is None:
+        return 0
+    drift = {client.service: history.get("drift", [])}
     print_drift(drift, is_project=bool(history.get("project")))
     if held := history.get("held_controls"):
         print("; ".join(explain_held_controls(held)), file=sys.stderr)
@@ -236,8 +223,6 @@ def rollback(version: int | None, url: str, token: str | None) -> int:
 
 def print_drift(drift: dict[str, list[str]], *, is_project: bool = False) -> None:
     """Report on standard error the fields in which each service differs from its configuration."""
-    from loadbalancer.cli.output import deploy_progress
-
     for service, fields in drift.items():
         for line in deploy_progress.describe_drift(service, fields, is_project=is_project):
             print(line, file=sys.stderr)
@@ -246,13 +231,13 @@ def print_drift(drift: dict[str, list[str]], *, is_project: bool = False) -> Non
 @click.command(short_help="List the versions and their changes.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 @add_service_options
-def versions(as_json: bool, url: str, token: str | None) -> None:
+def versions(as_json: bool, client: AdminClient) -> None:
     """List the versions that are running or available for `rollback`, newest first."""
     from rich.console import Console
 
     from loadbalancer.cli.output import status_render, terminal
 
-    message = admin_client.call(url, "GET", "/lb/versions", token)
+    message = client.list_versions()
     if as_json:
         print(json.dumps(message))
         return
@@ -300,50 +285,3 @@ def _parse_env_options(env: tuple[str, ...]) -> dict[str, str | None]:
             raise click.UsageError("--env: expected NAME=VALUE or NAME")
         table[name] = value if equals else os.environ.get(name)
     return table
-
-
-class DetachedError(admin_client.CommandError):
-    """The user interrupted the command, but the deployment continues."""
-
-    code = ErrorCode.DEPLOYMENT_IN_PROGRESS
-
-
-def wait_for_deployment(
-    initial: deploy_progress.DeploymentJson,
-    url: str,
-    token: str | None,
-    expected_state: str,
-    printer: job_output.PreDeployPrinter | None = None,
-) -> int:
-    """Show the progress of a deployment until it finishes. Return 0 if it ends in `expected_state`, and raise
-    `CommandError` otherwise.
-    """
-    from loadbalancer.cli.output import deploy_progress
-
-    def poll() -> Any:
-        try:
-            return admin_client.call(url, "GET", f"/lb/deploy?id={initial['id']}", token)
-        except admin_client.EndpointNotFoundError as error:
-            if error.code is not ErrorCode.UNKNOWN_DEPLOYMENT:
-                raise
-            return {**initial, "state": "failed", "reason": deploy_progress.RESTARTED_MESSAGE}
-
-    def print_jobs(ids: Sequence[str]) -> None:
-        if not is_rollback:  # A rollback may reuse the record of the deployment that ran them.
-            job_printer.print_jobs(ids)
-
-    is_rollback = initial.get("cause") == "manual"
-    job_printer = printer or job_output.PreDeployPrinter(url, token)
-    try:
-        final = deploy_progress.follow_deployment(initial, poll, admin_client.CommandError, print_jobs)
-    except KeyboardInterrupt:
-        status_command = cli_hint("deploy --status", admin_client.parse_service_name(url))
-        raise DetachedError(f"the deployment continues; to check on it, run: {status_command}") from None
-    if final["state"] != expected_state:
-        if output := deploy_progress.format_pre_deploy_output(final):
-            print(output, file=sys.stderr)
-        raise admin_client.CommandError(
-            deploy_progress.describe_failure(final, is_rollback=is_rollback), code=ErrorCode.DEPLOYMENT_FAILED
-        )
-    print(deploy_progress.describe_deployment(final))
-    return 0

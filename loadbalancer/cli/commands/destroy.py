@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from loadbalancer.cli.client.admin_client import CommandError
+from loadbalancer.cli.errors import CommandError
 
 if TYPE_CHECKING:
     from loadbalancer.backends.fleet_parts import FleetPart

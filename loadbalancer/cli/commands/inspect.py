@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from contextlib import suppress
 from datetime import datetime
-from typing import Any
-from urllib.parse import urlencode
+from typing import TYPE_CHECKING
 
 import click
 
-from loadbalancer.cli.client import admin_client
+from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.connection_options import add_load_balancer_options, add_service_options
 from loadbalancer.cli.commands.process_targets import find_process_target
+from loadbalancer.cli.errors import CommandError, EndpointNotFoundError
+from loadbalancer.cli.output.stdout import write_output
+
+if TYPE_CHECKING:
+    from loadbalancer.api.status import StatusReport
+    from loadbalancer.cli.output.status_render import StatusSnapshot
 
 
 @click.command(short_help="Show health, problems and suggested fixes.")
@@ -22,12 +26,12 @@ from loadbalancer.cli.commands.process_targets import find_process_target
 )
 @click.option("--json", "as_json", is_flag=True, help="Print the status once, as a JSON object.")
 @add_service_options
-def status(once: bool, as_json: bool, url: str, token: str | None) -> None:
+def status(once: bool, as_json: bool, client: AdminClient) -> None:
     """Show health, problems and suggested fixes, with a live view of services or replicas until Ctrl-C."""
     from loadbalancer.cli.output import status as live_status
 
-    def poll() -> dict[str, Any]:
-        report = _fetch_status(url, token)
+    def poll() -> StatusSnapshot:
+        report = _fetch_status(client)
         if report is not None and not report["services"]:
             return {
                 "fleet": {"desired": 0, "replicas": []},
@@ -35,51 +39,51 @@ def status(once: bool, as_json: bool, url: str, token: str | None) -> None:
                 "scaling": None,
                 "status": report,
             }
-        state = {
-            "fleet": admin_client.call(url, "GET", "/lb/replicas", token),
-            "deployment": admin_client.call(url, "GET", "/lb/deploy", token),
-            "scaling": admin_client.call(url, "GET", "/lb/scaling", token),
+        state: StatusSnapshot = {
+            "fleet": client.get_fleet(),
+            "deployment": client.get_deployment(),
+            "scaling": client.get_scaling(),
             "status": report,
         }
-        is_overview = state["status"] and len(state["status"]["services"]) > 1 and not is_service_named
+        is_overview = report and len(report["services"]) > 1 and not is_service_named
         if as_json or (sys.stdout.isatty() and not is_overview):  # The other outputs do not show it.
-            with suppress(admin_client.EndpointNotFoundError):
-                state["usage"] = admin_client.call(url, "GET", "/lb/usage", token)["replicas"]
+            with suppress(EndpointNotFoundError):
+                state["usage"] = client.get_usage()["replicas"]
         return state
 
-    is_service_named = bool(admin_client.parse_service_name(url))
+    is_service_named = bool(client.service)
     if once or as_json or not sys.stdout.isatty():
         live_status.show_once(poll, as_json=as_json, is_service_named=is_service_named)
     else:
-        live_status.show_live(poll, admin_client.CommandError, is_service_named=is_service_named)
+        live_status.show_live(poll, CommandError, is_service_named=is_service_named)
 
 
-def _fetch_status(url: str, token: str | None) -> Any:
+def _fetch_status(client: AdminClient) -> StatusReport | None:
     """Return the status report from `/lb/status`, or None if the load balancer is an older release without
     that endpoint.
     """
     try:
-        return admin_client.call(url, "GET", "/lb/status", token)
-    except admin_client.EndpointNotFoundError:
+        return client.get_status()
+    except EndpointNotFoundError:
         return None
 
 
 @click.command(short_help="List the services and their routes.")
 @add_load_balancer_options
-def services(url: str, token: str | None) -> None:
+def services(client: AdminClient) -> None:
     """List the services with their routes and replica counts."""
     from rich.console import Console
 
     from loadbalancer.cli.output import status_render, terminal
 
-    message = admin_client.call(url, "GET", "/lb/services", token)
+    message = client.list_services()
     if retired := ", ".join(message.get("retired", ())):
         print(
             "removed services with saved versions (to delete them, run `loadbalancer forget NAME`): "
             f"{retired}",
             file=sys.stderr,
         )
-    if sys.stdout.isatty() and (report := _fetch_status(url, token)):
+    if sys.stdout.isatty() and (report := _fetch_status(client)):
         Console().print(status_render.render_services(report))
         return
     rows: list[tuple[str, ...]] = [
@@ -98,14 +102,14 @@ def services(url: str, token: str | None) -> None:
 @click.command()
 @click.option("--retry", is_flag=True, help="Reload the certificate files and retry failed orders first.")
 @add_load_balancer_options
-def certificates(retry: bool, url: str, token: str | None) -> int:
+def certificates(retry: bool, client: AdminClient) -> int:
     """List the certificates and their expiry dates. Exits with status 1 if any needs attention."""
     from rich.console import Console
 
     from loadbalancer.cli.output import status_render, terminal
 
-    method, path = ("POST", "/lb/certificates/retry") if retry else ("GET", "/lb/certificates")
-    states = admin_client.call(url, method, path, token)["certificates"]
+    listed = client.retry_certificates() if retry else client.list_certificates()
+    states = listed["certificates"]
     console = Console()
     for certificate in states:
         console.print(terminal.make_text(status_render.describe_certificate(certificate)), soft_wrap=True)
@@ -142,8 +146,7 @@ def logs(
     version: int | None,
     timestamps: bool,
     heartbeats: bool,
-    url: str,
-    token: str | None,
+    client: AdminClient,
 ) -> None:
     """Show the output of a replica, a process type or all, including earlier instances and jobs."""
     query: dict[str, object] = {}
@@ -158,18 +161,12 @@ def logs(
         query["timestamps"] = "true"
     if heartbeats:
         query["heartbeats"] = "true"
-    if hostname and (target := find_process_target(hostname, url, token)):
-        url, hostname, query["process"] = target.url, None, target.process
-    path = f"/lb/logs?{urlencode({**query, 'hostname': hostname} if hostname else query)}"
-
-    def write(chunk: bytes) -> None:
-        sys.stdout.buffer.write(chunk)
-        sys.stdout.buffer.flush()
-
-    try:
-        admin_client.stream(url, path, token, write)
-    except BrokenPipeError:  # The reader, such as `head`, closed the pipe.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+    if hostname and (target := find_process_target(hostname, client)):
+        client = client.for_service(target.service)
+        query["process"] = target.process
+    elif hostname:
+        query["hostname"] = hostname
+    client.stream_logs(query, write_output)
 
 
 def _add_local_offset(since: str) -> str:

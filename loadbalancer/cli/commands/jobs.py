@@ -1,25 +1,31 @@
 """The commands `run` and `jobs`."""
 
+from __future__ import annotations
+
 import json
 import os
 import sys
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from loadbalancer.advice import cli_hint
-from loadbalancer.cli.client import admin_client
+from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.connection_options import add_service_options
+from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output import job_output
 from loadbalancer.config.command_line import find_shell_operator, is_assignment, mask_program
 from loadbalancer.error_codes import ErrorCode
+
+if TYPE_CHECKING:
+    from loadbalancer.api.jobs import JobState
 
 TIMEOUT_STATUS, NOT_FOUND_STATUS, SIGNAL_STATUS_OFFSET = 124, 127, 128
 """Exit statuses, as `timeout` and shells use them."""
 
 
-class _NotExecutableError(admin_client.CommandError):
+class _NotExecutableError(CommandError):
     """The program does not exist, or cannot be executed."""
 
     exit_code = NOT_FOUND_STATUS
@@ -60,8 +66,7 @@ def run_command(
     env: tuple[str, ...],
     no_input: bool,
     timeout: float | None,
-    url: str,
-    token: str | None,
+    client: AdminClient,
 ) -> int:
     """Run COMMAND with the code and the environment of the current version, and exit with its status.
 
@@ -77,19 +82,19 @@ def run_command(
         raise click.UsageError("--tty cannot be combined with --detach")
     try:
         if not detach:
-            status = _run_attached(url, token, body, tty, no_input)
+            status = _run_attached(client, body, tty, no_input)
             # A container starts even if its program is missing.
-            if status == NOT_FOUND_STATUS and (hint := _explain_missing_program(command[0], url, token)):
+            if status == NOT_FOUND_STATUS and (hint := _explain_missing_program(command[0], client)):
                 print(hint, file=sys.stderr)
             return status
-        id = admin_client.call(url, "POST", "/lb/jobs", token, body)["id"]
-    except admin_client.CommandError as error:
+        id = client.start_job(body)["id"]
+    except CommandError as error:
         if error.code is ErrorCode.COMMAND_NOT_EXECUTABLE:
-            lines = (error.message, _explain_missing_program(command[0], url, token))
+            lines = (error.message, _explain_missing_program(command[0], client))
             raise _NotExecutableError("\n".join(filter(None, lines)), code=error.code) from None
         raise
     print(id)
-    hint = cli_hint(f"jobs logs --follow {id}", admin_client.parse_service_name(url))
+    hint = cli_hint(f"jobs logs --follow {id}", client.service)
     print(f"to see its output, run: {hint}", file=sys.stderr)
     return 0
 
@@ -106,9 +111,9 @@ def _resolve_variables(assignments: tuple[str, ...]) -> dict[str, str]:
     return variables
 
 
-def _explain_missing_program(program: str, url: str, token: str | None) -> str:
+def _explain_missing_program(program: str, client: AdminClient) -> str:
     """Return a hint if `program` is really a whole command line or a process type, or else ""."""
-    service = admin_client.parse_service_name(url)
+    service = client.service
     shell = cli_hint("run", service) + " -- sh -c 'COMMAND'"
     if is_assignment(program):
         return "to set a variable for one command, pass --env NAME=VALUE"
@@ -116,8 +121,8 @@ def _explain_missing_program(program: str, url: str, token: str | None) -> str:
         return (
             f"no shell runs the command, so all of its first argument was taken for a program; run: {shell}"
         )
-    with suppress(admin_client.CommandError):  # The command has failed regardless.
-        processes = admin_client.call(url, "GET", "/lb/processes", token)["processes"]
+    with suppress(CommandError):  # The command has failed regardless.
+        processes = client.list_processes()["processes"]
         if any(process["name"] == program for process in processes):
             return (
                 f"{program} is a process type, not a program; take its command from the Procfile or the "
@@ -126,24 +131,24 @@ def _explain_missing_program(program: str, url: str, token: str | None) -> str:
     return ""
 
 
-def _run_attached(url: str, token: str | None, body: dict[str, Any], tty: bool | None, no_input: bool) -> int:
+def _run_attached(client: AdminClient, body: dict[str, Any], tty: bool | None, no_input: bool) -> int:
     from loadbalancer.cli.client import run_client
 
     has_input = not no_input and run_client.has_input()
     terminal = has_input and run_client.has_terminal() if tty is None else tty
     try:
-        job = run_client.run_attached(url, token, {**body, "input": has_input}, terminal=terminal)
+        job = run_client.run_attached(client, {**body, "input": has_input}, terminal=terminal)
     except run_client.AbortedError as error:
         return SIGNAL_STATUS_OFFSET + error.signum
     return _report_exit(job)
 
 
-def _report_exit(job: job_output.JobJson) -> int:
+def _report_exit(job: JobState) -> int:
     """Return the exit status for a finished job, and print its reason if the status does not tell it."""
     if job["exit_status"] is None or job["reason_code"] == "out_of_memory":
         print(f"the command {job['reason']}", file=sys.stderr)
     if job["exit_status"] is not None:
-        return int(job["exit_status"])
+        return job["exit_status"]
     return TIMEOUT_STATUS if job["state"] == "timed-out" else 1
 
 
@@ -155,16 +160,16 @@ def jobs() -> None:
 @jobs.command("list")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 @add_service_options
-def list_jobs(as_json: bool, url: str, token: str | None) -> None:
+def list_jobs(as_json: bool, client: AdminClient) -> None:
     """List the running and the most recent jobs."""
     from loadbalancer.cli.output import terminal
 
-    message = admin_client.call(url, "GET", "/lb/jobs", token)
+    message = client.list_jobs()
     if as_json:
         print(json.dumps(message))
         return
     rows: list[tuple[str, ...]] = [
-        (job["id"], str(job["version"]), job["started"], job["state"], job["reason"] or "")
+        (job["id"], str(job["version"]), job["started"] or "", job["state"], job["reason"] or "")
         for job in message["jobs"]
     ]
     terminal.print_table("jobs", ("id", "version", "started", "state", "reason"), rows)
@@ -174,16 +179,16 @@ def list_jobs(as_json: bool, url: str, token: str | None) -> None:
 @click.argument("id")
 @click.option("--follow", "-f", is_flag=True, help="Wait for the job to end, and exit with its status.")
 @add_service_options
-def job_logs(id: str, follow: bool, url: str, token: str | None) -> int:
+def job_logs(id: str, follow: bool, client: AdminClient) -> int:
     """Show the output of a job."""
-    job = job_output.follow_job(url, token, id, wait=follow)
+    job = job_output.follow_job(client, id, wait=follow)
     return _report_exit(job) if follow else 0
 
 
 @jobs.command("stop")
 @click.argument("id")
 @add_service_options
-def stop_job(id: str, url: str, token: str | None) -> None:
+def stop_job(id: str, client: AdminClient) -> None:
     """Stop a job: SIGTERM, then SIGKILL after --stop-timeout."""
-    job = admin_client.call(url, "DELETE", f"/lb/jobs/{job_output.quote_id(id)}", token)
+    job = client.stop_job(id)
     print(f"{job['id']} {job['reason']}")

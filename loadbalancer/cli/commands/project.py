@@ -8,16 +8,17 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote, urlencode
 
 import click
 from click.core import ParameterSource
 
-from loadbalancer.cli.client import admin_client
+from loadbalancer.api.plan import read_plan
+from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.connection_options import add_connection_options, add_service_options
 from loadbalancer.cli.compose.connection import COMPOSE_FILES, read_remembered_projects
 from loadbalancer.cli.compose.image import IMAGE_OPTION
-from loadbalancer.cli.output.change_progress import format_change
+from loadbalancer.cli.errors import CommandError
+from loadbalancer.cli.output.change_progress import describe_change
 from loadbalancer.util.printable import make_printable
 
 _COMPOSE_PARAMETERS = ("files", "env_files", "profiles", "workers", "lb_image")
@@ -105,8 +106,7 @@ def up(
     dry_run: bool,
     workers: tuple[str, ...],
     lb_image: str | None,
-    url: str,
-    token: str | None,
+    client: AdminClient,
     **compose_options: tuple[str, ...],
 ) -> None:
     """Deploy the services in lb.toml, or the named ones, with their code and their variables.
@@ -135,7 +135,7 @@ def up(
     services, all_names = read_services(file, names)
     for warning in (warning for service in services for warning in service.warnings):
         print(f"warning: {warning}", file=sys.stderr)
-    deployment = ProjectDeployment(choose_project_name(file, project_name), services, all_names, url, token)
+    deployment = ProjectDeployment(choose_project_name(file, project_name), services, all_names, client)
     deployment.print_plan(builds=not dry_run)
     if not dry_run:
         deployment.run()
@@ -148,8 +148,7 @@ def down(
     file: Path,
     project_name: str | None,
     lb_image: str | None,
-    url: str,
-    token: str | None,
+    client: AdminClient,
     **compose_options: tuple[str, ...],
 ) -> None:
     """Remove the services in lb.toml, or the named services of the project, from the server.
@@ -166,17 +165,18 @@ def down(
         take_down(ComposeOptions(project_name=project_name, **compose_options), names, lb_image)
         return
 
-    from loadbalancer.cli.project.deployment import call_project, print_dropped
+    from loadbalancer.cli.project.deployment import explain_project_errors, print_dropped
     from loadbalancer.cli.project.file import choose_project_name, read_tables
 
     project = choose_project_name(file, project_name)
     names = names or tuple(read_tables(file))
-    query = urlencode({"services": ",".join(names)})
-    removed = call_project(url, "DELETE", f"/lb/projects/{quote(project, safe='')}?{query}", token)
-    listed = admin_client.call(url, "GET", "/lb/services", token)
-    changed = {change.partition(":")[0] for change in removed["changes"]}
-    for change in removed["changes"]:
-        print(format_change(change))
+    with explain_project_errors():
+        removed = client.remove_services(project, names)
+    listed = client.list_services()
+    changes = read_plan(removed)["changes"]
+    changed = {change["service"] for change in changes}
+    for change in changes:
+        print(describe_change(change, change["keys"]))
     failures = removed["failures"]
     for name in (name for name in names if name not in changed):
         if name in listed["retired"]:
@@ -186,17 +186,17 @@ def down(
     if not click.get_current_context().params["names"]:
         print_dropped(row["service"] for row in listed["services"] if row["project"] == project)
     if failures:
-        raise admin_client.CommandError("\n".join(failures))
+        raise CommandError("\n".join(failures))
 
 
 @click.command(short_help="List the variables and where each came from.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 @add_service_options
-def env(as_json: bool, url: str, token: str | None) -> None:
+def env(as_json: bool, client: AdminClient) -> None:
     """List the names of the running version's environment variables, and their sources. No value is shown."""
     from loadbalancer.cli.output import terminal
 
-    message = admin_client.call(url, "GET", "/lb/env", token)
+    message = client.list_variables()
     if as_json:
         print(json.dumps(message))
         return

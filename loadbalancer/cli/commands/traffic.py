@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
 
 import click
 
 from loadbalancer import bundled
-from loadbalancer.cli.client import admin_client
+from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.connection_options import add_load_balancer_options, add_service_options
+from loadbalancer.cli.errors import CommandError
+from loadbalancer.cli.output.stdout import write_output
 from loadbalancer.cli.shared_options import env_option_kwargs
 from loadbalancer.config.defaults import (
     DEFAULT_HOST,
@@ -19,14 +22,15 @@ from loadbalancer.config.defaults import (
 @click.command()
 @click.argument("path")
 @add_load_balancer_options
-def get(path: str, url: str, token: str | None) -> int:
+def get(path: str, client: AdminClient) -> int:
     """Send a GET request for PATH and print the response body."""
-    response = admin_client.fetch(url, path, token)
-    sys.stdout.buffer.write(response.body)
+    response = client.fetch(path)
+    with suppress(click.exceptions.Exit):  # A closed pipe must not hide a failed request.
+        write_output(response.body)
     if sys.stdout.isatty() and not response.body.endswith(b"\n"):
         print()
     if response.status >= 400:
-        raise admin_client.CommandError(f"GET {path} returned {response.status}")
+        raise CommandError(f"GET {path} returned {response.status}")
     return 0
 
 
@@ -48,15 +52,15 @@ def client(service: str, url: str) -> None:
 @click.option("--seconds", type=float, help="Duration of the pause in seconds.  [default: 30]")
 @click.option("--maintenance", is_flag=True, help="Respond with 503 and maintenance.html until `resume`.")
 @add_service_options
-def pause(seconds: float | None, maintenance: bool, url: str, token: str | None) -> None:
+def pause(seconds: float | None, maintenance: bool, client: AdminClient) -> None:
     """Queue all requests instead of forwarding them to the replicas."""
     provided = {"seconds": seconds, "maintenance": maintenance or None}
     body = {name: value for name, value in provided.items() if value is not None}
-    print(admin_client.call(url, "POST", "/lb/pause", token, body))
+    print(client.pause(body))
 
 
 @click.command()
 @add_service_options
-def resume(url: str, token: str | None) -> None:
+def resume(client: AdminClient) -> None:
     """End a pause or maintenance mode."""
-    print(admin_client.call(url, "POST", "/lb/resume", token))
+    print(client.resume())

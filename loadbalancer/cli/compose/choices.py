@@ -10,8 +10,8 @@ from typing import Self
 
 from pydantic import BaseModel, ConfigDict, ValidationError
 
-from loadbalancer.cli.client.admin_client import CommandError
 from loadbalancer.cli.compose.connection import run_docker
+from loadbalancer.cli.errors import CommandError
 from loadbalancer.error_codes import ErrorCode
 
 LABEL_PROJECT = "loadbalancer.choices.project"

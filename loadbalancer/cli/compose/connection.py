@@ -12,7 +12,6 @@ import os
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,14 +19,16 @@ from urllib.parse import urlsplit
 
 import click
 
-from loadbalancer.cli.client import admin_client
-from loadbalancer.cli.client.admin_client import CommandError
+from loadbalancer.cli.client import waiting
+from loadbalancer.cli.client.address import CONTAINER_SCHEME, CONTAINER_SOCKET
+from loadbalancer.cli.client.admin_client import AdminClient
+from loadbalancer.cli.client.connection import LOOKUP_FAILURE_KEY
+from loadbalancer.cli.errors import AdminUnavailableError, CommandError, NotRunningError
 from loadbalancer.config.defaults import get_state_folder
 from loadbalancer.error_codes import ErrorCode
-from loadbalancer.util.clock_and_random import precise_time
 from loadbalancer.util.private_files import make_folder
 
-ADMIN_LISTEN = f"unix:{admin_client.CONTAINER_SOCKET}"
+ADMIN_LISTEN = f"unix:{CONTAINER_SOCKET}"
 """The value of `LB_ADMIN_LISTEN` in the load balancer's container."""
 
 SERVICE_LABEL = "loadbalancer.compose.service"
@@ -65,7 +66,7 @@ class LoadBalancerContainer:
 
 def build_container_url(container: str) -> str:
     """Return the URL of the admin API in the container with this name or ID."""
-    return admin_client.CONTAINER_SCHEME + container
+    return CONTAINER_SCHEME + container
 
 
 def run_docker(*args: str, timeout: float | None = None) -> str:
@@ -145,23 +146,24 @@ def wait_until_ready(url: str, timeout: float = READY_TIMEOUT_SECONDS) -> None:
     Raises:
         CommandError: The container has exited, or did not answer in time. The message ends with its log.
     """
-    deadline = precise_time() + timeout
-    while True:
-        try:
-            admin_client.fetch(url, "/lb/health", None)
-        except admin_client.AdminUnavailableError as error:
-            is_starting = isinstance(error, admin_client.NotRunningError)
-            if is_starting and precise_time() < deadline:
-                time.sleep(READY_INTERVAL_SECONDS)
-                continue
-            container = url.removeprefix(admin_client.CONTAINER_SCHEME)
-            log = _run_docker(("logs", "--tail=20", container), LOOKUP_TIMEOUT_SECONDS, subprocess.STDOUT)
-            problem = f"did not answer within {timeout:g} s" if is_starting else "did not start"
-            raise CommandError(
-                f"the load balancer in the container {container} {problem}:\n{log or error}",
-                code=ErrorCode.NOT_RUNNING,
-            ) from None
-        return
+    with AdminClient(url) as client:
+        for _ in waiting.poll(timeout, READY_INTERVAL_SECONDS):
+            try:
+                client.fetch("/lb/health")
+            except AdminUnavailableError as error:
+                failure = error
+            else:
+                return
+            is_starting = isinstance(failure, NotRunningError)
+            if not is_starting:
+                break
+    container = url.removeprefix(CONTAINER_SCHEME)
+    log = _run_docker(("logs", "--tail=20", container), LOOKUP_TIMEOUT_SECONDS, subprocess.STDOUT)
+    problem = f"did not answer within {timeout:g} s" if is_starting else "did not start"
+    raise CommandError(
+        f"the load balancer in the container {container} {problem}:\n{log or failure}",
+        code=ErrorCode.NOT_RUNNING,
+    )
 
 
 # The projects that were started from a directory
@@ -227,7 +229,7 @@ def find_load_balancers() -> list[LoadBalancerContainer]:
     except CommandError as error:
         if remembered:
             raise
-        click.get_current_context().meta[admin_client.LOOKUP_FAILURE_KEY] = error.message
+        click.get_current_context().meta[LOOKUP_FAILURE_KEY] = error.message
         return []
     matching = [container for container in containers if container.project in projects]
     if len(found := sorted({container.project for container in matching})) > 1:
@@ -236,7 +238,7 @@ def find_load_balancers() -> list[LoadBalancerContainer]:
             "COMPOSE_PROJECT_NAME"
         )
     if not matching and remembered and not has_project_file:
-        raise admin_client.NotRunningError(
+        raise NotRunningError(
             f"the Compose project {' or '.join(projects)} has no load balancer on this Docker Engine; run "
             "`loadbalancer up`, check DOCKER_HOST and the Docker context, or pass --url"
         )

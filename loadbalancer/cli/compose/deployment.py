@@ -7,7 +7,7 @@ import sys
 from collections.abc import Sequence
 
 from loadbalancer.backends.docker.anonymous_volumes import build_handover_marker
-from loadbalancer.cli.client.admin_client import CommandError
+from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.compose import connection, definitions, description, removal, tables
 from loadbalancer.cli.compose import model as queries
 from loadbalancer.cli.compose.choices import Choices, ComposeOptions, write_choices
@@ -18,6 +18,7 @@ from loadbalancer.cli.compose.model import Model
 from loadbalancer.cli.compose.plan import ImageDefaults, Plan, WebPlan, build_plan
 from loadbalancer.cli.compose.project import Container, load_project
 from loadbalancer.cli.compose.selection import select_webs
+from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.project.deployment import ProjectDeployment
 from loadbalancer.cli.project.file import ServiceTable
 from loadbalancer.config.service_spec import WEB
@@ -264,10 +265,10 @@ class ComposeDeployment:
         return waiting if dependent else None
 
     def _send(self, own: Container, table: ServiceTable) -> None:
-        url = _get_admin_url(own)
-        deployment = ProjectDeployment(self._project.name[:63], [table], [table.name], url, None)
-        deployment.print_plan(builds=True)
-        deployment.run()
+        with AdminClient(_get_admin_url(own)) as client:
+            deployment = ProjectDeployment(self._project.name[:63], [table], [table.name], client)
+            deployment.print_plan(builds=True)
+            deployment.run()
 
 
 def _is_load_balancer(container: Container) -> bool:

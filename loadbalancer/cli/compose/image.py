@@ -21,8 +21,8 @@ from pathlib import Path
 import click
 
 import loadbalancer
-from loadbalancer.cli.client.admin_client import CommandError
 from loadbalancer.cli.compose.connection import run_docker
+from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.shared_options import env_option_kwargs
 from loadbalancer.error_codes import ErrorCode
 

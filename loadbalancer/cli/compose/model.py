@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from posixpath import basename
 from typing import Any
 
-from loadbalancer.cli.client.admin_client import CommandError
+from loadbalancer.cli.errors import CommandError
 from loadbalancer.error_codes import ErrorCode
 
 Model = dict[str, Any]

@@ -8,10 +8,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from loadbalancer.backends.docker import compose_labels
-from loadbalancer.cli.client.admin_client import CommandError
 from loadbalancer.cli.compose.choices import Choices, ComposeOptions, read_choices
 from loadbalancer.cli.compose.connection import read_remembered_projects, run_docker
 from loadbalancer.cli.compose.model import Model, ProjectRefusedError, repair_model
+from loadbalancer.cli.errors import CommandError
 from loadbalancer.error_codes import ErrorCode
 
 STDERR_FD = 2

@@ -5,12 +5,12 @@ import copy
 from collections.abc import Mapping
 from pathlib import Path
 
-from loadbalancer.cli.client.admin_client import CommandError
 from loadbalancer.cli.compose import definitions
 from loadbalancer.cli.compose.model import ProjectRefusedError
 from loadbalancer.cli.compose.plan import Plan, WebPlan
 from loadbalancer.cli.compose.project import Container
 from loadbalancer.cli.compose.settings import EXTENSION, refusing
+from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.project import file as project_file
 from loadbalancer.cli.project.file import ServiceTable
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project

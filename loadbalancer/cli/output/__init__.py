@@ -8,6 +8,7 @@ The modules, in reading order:
 - `deploy_progress`: shows the progress of a deployment.
 - `status`: prints the status, once or live.
 - `status_render`: renders the status for a terminal.
+- `stdout`: writes raw output, and reports its failures.
 - `terminal`: tables and text for 80-column terminals.
 - `ring_chart`: draws the hash ring as an SVG chart.
 """

@@ -1,46 +1,82 @@
 """Shows the progress of a deployment: a progress bar on a terminal, or otherwise one line per stage."""
 
+from __future__ import annotations
+
 import sys
-import time
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import TYPE_CHECKING
 
-from rich.console import Console
-from rich.progress import BarColumn, MofNCompleteColumn, Progress, TaskID, TextColumn, TimeElapsedColumn
-
-from loadbalancer.advice import advise_on_drift
+from loadbalancer.advice import advise_on_drift, cli_hint
+from loadbalancer.cli.client import waiting
+from loadbalancer.cli.client.admin_client import AdminClient
+from loadbalancer.cli.errors import CommandError, DetachedError, OperationInProgressError
+from loadbalancer.cli.output import job_output
+from loadbalancer.error_codes import ErrorCode
 from loadbalancer.util.printable import make_printable
 
-POLL_INTERVAL_SECONDS = 0.25
+if TYPE_CHECKING:
+    from rich.progress import Progress, TaskID
 
-RECONNECT_TIMEOUT_SECONDS = 60.0
-"""How long to wait for an unreachable load balancer, which may be restarting."""
+    from loadbalancer.api.deployments import DeploymentSchema, KnownVersion, Stage, VersionState
 
 RESTARTED_MESSAGE = "the load balancer restarted and kept its existing replicas; deploy again"
 
 FINAL_STATES = ("idle", "done", "rolled-back", "failed")
 
-DeploymentJson = dict[str, Any]
-"""The state of a deployment, as returned in the `message` field of `GET /lb/deploy`."""
+
+def wait_for_deployment(
+    initial: DeploymentSchema,
+    client: AdminClient,
+    expected_state: Stage,
+    printer: job_output.PreDeployPrinter | None = None,
+) -> int:
+    """Show the progress of a deployment until it finishes. Return 0 if it ends in `expected_state`, and raise
+    `CommandError` otherwise.
+    """
+
+    def poll() -> DeploymentSchema:
+        try:
+            return client.get_deployment(initial["id"], retry_if=waiting.is_restarting)
+        except CommandError as error:
+            if error.code is not ErrorCode.UNKNOWN_DEPLOYMENT:
+                raise
+            return {**initial, "state": "failed", "reason": RESTARTED_MESSAGE}
+
+    def print_jobs(ids: Sequence[str]) -> None:
+        if not is_rollback:  # A rollback may reuse the record of the deployment that ran them.
+            job_printer.print_jobs(client, ids)
+
+    is_rollback = initial.get("cause") == "manual"
+    job_printer = printer or job_output.PreDeployPrinter()
+    try:
+        final = follow_deployment(initial, poll, print_jobs)
+    except KeyboardInterrupt:
+        status_command = cli_hint("deploy --status", client.service)
+        raise DetachedError(f"the deployment continues; to check on it, run: {status_command}") from None
+    if final["state"] != expected_state:
+        if output := format_pre_deploy_output(final):
+            print(output, file=sys.stderr)
+        raise CommandError(describe_failure(final, is_rollback=is_rollback), code=ErrorCode.DEPLOYMENT_FAILED)
+    print(describe_deployment(final))
+    return 0
 
 
 def follow_deployment(
-    initial: DeploymentJson,
-    poll: Callable[[], DeploymentJson],
-    unavailable_error: type[Exception],
+    initial: DeploymentSchema,
+    poll: Callable[[], DeploymentSchema],
     print_jobs: Callable[[Sequence[str]], None] = lambda ids: None,
-) -> DeploymentJson:
+) -> DeploymentSchema:
     """Show the progress of a deployment until it finishes, and return its final state.
 
     Args:
         initial: The initial state of the deployment.
         poll: Fetches the current state.
-        unavailable_error: The exception that `poll` raises if the load balancer is unreachable.
         print_jobs: Prints the new output of the pre-deploy commands with the given job IDs.
-
-    Raises:
-        Exception: The load balancer was unreachable for `RECONNECT_TIMEOUT_SECONDS`.
     """
+    # `status` and `--help` import this module too, and need no progress bar.
+    from rich.console import Console
+    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
+
     console = Console(stderr=True)
     progress = Progress(
         TextColumn("{task.description}", markup=False),
@@ -54,49 +90,46 @@ def follow_deployment(
         print(f"note: {make_printable(initial['note'])}", file=sys.stderr)
     with progress:
         bar = progress.add_task("", total=None)
-        state, shown = initial, ("", False)
-        while True:
+        shown = ("", False)
+        for count, _ in enumerate(waiting.poll()):
+            state = poll() if count else initial
+            if state["id"] != initial["id"] and "outcome" not in state:
+                state = _infer_final_state(initial, state)
             _update_progress(progress, bar, state)
             print_jobs(job_ids := state.get("jobs", ()))
             if state["state"] in FINAL_STATES:
-                return state
+                break
             line = (state["state"] + state.get("waiting", ""), _is_pre_deploy_running(state))
             if not console.is_terminal and line != shown and not (job_ids and line[1]):
                 print(describe_deployment(state), file=sys.stderr, flush=True)
             shown = line
-            time.sleep(POLL_INTERVAL_SECONDS)
-            state = poll_with_retry(poll, unavailable_error)
-            if state["id"] != initial["id"] and "outcome" not in state:
-                state = _infer_final_state(initial, state)
+    return state
 
 
-def start_when_idle(
-    request: Callable[[], DeploymentJson],
-    poll: Callable[[], DeploymentJson],
-    unavailable_error: type[Exception],
-    conflict_error: type[Exception],
-) -> DeploymentJson:
-    """Start a deployment as soon as no other is in progress, and return its initial state.
-
-    Args:
-        request: Requests the deployment.
-        poll: Fetches the state of the latest deployment.
-        unavailable_error: The exception that `poll` raises if the load balancer is unreachable.
-        conflict_error: The exception that `request` raises if another deployment is in progress.
-    """
+def start_when_idle(client: AdminClient, request: Callable[[], DeploymentSchema]) -> DeploymentSchema:
+    """Call `request` until no other deployment is in progress, and return the new one's initial state."""
     reported_id = None
-    while True:
+    for _ in waiting.poll():
         try:
             return request()
-        except conflict_error:
-            state = poll_with_retry(poll, unavailable_error)
-            if state["id"] != reported_id:
-                print(f"waiting for {describe_deployment(state)}", file=sys.stderr, flush=True)
-            reported_id = state["id"]
-            time.sleep(POLL_INTERVAL_SECONDS)
+        except CommandError as error:
+            if reported_id is not None and error.code is ErrorCode.SERVICE_NOT_STARTED:
+                # The load balancer has restarted during the wait. This returns once the service has started.
+                client.get_deployment(reported_id, retry_if=waiting.is_restarting)
+                continue
+            if not isinstance(error, OperationInProgressError):
+                raise
+            state = client.get_deployment(retry_if=waiting.is_restarting)
+            # A release without error codes reports every conflict alike, including those that never end.
+            if error.code is not ErrorCode.DEPLOYMENT_IN_PROGRESS and state["state"] in FINAL_STATES:
+                break
+        if state["id"] != reported_id:
+            print(f"waiting for {describe_deployment(state)}", file=sys.stderr, flush=True)
+        reported_id = state["id"]
+    return request()
 
 
-def _infer_final_state(initial: DeploymentJson, current: DeploymentJson) -> DeploymentJson:
+def _infer_final_state(initial: DeploymentSchema, current: DeploymentSchema) -> DeploymentSchema:
     """Infer the final state of a deployment that the load balancer no longer reports.
 
     This is needed for load balancers of earlier releases, which report only their latest deployment.
@@ -105,7 +138,7 @@ def _infer_final_state(initial: DeploymentJson, current: DeploymentJson) -> Depl
         initial: The state of the deployment when it started.
         current: The state that the load balancer reports now, which belongs to another deployment or to none.
     """
-    if current["id"] < initial["id"]:
+    if current["id"] < initial["id"] or current["from"] is None:
         return {**initial, "state": "failed", "reason": RESTARTED_MESSAGE}
     if current["from"]["version"] >= initial["to"]["version"]:  # The next deployment built on it.
         return {**initial, "state": "done", "replaced": initial["total"]}
@@ -116,41 +149,26 @@ def _infer_final_state(initial: DeploymentJson, current: DeploymentJson) -> Depl
     }
 
 
-def poll_with_retry(
-    poll: Callable[[], DeploymentJson], *unavailable_errors: type[Exception]
-) -> DeploymentJson:
-    """Return the result of `poll`, waiting for a load balancer that is restarting."""
-    deadline = time.monotonic() + RECONNECT_TIMEOUT_SECONDS
-    while True:
-        try:
-            return poll()
-        except unavailable_errors:
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(POLL_INTERVAL_SECONDS)
-
-
-def _update_progress(progress: Progress, bar: TaskID, state: DeploymentJson) -> None:
+def _update_progress(progress: Progress, bar: TaskID, state: DeploymentSchema) -> None:
     is_rollback = state["state"] in ("rolling-back", "rolled-back", "failed")
     done = state["total"] - state["replaced"] if is_rollback else state["replaced"]
     progress.update(bar, description=_format_title(state), completed=done, total=state["total"])
 
 
-def _is_pre_deploy_running(state: DeploymentJson) -> bool:
-    return bool(state["state"] == "replacing" and state.get("before", {}).get("state") == "running")
+def _is_pre_deploy_running(state: DeploymentSchema) -> bool:
+    return state["state"] == "replacing" and "before" in state and state["before"]["state"] == "running"
 
 
-def format_pre_deploy_output(state: DeploymentJson) -> str:
+def format_pre_deploy_output(state: DeploymentSchema) -> str:
     """Return the output of the pre-deploy command if it failed, for a load balancer of an earlier release,
     which does not stream it. Otherwise return an empty string.
     """
-    pre_deploy = state.get("before", {})
-    if "jobs" in state:
+    if "jobs" in state or "before" not in state or state["before"]["state"] != "failed":
         return ""
-    return "\n".join(map(make_printable, pre_deploy["output"])) if pre_deploy.get("state") == "failed" else ""
+    return "\n".join(map(make_printable, state["before"]["output"]))
 
 
-def _format_title(state: DeploymentJson) -> str:
+def _format_title(state: DeploymentSchema) -> str:
     target, previous = _format_version(state["to"]), _format_version(state["from"])
     if _is_pre_deploy_running(state):
         return f"running the pre-deploy commands in {target}"
@@ -165,7 +183,7 @@ def _format_title(state: DeploymentJson) -> str:
     }[state["state"]]
 
 
-def describe_deployment(state: DeploymentJson) -> str:
+def describe_deployment(state: DeploymentSchema) -> str:
     """Describe the state of a deployment in one line."""
     if state["state"] == "idle":
         return _format_title(state)
@@ -175,11 +193,11 @@ def describe_deployment(state: DeploymentJson) -> str:
     if state["total"]:
         progress = f"{state['replaced']} of {state['total']} replicas have {progress}"
     reason = f": {state['reason']}" if state["reason"] else ""
-    waiting = f"; waiting until the state can be saved: {state['waiting']}" if "waiting" in state else ""
-    return f"deployment {state['id']}: {state['state']}, {progress}{reason}{waiting}"
+    delay = f"; waiting until the state can be saved: {state['waiting']}" if "waiting" in state else ""
+    return f"deployment {state['id']}: {state['state']}, {progress}{reason}{delay}"
 
 
-def describe_failure(state: DeploymentJson, *, is_rollback: bool) -> str:
+def describe_failure(state: DeploymentSchema, *, is_rollback: bool) -> str:
     """Describe a deployment that has not reached its goal, and say what state it has left the service in.
 
     Args:
@@ -199,7 +217,7 @@ def describe_failure(state: DeploymentJson, *, is_rollback: bool) -> str:
     )
 
 
-def describe_rollback(initial: DeploymentJson, versions: Sequence[dict[str, Any]]) -> str:
+def describe_rollback(initial: DeploymentSchema, versions: Sequence[KnownVersion]) -> str:
     """Say which version a successful rollback has restored, and whether that has changed the code.
 
     Args:
@@ -220,7 +238,7 @@ def describe_rollback(initial: DeploymentJson, versions: Sequence[dict[str, Any]
     return f"{line}, whose code replaces that of {_format_version(replaced)}" if len(builds) > 1 else line
 
 
-def is_rolling_or_rolled_back(state: DeploymentJson) -> bool:
+def is_rolling_or_rolled_back(state: DeploymentSchema) -> bool:
     """Return whether a deployment is returning, or has returned, to the version that it started from."""
     return state["state"] in ("rolling-back", "rolled-back")
 
@@ -241,7 +259,7 @@ def describe_drift(service: str, fields: Sequence[str], *, is_project: bool = Fa
     return [prefix + sentence.replace("`", "") for sentence in sentences]
 
 
-def _format_version(version: dict[str, Any] | None) -> str:
+def _format_version(version: VersionState | None) -> str:
     if version is None:
         return "nothing"
     image = f" ({version['image']})" if version["image"] else ""

@@ -1,74 +1,68 @@
 """Prints the output of jobs as it arrives, by polling `/lb/jobs`."""
 
+from __future__ import annotations
+
 import sys
 import threading
-import time
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from typing import Any
-from urllib.parse import quote
+from typing import TYPE_CHECKING, Any
 
-import click
-
-from loadbalancer.cli.client import admin_client
+from loadbalancer.cli.client import waiting
+from loadbalancer.cli.client.admin_client import AdminClient
+from loadbalancer.cli.errors import CommandError
 from loadbalancer.util.printable import make_printable
 
-POLL_INTERVAL_SECONDS = 0.25
+if TYPE_CHECKING:
+    from loadbalancer.api.jobs import JobState
 
 PRE_DEPLOY_TITLES = {"build": "build command", "before": "--before command", "release": "release command"}
 """What the user is told for each kind of job that precedes a rollout."""
 
 _PRE_DEPLOY_KEYS = {"build-command", "before", "release-command", "procfile"}
 
-JobJson = dict[str, Any]
 
-
-def fetch_job(url: str, token: str | None, id: str, offset: int) -> tuple[JobJson, list[str]]:
+def fetch_job(client: AdminClient, id: str, offset: int) -> tuple[JobState, list[str]]:
     """Return the state of a job, and its printable output from line `offset` on."""
-    job = admin_client.call(url, "GET", f"/lb/jobs/{quote_id(id)}?offset={offset}", token)
+    job = client.get_job(id, offset)
     dropped = job["lines"] - offset - len(job["output"])
     gap = [f"({dropped} lines dropped)"] if dropped > 0 else []
     return job, [*gap, *map(make_printable, job["output"])]
 
 
-def quote_id(id: str) -> str:
-    """Return a job ID as a path segment."""
-    return quote(id, safe="")
-
-
-def follow_job(url: str, token: str | None, id: str, *, wait: bool = True) -> JobJson:
+def follow_job(client: AdminClient, id: str, *, wait: bool = True) -> JobState:
     """Print a job's output until it ends, or without `wait` its output so far. Return its last state."""
     offset = 0
-    while True:
-        job, lines = fetch_job(url, token, id, offset)
+    for _ in waiting.poll():
+        job, lines = fetch_job(client, id, offset)
         offset = job["lines"]
         if lines:
             print("\n".join(lines), flush=True)
         if job["state"] != "running" or not wait:
-            return job
-        time.sleep(POLL_INTERVAL_SECONDS)
+            break
+    return job
 
 
 class PreDeployPrinter:
     """Prints the output of one service's pre-deploy commands to standard error, each line once.
 
-    It ignores errors, because the state of the deployment reports them.
+    It ignores errors, because the state of the deployment reports them. Each method takes the
+    service's client, because two threads use a printer in turn, each with a connection of its own.
     """
 
-    def __init__(self, url: str, token: str | None) -> None:
-        self._url, self._token = url, token
+    def __init__(self) -> None:
         self._offsets: dict[str, int] = {}
         self._finished: set[str] = set()
 
-    def print_jobs(self, ids: Iterable[str]) -> None:
+    def print_jobs(self, client: AdminClient, ids: Iterable[str]) -> None:
         """Print the new output of these jobs."""
-        service = admin_client.parse_service_name(self._url)
+        service = client.service
         for id in ids:
             if id in self._finished:
                 continue
             try:
-                job, lines = fetch_job(self._url, self._token, id, self._offsets.get(id, 0))
-            except admin_client.CommandError:
+                job, lines = fetch_job(client, id, self._offsets.get(id, 0))
+            except CommandError:
                 return
             if id not in self._offsets:
                 title = f"running the {PRE_DEPLOY_TITLES[job['kind']]} in version {job['version']}"
@@ -79,16 +73,16 @@ class PreDeployPrinter:
             if job["state"] != "running":
                 self._finished.add(id)
 
-    def list_jobs(self) -> list[JobJson]:
+    def list_jobs(self, client: AdminClient) -> list[JobState]:
         """Return the service's pre-deploy jobs, oldest first."""
-        with suppress(admin_client.CommandError):
-            jobs = admin_client.call(self._url, "GET", "/lb/jobs", self._token)["jobs"]
+        with suppress(CommandError):
+            jobs = client.list_jobs()["jobs"]
             return [job for job in jobs if job["kind"] in PRE_DEPLOY_TITLES]
         return []
 
-    def skip_finished(self) -> None:
+    def skip_finished(self, client: AdminClient) -> None:
         """Never print the jobs that have already finished."""
-        self._finished.update(job["id"] for job in self.list_jobs() if job["state"] != "running")
+        self._finished.update(job["id"] for job in self.list_jobs(client) if job["state"] != "running")
 
 
 def list_services_with_commands(table: Mapping[str, Any]) -> list[str]:
@@ -103,24 +97,25 @@ def list_services_with_commands(table: Mapping[str, Any]) -> list[str]:
 
 
 @contextmanager
-def print_in_background(printers: Collection[PreDeployPrinter]) -> Iterator[None]:
-    """Print the output of the pre-deploy commands that run during the block.
+def print_in_background(client: AdminClient, printers: Mapping[str, PreDeployPrinter]) -> Iterator[None]:
+    """Print the output of the pre-deploy commands that run during the block. `printers` is by service.
 
     A new service has no deployment to follow: its commands run while the request that adds it is pending.
     """
-    context, is_done = click.get_current_context(), threading.Event()
+    is_done = threading.Event()
 
-    def print_all() -> None:
-        for printer in printers:
-            printer.print_jobs(job["id"] for job in printer.list_jobs())
+    def print_all(server: AdminClient) -> None:
+        for name, printer in printers.items():
+            service = server.for_service(name)
+            printer.print_jobs(service, [job["id"] for job in printer.list_jobs(service)])
 
     def poll() -> None:
-        with context.scope(cleanup=False):  # It holds `--insecure`.
-            while not is_done.wait(POLL_INTERVAL_SECONDS):
-                print_all()
+        with client.duplicate() as own_client:
+            while not is_done.wait(waiting.POLL_INTERVAL_SECONDS):
+                print_all(own_client)
 
-    for printer in printers:
-        printer.skip_finished()
+    for name, printer in printers.items():
+        printer.skip_finished(client.for_service(name))
     thread = threading.Thread(target=poll, daemon=True)
     thread.start()
     try:
@@ -128,4 +123,4 @@ def print_in_background(printers: Collection[PreDeployPrinter]) -> Iterator[None
     finally:
         is_done.set()
     thread.join()
-    print_all()
+    print_all(client)

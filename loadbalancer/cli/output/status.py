@@ -1,11 +1,13 @@
 """Output modes of `loadbalancer status`: a static or live view for people, and JSON or TSV for scripts."""
 
+from __future__ import annotations
+
 import json
 import sys
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING
 
 from rich.console import Console, Group
 from rich.live import Live
@@ -13,6 +15,7 @@ from rich.segment import SegmentLines
 
 from loadbalancer.cli.output import terminal
 from loadbalancer.cli.output.status_render import (
+    StatusSnapshot,
     list_drift,
     list_selected,
     list_workers,
@@ -20,16 +23,12 @@ from loadbalancer.cli.output.status_render import (
     render_summary,
 )
 
+if TYPE_CHECKING:
+    from loadbalancer.api.replicas import ReplicaState
+
 POLL_INTERVAL_SECONDS = 1.0
 
-StatusPoller = Callable[[], dict[str, Any]]
-"""A function that fetches the data for `loadbalancer status`.
-
-It returns a dict with the `message` of four endpoints: `fleet` from `/lb/replicas`, `deployment` from
-`/lb/deploy`, `scaling` from `/lb/scaling`, and `status` from `/lb/status`. `status` is None if the load
-balancer is too old to have that endpoint. It may also have `usage`, the `replicas` of `/lb/usage`. Without
-any service, `fleet` has no replicas, and `deployment` and `scaling` are None.
-"""
+StatusPoller = Callable[[], StatusSnapshot]
 
 
 @dataclass
@@ -39,7 +38,7 @@ class RateMeter:
     _previous_counts: dict[tuple[str, str], int] = field(default_factory=dict)
     _updated_at: float = 0.0
 
-    def update(self, replicas: list[dict[str, Any]], now: float) -> dict[str, float | None]:
+    def update(self, replicas: list[ReplicaState], now: float) -> dict[str, float | None]:
         """Record each replica's total request count, and return its request rate since the previous call.
 
         Args:
@@ -63,9 +62,7 @@ class RateMeter:
         return rates
 
 
-def build_replica_rows(
-    replicas: list[dict[str, Any]], rates: dict[str, float | None]
-) -> list[tuple[str, ...]]:
+def build_replica_rows(replicas: list[ReplicaState], rates: dict[str, float | None]) -> list[tuple[str, ...]]:
     """Return one row for each replica, for the tab-separated output of `loadbalancer status`.
 
     Args:

@@ -1,15 +1,28 @@
 """Renders `loadbalancer status` for a terminal: the summary, the problems, then the details. No I/O."""
 
+from __future__ import annotations
+
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, NotRequired, TypedDict
 
 from rich.console import Group, RenderableType
 
 from loadbalancer.cli.output import deploy_progress
 from loadbalancer.cli.output.terminal import LEVEL_STYLES, Cell, make_labeled_grid, make_table, make_text
 
-Json = Mapping[str, Any]
+if TYPE_CHECKING:
+    from loadbalancer.api.deployments import DeploymentSchema, KnownVersion
+    from loadbalancer.api.jobs import CronJobView
+    from loadbalancer.api.replicas import (
+        FleetState,
+        ProcessTypeState,
+        ReplicaState,
+        ResourceUsage,
+        ScalingState,
+    )
+    from loadbalancer.api.status import CertificateState, ServiceSummary, StatusReport, TrafficStats
+
 
 NUMERIC_COLUMNS = (
     "up",
@@ -36,12 +49,25 @@ first.
 _LEVELS_BY_STATE = {"up": "good", "down": "bad"}
 
 
-def render_status(state: Json, rates: Mapping[str, float | None], *, is_service_named: bool = False) -> Group:
+class StatusSnapshot(TypedDict):
+    """The responses that `status` shows, and that `status --json` prints."""
+
+    fleet: FleetState
+    deployment: DeploymentSchema | None
+    """This and `scaling` are None if the load balancer has no service."""
+    scaling: ScalingState | None
+    status: StatusReport | None
+    """None if the load balancer is too old to have `/lb/status`."""
+    usage: NotRequired[dict[str, ResourceUsage]]
+
+
+def render_status(
+    state: StatusSnapshot, rates: Mapping[str, float | None], *, is_service_named: bool = False
+) -> Group:
     """Render a table of services if there are several and the user selected none. Otherwise, render the
     replicas of one service.
 
     Args:
-        state: The result of a `status.StatusPoller`.
         rates: Requests per second by hostname.
         is_service_named: Whether the user selected a service.
     """
@@ -64,15 +90,15 @@ def render_status(state: Json, rates: Mapping[str, float | None], *, is_service_
     ]
     lines += [describe_certificate(service["certificate"]) for service in selected if service["certificate"]]
     lines += [
-        f"version {service['version']} is commit {shorten_commit(service['commit'])}"
+        f"version {service['version']} is commit {shorten_commit(commit)}"
         for service in selected
-        if service.get("commit")
+        if (commit := service.get("commit"))
     ]
     lines += list_drift(selected)
     cron_jobs = [job for service in selected for job in service.get("cron", ())]
     return Group(
         render_summary(status),
-        *_render_service(state, status["replicas"], rates, list_workers(status), cron_jobs),
+        *_render_service(state, status["replicas"], rates, _list_worker_types(status), cron_jobs),
         *map(make_text, lines),
     )
 
@@ -83,22 +109,21 @@ def shorten_commit(commit: str) -> str:
     return id[:8] + separator + suffix
 
 
-def list_selected(status: Json) -> list[Json]:
+def list_selected(status: StatusReport) -> list[ServiceSummary]:
     """Return the entry of the service that a `/lb/status` report addresses, as a list."""
     return [service for service in status["services"] if service["service"] == status["service"]]
 
 
-def list_workers(status: Json) -> list[Json]:
-    """Return the workers of the service that a `/lb/status` report addresses, each with its `process`."""
-    return [
-        {**worker, "process": process["name"]}
-        for service in list_selected(status)
-        for process in service.get("workers", ())
-        for worker in process["replicas"]
-    ]
+def list_workers(status: StatusReport) -> list[ReplicaState]:
+    """Return the workers of the service that a `/lb/status` report addresses."""
+    return [worker for process in _list_worker_types(status) for worker in process["replicas"]]
 
 
-def render_summary(status: Json) -> Group:
+def _list_worker_types(status: StatusReport) -> list[ProcessTypeState]:
+    return [process for service in list_selected(status) for process in service.get("workers", ())]
+
+
+def render_summary(status: StatusReport) -> Group:
     """Render the one-line overall status, then each problem with its cause and suggested fix. `status` is the
     report from `/lb/status`.
     """
@@ -114,7 +139,7 @@ def render_summary(status: Json) -> Group:
     return Group(*parts)
 
 
-def render_services(status: Json) -> Group:
+def render_services(status: StatusReport) -> Group:
     """Render the overall status and its problems, followed by a table with one row for each service."""
     rows: list[Sequence[Cell]] = [
         (
@@ -146,7 +171,7 @@ def render_services(status: Json) -> Group:
     )
 
 
-def list_drift(services: Sequence[Json]) -> list[str]:
+def list_drift(services: Sequence[ServiceSummary]) -> list[str]:
     """Return lines that describe how each service's running version differs from its configuration.
     `services` are entries from `/lb/status`.
     """
@@ -161,7 +186,7 @@ def list_drift(services: Sequence[Json]) -> list[str]:
     ]
 
 
-def render_version(info: Json) -> Group:
+def render_version(info: KnownVersion) -> Group:
     """Render one version from `/lb/versions` as a heading, followed by its image, folder, commit, command and
     changes.
     """
@@ -170,7 +195,7 @@ def render_version(info: Json) -> Group:
         info["current"] and "current",
         info.get("rejected") and "rolled back",
         info["replicas"] and f"{info['replicas']} replica{'s' * (info['replicas'] > 1)}",
-        info["since"] and f"since {info['since'][:16].replace('T', ' ')} UTC",
+        info["since"] and f"since {_format_minute(info['since'])} UTC",
     )
     changes = ", ".join(info.get("changes", ()))
     if changes and info.get("compared_with") not in (None, info["version"] - 1):
@@ -182,10 +207,10 @@ def render_version(info: Json) -> Group:
         ("command:", info["command"]),
         ("changes:", changes),
     )
-    return Group(make_text(", ".join(filter(None, details)), "bold"), lines)
+    return Group(make_text(", ".join(detail for detail in details if detail), "bold"), lines)
 
 
-def describe_certificate(certificate: Json) -> str:
+def describe_certificate(certificate: CertificateState) -> str:
     """Return a line with the hosts, state and expiry date of a certificate from `/lb/certificates`."""
     state = "" if certificate["state"] == "valid" and certificate["ends"] else certificate["state"]
     expiry = f"valid until {certificate['ends'][:10]}" if certificate["ends"] else ""
@@ -193,7 +218,7 @@ def describe_certificate(certificate: Json) -> str:
     return f"certificate of {hosts}: {', '.join(filter(None, (state, expiry)))}"
 
 
-def describe_scaling(scaling: Json) -> str:
+def describe_scaling(scaling: ScalingState) -> str:
     """Describe the autoscaler's state in one line. `scaling` is the message of `/lb/scaling`."""
     line = (
         f"scaling: {scaling['state']}, {scaling['concurrency']} in flight, {scaling['had']} of "
@@ -202,37 +227,39 @@ def describe_scaling(scaling: Json) -> str:
     return f"{line}; {scaling['reason']}" if scaling["reason"] else line
 
 
-def _has_web_replicas(service: Json) -> bool:
+def _has_web_replicas(service: ServiceSummary) -> bool:
     return bool(service.get("has_web", True)) and service.get("served_by") != "static"
 
 
-def _summarize_cron(jobs: Sequence[Json]) -> Cell:
+def _summarize_cron(jobs: Sequence[CronJobView]) -> Cell:
     if failing := sum(job["problem"] is not None for job in jobs):
         return make_text(f"{len(jobs) - failing}/{len(jobs)}", LEVEL_STYLES["warn"])
     return f"{len(jobs)}/{len(jobs)}" if jobs else ""
 
 
-def _format_routes(service: Json) -> str:
+def _format_routes(service: ServiceSummary) -> str:
     return ", ".join(service["addresses"]) or ("no route yet" if service.get("has_web", True) else "no route")
 
 
 def _render_service(
-    state: Json,
-    traffic: Json,
+    state: StatusSnapshot,
+    traffic: Mapping[str, TrafficStats],
     rates: Mapping[str, float | None],
-    workers: Sequence[Json] = (),
-    cron_jobs: Sequence[Json] = (),
+    worker_types: Sequence[ProcessTypeState] = (),
+    cron_jobs: Sequence[CronJobView] = (),
 ) -> Iterator[RenderableType]:
-    replicas = [
-        {**replica, "minute": traffic.get(replica["hostname"], {})} for replica in state["fleet"]["replicas"]
-    ]
+    replicas = [*state["fleet"]["replicas"]]
     if len(replicas) > URGENCY_SORT_THRESHOLD:
-        replicas.sort(key=_rank_urgency, reverse=True)
+        replicas.sort(
+            key=lambda replica: _rank_urgency(replica, traffic.get(replica["hostname"])), reverse=True
+        )
     has_mixed_versions = len({replica["version"] for replica in replicas}) > 1
     usage = state.get("usage", {})
     rows = [
         (
-            *_build_cells(replica, rates.get(replica["hostname"]), has_mixed_versions),
+            *_build_cells(
+                replica, traffic.get(replica["hostname"]), rates.get(replica["hostname"]), has_mixed_versions
+            ),
             *_build_usage_cells(usage.get(replica["hostname"])),
             replica.get("node") or "",
         )
@@ -260,15 +287,17 @@ def _render_service(
         )
         yield make_text("open: requests in flight. Counts and latencies cover the last minute.", "dim")
         yield ""
+    workers = [worker for process in worker_types for worker in process["replicas"]]
     if workers:
         headings: Sequence[str] = ("worker", "process", "state", "ver.", "restarts", "memory", "CPU", "node")
         rows = [
             (
-                *_build_worker_cells(one),
+                *_build_worker_cells(one, process["name"]),
                 *_build_usage_cells(usage.get(one["hostname"])),
                 one.get("node") or "",
             )
-            for one in workers
+            for process in worker_types
+            for one in process["replicas"]
         ]
         yield make_table(headings, rows, NUMERIC_COLUMNS)
         yield ""
@@ -277,50 +306,55 @@ def _render_service(
         yield make_table(headings, [*map(_build_cron_cells, cron_jobs)])
         yield ""
     yield from map(make_text, _group_reasons([*replicas, *workers]))
-    yield make_text(deploy_progress.describe_deployment(state["deployment"]))
-    if state["scaling"]["state"] != "off":
+    if state["deployment"]:
+        yield make_text(deploy_progress.describe_deployment(state["deployment"]))
+    if state["scaling"] and state["scaling"]["state"] != "off":
         yield make_text(describe_scaling(state["scaling"]))
 
 
-def _rank_urgency(replica: Json) -> tuple[bool, bool, int]:
+def _rank_urgency(replica: ReplicaState, minute: TrafficStats | None) -> tuple[bool, bool, int]:
     """Return a key for a descending sort of replicas: first those that are not up, then those with errors,
     then the slowest.
 
     Latencies are compared in coarse buckets, so that rows do not jump between refreshes.
     """
-    minute = replica["minute"]
-    return (
-        _get_display_state(replica) != "up",
-        bool(minute.get("errors")),
-        int((minute.get("p50") or 0) / 25).bit_length(),
-    )
+    is_unavailable = _get_display_state(replica) != "up"
+    if minute is None:
+        return is_unavailable, False, 0
+    return is_unavailable, bool(minute["errors"]), int((minute["p50"] or 0) / 25).bit_length()
 
 
-def _get_display_state(replica: Json) -> str:
-    return str(replica["state"] if replica["load"] == "normal" else replica["load"])
+def _get_display_state(replica: ReplicaState) -> str:
+    return replica["state"] if replica["load"] == "normal" else replica["load"]
 
 
-def _build_cells(replica: Json, rate: float | None, has_mixed_versions: bool) -> Sequence[Cell]:
-    minute, state = replica["minute"], _get_display_state(replica)
+def _build_cells(
+    replica: ReplicaState, minute: TrafficStats | None, rate: float | None, has_mixed_versions: bool
+) -> Sequence[Cell]:
+    state = _get_display_state(replica)
     return (
         replica["hostname"],
         make_text(state, LEVEL_STYLES[_LEVELS_BY_STATE.get(state, "warn")]),
         str(replica["version"]) if has_mixed_versions else "",
         str(replica["in_flight"]),
         "" if rate is None else f"{rate:.0f}",
-        str(minute.get("requests", "")),
-        make_text(str(minute.get("errors") or ""), LEVEL_STYLES["bad"]),
-        _format_duration(minute.get("p50")),
-        _format_duration(minute.get("p99")),
+        *_build_traffic_cells(minute),
     )
 
 
-def _build_worker_cells(worker: Json) -> Sequence[Cell]:
+def _build_traffic_cells(minute: TrafficStats | None) -> Sequence[Cell]:
+    if minute is None:
+        return "", "", "", ""
+    errors = make_text(str(minute["errors"] or ""), LEVEL_STYLES["bad"])
+    return str(minute["requests"]), errors, _format_duration(minute["p50"]), _format_duration(minute["p99"])
+
+
+def _build_worker_cells(worker: ReplicaState, process: str) -> Sequence[Cell]:
     state = make_text(worker["state"], LEVEL_STYLES[_LEVELS_BY_STATE.get(worker["state"], "warn")])
-    return worker["hostname"], worker["process"], state, str(worker["version"]), str(worker["restarts"] or "")
+    return worker["hostname"], process, state, str(worker["version"]), str(worker["restarts"] or "")
 
 
-def _build_usage_cells(usage: Json | None) -> Sequence[Cell]:
+def _build_usage_cells(usage: ResourceUsage | None) -> Sequence[Cell]:
     if usage is None:
         return "", ""
     mebibytes, cpu = usage["memory_bytes"] / 2**20, usage["cpu_percent"]
@@ -328,12 +362,23 @@ def _build_usage_cells(usage: Json | None) -> Sequence[Cell]:
     return memory, "" if cpu is None else f"{cpu:.0f}%"
 
 
-def _build_cron_cells(job: Json) -> Sequence[Cell]:
-    last = job["last_run"] or {"time": None, "status": "no run yet"}
+def _build_cron_cells(job: CronJobView) -> Sequence[Cell]:
+    last = job["last_run"]
     style = LEVEL_STYLES["warn"] if job["problem"] else LEVEL_STYLES["good"] if job["last_success"] else ""
-    last_time, next_time = ((time or "")[:16].replace("T", " ") for time in (last["time"], job["next_time"]))
+    last_time = _format_minute(last["time"]) if last else ""
+    next_time = _format_minute(job["next_time"] or "")
     schedule = job["schedule"] + ("" if job["timezone"] == "UTC" else f" ({job['timezone']})")
-    return job["name"], schedule, last_time, make_text(last["status"], style), next_time
+    return (
+        job["name"],
+        schedule,
+        last_time,
+        make_text(last["status"] if last else "no run yet", style),
+        next_time,
+    )
+
+
+def _format_minute(timestamp: str) -> str:
+    return timestamp[:16].replace("T", " ")
 
 
 def _format_duration(milliseconds: float | None) -> str:
@@ -344,12 +389,12 @@ def _format_duration(milliseconds: float | None) -> str:
     return f"{milliseconds:.{int(milliseconds < 10)}f}ms"
 
 
-def _group_reasons(replicas: Sequence[Json]) -> Iterator[str]:
+def _group_reasons(replicas: Sequence[ReplicaState]) -> Iterator[str]:
     """Yield one line for each distinct failure reason, naming the replicas that it affects.
 
     Reasons that differ only in hostnames, ports or times count as the same.
     """
-    groups: dict[tuple[bool, str], list[Json]] = {}
+    groups: dict[tuple[bool, str], list[ReplicaState]] = {}
     for replica in replicas:
         if replica["reason"]:
             normalized = re.sub(r"\d{4,}|[:.,]\d+", "", replica["reason"].replace(replica["hostname"], ""))
@@ -359,5 +404,5 @@ def _group_reasons(replicas: Sequence[Json]) -> Iterator[str]:
         others = f" and {len(group) - MAX_NAMED_REPLICAS} more" if len(group) > MAX_NAMED_REPLICAS else ""
         restarts = sum(replica["restarts"] for replica in group)
         count = f" ({restarts} restart{'s' * (restarts > 1)})" if restarts else ""
-        reason = group[0]["reason"].removeprefix(f"{group[0]['hostname']} ")
+        reason = (group[0]["reason"] or "").removeprefix(f"{group[0]['hostname']} ")
         yield f"{names}{others}{count}{', earlier' if is_resolved else ''}: {reason}"

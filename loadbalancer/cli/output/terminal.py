@@ -45,7 +45,7 @@ def make_table(
     return result
 
 
-def make_labeled_grid(*lines: tuple[str, str]) -> Table:
+def make_labeled_grid(*lines: tuple[str, str | None]) -> Table:
     """Create an indented two-column grid from (label, content) pairs, omitting those with empty content."""
     grid = Table.grid(padding=(0, 1))
     grid.add_column(no_wrap=True, min_width=9)

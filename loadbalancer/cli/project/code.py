@@ -17,6 +17,7 @@ from loadbalancer.artifacts import file_selection
 from loadbalancer.artifacts.dockerignore import is_in_build_context
 from loadbalancer.artifacts.manifest import ManifestEntry, encode_manifest
 from loadbalancer.cli.client import upload
+from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.shared_options import ImageBuild
 from loadbalancer.config.option_types import split_lines
 from loadbalancer.config.static_options import StaticOptions, split_mount
@@ -85,12 +86,12 @@ class Code(ABC):
         """Return the fields of the server's `UploadedCode`."""
         return {"digest": self.digest, **self._uploaded}
 
-    def upload(self, url: str, token: str | None) -> None:
-        """Send the service at `url` whatever it lacks of the code."""
-        self._uploaded = {**self._send(url, token), "commit": file_selection.find_commit(self.directory)}
+    def upload(self, client: AdminClient) -> None:
+        """Send the service of `client` whatever it lacks of the code."""
+        self._uploaded = {**self._send(client), "commit": file_selection.find_commit(self.directory)}
 
     @abstractmethod
-    def _send(self, url: str, token: str | None) -> dict[str, str]: ...
+    def _send(self, client: AdminClient) -> dict[str, str]: ...
 
 
 class FolderCode(Code):
@@ -106,8 +107,8 @@ class FolderCode(Code):
         super().__init__(key, directory, digest.hexdigest())
         self._entries = entries
 
-    def _send(self, url: str, token: str | None) -> dict[str, str]:
-        return upload.send_folder(url, token, self.directory, self._entries)
+    def _send(self, client: AdminClient) -> dict[str, str]:
+        return upload.send_folder(client, self.directory, self._entries)
 
 
 class ImageCode(Code):
@@ -124,8 +125,8 @@ class ImageCode(Code):
         self._platform = platform
         self.digest = upload.compute_image_digest(self._image_id)
 
-    def _send(self, url: str, token: str | None) -> dict[str, str]:
-        return {"image": upload.send_image(url, token, self._image_id, self._platform)["image"]}
+    def _send(self, client: AdminClient) -> dict[str, str]:
+        return {"image": upload.send_image(client, self._image_id, self._platform)["image"]}
 
 
 def find_code_key(options: Mapping[str, Any]) -> str:

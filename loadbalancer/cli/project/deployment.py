@@ -1,22 +1,27 @@
 """The steps of `up`: plan, build, upload, deploy, and check that the services serve."""
 
-import sys
-import time
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
-from urllib.parse import quote
+from __future__ import annotations
 
-from loadbalancer.cli.client import admin_client
-from loadbalancer.cli.client.admin_client import CommandError
+import sys
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+from loadbalancer.api.plan import list_details, read_plan
+from loadbalancer.cli.client import waiting
+from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.client.resumable_transfer import MAX_UPLOAD_ATTEMPTS
+from loadbalancer.cli.errors import AdminUnavailableError, CommandError, EndpointNotFoundError
 from loadbalancer.cli.output import job_output
-from loadbalancer.cli.output.change_progress import follow_changes, format_change
-from loadbalancer.cli.output.deploy_progress import POLL_INTERVAL_SECONDS
+from loadbalancer.cli.output.change_progress import describe_change, follow_changes
 from loadbalancer.cli.project.code import Code, ImageCode
 from loadbalancer.cli.project.file import ServiceTable
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
-from loadbalancer.util.clock_and_random import precise_time
+
+if TYPE_CHECKING:
+    from loadbalancer.api.plan import ProjectResult
+    from loadbalancer.api.status import ServiceSummary
 
 START_TIMEOUT_SECONDS = 120.0
 """How long `up` waits for replicas that are starting although no deployment runs, as after a reboot."""
@@ -38,20 +43,18 @@ class ProjectDeployment:
         project: str,
         services: Sequence[ServiceTable],
         names: Sequence[str],
-        url: str,
-        token: str | None,
+        client: AdminClient,
     ) -> None:
-        self._path = f"/lb/projects/{quote(project, safe='')}"
+        self._project = project
         self._services = services
         self._names = names
-        self._url = url
-        self._token = token
+        self._client = client
 
     def print_plan(self, *, builds: bool) -> None:
         """Have the server check the file, and print what would change. Only a build tells whether an image
         has changed.
         """
-        plan = self._send(check=True)
+        result = self._send(check=True)
         images = {
             service.name: service.code for service in self._services if isinstance(service.code, ImageCode)
         }
@@ -59,20 +62,21 @@ class ProjectDeployment:
             for service in self._services:
                 if service.name in images:
                     with service.reading("build"):
-                        images[service.name].build(self._get_url(service), plan["platform"])
-            plan = self._send(check=True)
-        for change in plan["changes"]:
-            name, _, keys = format_change(change).partition(": ")
-            if name in images and not builds:
-                keys = ", ".join(
-                    "code (if the build differs)" if key == "code" else key for key in keys.split(", ")
-                )
-            print(f"{name}: {keys}", flush=True)
-        if not plan["changes"]:
+                        images[service.name].build(
+                            self._client.for_service(service.name).url, result["platform"] or ""
+                        )
+            result = self._send(check=True)
+        changes = read_plan(result)["changes"]
+        for change in changes:
+            keys = list_details(change)
+            if change["service"] in images and not builds:
+                keys = ["code (if the build differs)" if key == "code" else key for key in keys]
+            print(describe_change(change, keys), flush=True)
+        if not changes:
             print("nothing changes", flush=True)
-        for note in plan["notes"]:
+        for note in result["notes"]:
             print(f"note: {note}", file=sys.stderr)
-        print_dropped(plan["dropped"])
+        print_dropped(result["dropped"])
 
     def run(self) -> None:
         """Upload what the server lacks, and deploy it.
@@ -80,13 +84,10 @@ class ProjectDeployment:
         Raises:
             CommandError: A service does not serve as its table describes it.
         """
-        printers = {
-            service.name: job_output.PreDeployPrinter(self._get_url(service), self._token)
-            for service in self._services
-        }
+        printers = {service.name: job_output.PreDeployPrinter() for service in self._services}
         # The server asks again if a rollback has meanwhile replaced code that it had.
         for _ in range(MAX_UPLOAD_ATTEMPTS + 1):
-            with job_output.print_in_background(printers.values()):
+            with job_output.print_in_background(self._client, printers):
                 applied = self._send(check=False)
             if not applied["uploads"]:
                 break
@@ -95,51 +96,47 @@ class ProjectDeployment:
                     self._upload(service, service.code)
         else:
             raise CommandError("the server keeps losing the uploaded code; check its log")
-        failures = follow_changes(applied, self._url, self._token, printers)
+        failures = follow_changes(applied, self._client, printers)
         if not failures:
-            changed = {change.partition(":")[0] for change in applied["changes"]}
+            changed = {change["service"] for change in read_plan(applied)["changes"]}
             for service in self._services:
                 if reason := self._check_serving(service, is_changed=service.name in changed):
                     failures.append(f"{service.name}: does not serve: {reason}")
         if failures:
             raise CommandError("\n".join(failures), code=ErrorCode.DEPLOYMENT_FAILED)
 
-    def _get_url(self, service: ServiceTable) -> str:
-        return admin_client.build_service_url(self._url, service.name)
-
-    def _send(self, *, check: bool) -> Any:
+    def _send(self, *, check: bool) -> ProjectResult:
         request = {
             "file": self._services[0].file.name,
             "services": {service.name: service.to_request() for service in self._services},
             "names": self._names,
         }
-        path = f"{self._path}?check=true" if check else self._path
-        return call_project(self._url, "PUT", path, self._token, request)
+        with explain_project_errors():
+            return self._client.update_project(self._project, request, check=check)
 
     def _upload(self, service: ServiceTable, code: Code) -> None:
         print(f"{service.name}: uploading the code", file=sys.stderr, flush=True)
         try:
-            code.upload(self._get_url(service), self._token)
+            code.upload(self._client.for_service(service.name))
         except (BadRequestError, CommandError) as error:
             message = f"{service.name}: the upload failed, and nothing was deployed: {error}"
             raise CommandError(message, code=error.code) from None
 
     def _check_serving(self, service: ServiceTable, *, is_changed: bool) -> str:
         """Print how a service serves, or return why it does not. Its change may be done long since."""
-        deadline = precise_time() + START_TIMEOUT_SECONDS
-        while True:
-            status = admin_client.call_across_restart(self._url, "GET", "/lb/status", self._token)
-            row = next((row for row in status["services"] if row["service"] == service.name), None)
-            if row is None:
+        for _ in waiting.poll(START_TIMEOUT_SECONDS):
+            status = self._client.get_status(retry_if=waiting.is_restarting)
+            rows = {row["service"]: row for row in status["services"]}
+            if service.name not in rows:
                 return "another command has removed it"
+            row = rows[service.name]
             problems = [
                 problem["trouble"] for problem in status["problems"] if service.name in problem["services"]
             ]
             lacks_workers = any(worker["desired"] and not worker["up"] for worker in row["workers"])
             is_starting = row["state"] == "starting" or (lacks_workers and not problems)
-            if not is_starting or precise_time() > deadline:
+            if not is_starting:
                 break
-            time.sleep(POLL_INTERVAL_SECONDS)
         if lacks_workers or _is_outage(row, is_changed=is_changed):
             return problems[0] if problems else "it is still starting"
         print(f"{service.name}: version {row['version']} {_describe_state(row)}", flush=True)
@@ -148,7 +145,7 @@ class ProjectDeployment:
         return ""
 
 
-def _is_outage(row: Mapping[str, Any], *, is_changed: bool) -> bool:
+def _is_outage(row: ServiceSummary, *, is_changed: bool) -> bool:
     """Return whether a service's row of `/lb/status` says that its clients get no good responses."""
     if row["state"] != "failing":
         return row["state"] in ("down", "starting")
@@ -157,7 +154,7 @@ def _is_outage(row: Mapping[str, Any], *, is_changed: bool) -> bool:
     return is_untrusted or not is_changed
 
 
-def _describe_state(row: Mapping[str, Any]) -> str:
+def _describe_state(row: ServiceSummary) -> str:
     if row["state"] in _SUSPENDED_STATES:
         return _SUSPENDED_STATES[row["state"]]
     if row["addresses"] == ["*"]:
@@ -165,15 +162,16 @@ def _describe_state(row: Mapping[str, Any]) -> str:
     return f"is serving at {', '.join(row['addresses'])}" if row["addresses"] else "is running"
 
 
-def call_project(url: str, method: str, path: str, token: str | None, request: Any = None) -> Any:
-    """Call an endpoint below `/lb/projects`, and say in an error that it comes from the server."""
+@contextmanager
+def explain_project_errors() -> Iterator[None]:
+    """Say in the error of a request below `/lb/projects` that it comes from the server."""
     try:
-        return admin_client.call_across_restart(url, method, path, token, request)
-    except admin_client.EndpointNotFoundError:
+        yield
+    except EndpointNotFoundError:
         raise CommandError(
             "the load balancer is too old for projects; upgrade it", code=ErrorCode.UNSUPPORTED_BY_SERVER
         ) from None
-    except admin_client.AdminUnavailableError:
+    except AdminUnavailableError:
         raise
     except CommandError as error:
         if error.code in (ErrorCode.INTERNAL_ERROR, ErrorCode.UNEXPECTED_RESPONSE):

@@ -3,7 +3,6 @@
 The server validates all other keys, so that a newer or older client cannot disagree with it.
 """
 
-import json
 import os
 import re
 from collections.abc import Callable, Iterator, Sequence
@@ -14,8 +13,9 @@ from typing import Any
 
 from pydantic import ValidationError
 
-from loadbalancer.cli.client.admin_client import CommandError
+from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.project import code as project_code
+from loadbalancer.cli.project.dates import reject_dates
 from loadbalancer.config.htpasswd import read_htpasswd
 from loadbalancer.config.loader.option_origins import normalize_keys, suggest_name
 from loadbalancer.config.loader.upstream_checks import extract_certificates
@@ -73,8 +73,7 @@ class ServiceTable:
 
     def to_request(self) -> Table:
         """Return the service as `PUT /lb/projects/NAME` takes it."""
-        # TOML has dates and JSON has none. As strings, they get the server's usual message.
-        request = {"options": json.loads(json.dumps(self.options, default=str)), **self.extras}
+        request = {"options": self.options, **self.extras}
         if self.code is not None:
             request |= {"source": self.code.key, "code": self.code.describe()}
         return request
@@ -126,6 +125,7 @@ def read_services(file: Path, names: Sequence[str]) -> tuple[list[ServiceTable],
     secrets = [path for table in tables.values() for path in _list_secret_files(table)]
     services = [table for name, table in tables.items() if not names or name in names]
     for service in services:
+        reject_dates(service.options, file, ("service", service.name))
         resolve_paths(service)
         if key := project_code.find_code_key(service.options):
             with service.reading(key):

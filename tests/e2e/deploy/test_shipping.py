@@ -6,7 +6,6 @@ import re
 import shutil
 import socket
 import subprocess
-from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -16,7 +15,9 @@ import pytest
 
 from loadbalancer.artifacts.disk import MIN_FREE_BYTES
 from loadbalancer.artifacts.uploads import compress_chunk, compute_blob
-from loadbalancer.cli.client import admin_client, resumable_transfer
+from loadbalancer.cli.client import resumable_transfer, waiting
+from loadbalancer.cli.client.response import _ERRORS_BY_CODE
+from loadbalancer.cli.errors import UploadRejectedError
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.log_codes import LogCode
 from tests.support.deployments import (
@@ -107,9 +108,9 @@ def test_keeps_ten_folders_and_uploads_only_changes(site: Path) -> None:
 
 
 def test_upload_survives_unreliable_connection(site: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(resumable_transfer, "MAX_BACKOFF_SECONDS", 0.05)
-    corruption = mock.Mock(wraps=admin_client.UploadRejectedError)
-    monkeypatch.setitem(admin_client._ERRORS_BY_STATUS, HTTPStatus.UNPROCESSABLE_ENTITY, corruption)
+    monkeypatch.setattr(waiting, "MAX_BACKOFF_SECONDS", 0.05)
+    corruption = mock.Mock(wraps=UploadRejectedError)
+    monkeypatch.setitem(_ERRORS_BY_CODE, ErrorCode.UPLOAD_CORRUPTED, corruption)
     cuts = random.Random(1).sample(range(1000, 3_000_000), 20)
     unanswered = (b"PUT /lb/uploads", b"POST /lb/folders", b"POST /lb/deploy")
     with (
@@ -127,12 +128,12 @@ def test_upload_survives_unreliable_connection(site: Path, monkeypatch: pytest.M
 
 
 def test_upload_resumes_after_restart(site: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(resumable_transfer, "RECONNECT_TIMEOUT_SECONDS", 0)
+    monkeypatch.setattr(waiting, "RECONNECT_TIMEOUT_SECONDS", 0)
     cuts = [5_500_000, 5_500_100]  # aiohttp tries a second time by itself.
     with make_load_balancer(site) as lb, FaultyProxy(lb.port, cuts).running() as line:
         data = write_random_file(site, 6_000_000)
         broken = deploy(line.url, site)
-        assert (broken.returncode, line.connections) == (1, 3), "the pieces share a connection"
+        assert (broken.returncode, line.connections) == (1, 2), "the requests share a connection"
         assert broken.error_code is ErrorCode.ADMIN_API_UNAVAILABLE
         lb.kill()
         lb.start()

@@ -7,7 +7,7 @@ from rich.console import Console
 from loadbalancer.cli.output.status_render import render_status as picture
 
 
-def make_deployment(stage: str, replaced: int = 0, reason: str | None = None) -> dict[str, object]:
+def make_deployment(stage: str, replaced: int = 0, reason: str | None = None) -> Any:
     return {
         "id": 7,
         "state": stage,
@@ -20,7 +20,7 @@ def make_deployment(stage: str, replaced: int = 0, reason: str | None = None) ->
     }
 
 
-def make_row(hostname: str, requests: int, identifier: str | None = "a") -> dict[str, Any]:
+def make_row(hostname: str, requests: int, identifier: str | None = "a") -> Any:
     return {
         "hostname": hostname,
         "state": "up",
@@ -36,7 +36,7 @@ def make_row(hostname: str, requests: int, identifier: str | None = "a") -> dict
     }
 
 
-def render_status(seen: dict[str, Any], named: bool = False) -> str:
+def render_status(seen: Any, named: bool = False) -> str:
     console = Console(width=80, color_system=None)
     with console.capture() as captured:
         console.print(

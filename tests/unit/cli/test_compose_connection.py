@@ -17,10 +17,12 @@ from pathlib import Path
 import click
 import pytest
 
-from loadbalancer.cli.client import admin_client, docker_exec
-from loadbalancer.cli.client.admin_client import AdminUnavailableError, CommandError, NotRunningError
+from loadbalancer.cli.client import address, docker_exec
+from loadbalancer.cli.client.admin_client import AdminClient
+from loadbalancer.cli.client.connection import AdminConnection
 from loadbalancer.cli.commands.connection_options import add_load_balancer_options, add_service_options
 from loadbalancer.cli.compose import connection
+from loadbalancer.cli.errors import AdminUnavailableError, CommandError, NotRunningError
 from loadbalancer.error_codes import ErrorCode
 from tests.support.assertions import assert_mentions, expect_error
 
@@ -67,7 +69,7 @@ def docker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeDock
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.chdir(tmp_path)
     short_folder = tempfile.mkdtemp()  # The path of a socket is limited to about 100 bytes.
-    monkeypatch.setattr(admin_client, "CONTAINER_SOCKET", f"{short_folder}/admin.sock")
+    monkeypatch.setattr(address, "CONTAINER_SOCKET", f"{short_folder}/admin.sock")
     yield FakeDocker(folder)
     shutil.rmtree(short_folder)
 
@@ -75,7 +77,7 @@ def docker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeDock
 def resolve(*arguments: str, has_service_option: bool = True) -> object:
     """Return the URL that a command with these arguments connects to."""
     decorate = add_service_options if has_service_option else add_load_balancer_options
-    command = click.command("test")(decorate(lambda url, token: url))
+    command = click.command("test")(decorate(lambda client: client.url))
     return command.main(arguments, standalone_mode=False)
 
 
@@ -202,7 +204,7 @@ class Handler(BaseHTTPRequestHandler):
 @contextmanager
 def serve(docker: FakeDocker) -> Iterator[None]:
     docker.answer("exec")
-    with socketserver.ThreadingUnixStreamServer(admin_client.CONTAINER_SOCKET, Handler) as server:
+    with socketserver.ThreadingUnixStreamServer(address.CONTAINER_SOCKET, Handler) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         try:
             yield
@@ -210,23 +212,35 @@ def serve(docker: FakeDocker) -> Iterator[None]:
             server.shutdown()
 
 
+def get(url: str, path: str) -> object:
+    with AdminClient(url) as client:
+        return client.call("GET", path)
+
+
+def test_services_share_one_process(docker: FakeDocker) -> None:
+    with serve(docker), AdminClient(URL) as client:
+        assert client.for_service("a b").call("GET", "/lb/rep") == "/lb/services/a%20b/rep"
+        assert client.call("GET", "/lb/rep") == "/lb/rep"
+    assert docker.calls == ["exec"]
+
+
 @pytest.mark.slow
 def test_sequential_calls_share_processes(docker: FakeDocker) -> None:
-    url = admin_client.build_service_url(URL, "web")
+    url = address.build_service_url(URL, "web")
     with serve(docker):
         for number in range(30):
-            assert admin_client.call(url, "GET", f"/lb/{number}", None) == f"/lb/services/web/{number}"
+            assert get(url, f"/lb/{number}") == f"/lb/services/web/{number}"
     # A call may start before the previous one's relay has noticed its end, and then needs another process.
     assert len(docker.calls) < 15
 
 
 def test_concurrent_large_bodies_arrive_intact(docker: FakeDocker) -> None:
-    async def echo(admin: admin_client.AdminConnection, body: bytes) -> bool:
+    async def echo(admin: AdminConnection, body: bytes) -> bool:
         async with admin.request("POST", "/", data=body) as response:
             return await response.read() == body
 
     async def echo_all() -> list[bool]:
-        async with admin_client.AdminConnection(URL, None) as admin:
+        async with AdminConnection(URL, None) as admin:
             return await asyncio.gather(*(echo(admin, os.urandom(1_000_000)) for _ in range(3)))
 
     with serve(docker):
@@ -236,26 +250,26 @@ def test_concurrent_large_bodies_arrive_intact(docker: FakeDocker) -> None:
 def test_truncated_response_is_an_error(docker: FakeDocker) -> None:
     with serve(docker):
         with expect_error(AdminUnavailableError, ErrorCode.ADMIN_API_UNAVAILABLE):
-            admin_client.fetch(URL, "/cut", None)
-        assert admin_client.call(URL, "GET", "/next", None) == "/next"
+            get(URL, "/cut")
+        assert get(URL, "/next") == "/next"
 
 
 @pytest.mark.slow
 def test_ended_process_is_replaced(docker: FakeDocker) -> None:
     docker.answer("exec")
     with expect_error(NotRunningError, ErrorCode.NOT_RUNNING, "shop-web-1"):
-        admin_client.fetch(URL, "/", None)
+        get(URL, "/")
     process = docker_exec._idle[-1]._process
     process.kill()
     process.wait()
     with serve(docker):
-        assert admin_client.call(URL, "GET", "/again", None) == "/again"
+        assert get(URL, "/again") == "/again"
     assert docker.calls == ["exec", "exec"]
 
 
 def test_failure_of_docker_exec_is_reported() -> None:
     with expect_error(AdminUnavailableError, ErrorCode.ADMIN_API_UNAVAILABLE, "no answer to exec"):
-        admin_client.fetch(URL, "/", None)
+        get(URL, "/")
 
 
 def test_failed_start_shows_log(docker: FakeDocker) -> None:

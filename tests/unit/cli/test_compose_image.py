@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.cli.client.admin_client import CommandError
 from loadbalancer.cli.compose import image
+from loadbalancer.cli.errors import CommandError
 from loadbalancer.error_codes import ErrorCode
 from tests.support.assertions import expect_error
 

@@ -6,9 +6,15 @@ from typing import Any
 import click
 import pytest
 
-from loadbalancer.cli.client.admin_client import CommandError
-from loadbalancer.cli.commands.deploy import _parse_env_options, wait_for_deployment
-from loadbalancer.cli.output.deploy_progress import describe_deployment, describe_rollback, follow_deployment
+from loadbalancer.cli.client.admin_client import AdminClient
+from loadbalancer.cli.commands.deploy import _parse_env_options
+from loadbalancer.cli.errors import CommandError, NotRunningError
+from loadbalancer.cli.output.deploy_progress import (
+    describe_deployment,
+    describe_rollback,
+    follow_deployment,
+    wait_for_deployment,
+)
 from tests.support.cli.responses import make_deployment
 
 
@@ -42,21 +48,21 @@ def test_follow_prints_each_stage_once_and_survives_restart(
     answers: Iterator[Any] = iter(
         [
             make_deployment("replacing"),
-            ConnectionError(),
-            ConnectionError(),
+            NotRunningError("restarting"),
+            NotRunningError("restarting"),
             make_deployment("baking", 1),
             make_deployment("done", 3),
         ]
     )
 
-    def look() -> Any:
+    def look(*args: object, **options: object) -> Any:
         answer = next(answers)
         if isinstance(answer, Exception):
             raise answer
         return answer
 
-    last = follow_deployment(make_deployment("replacing"), look, ConnectionError)
-    assert last["state"] == "done"
+    monkeypatch.setattr(AdminClient, "send", look)
+    assert wait_for_deployment(make_deployment("replacing"), AdminClient(""), "done") == 0
     assert capsys.readouterr().err.splitlines() == [
         describe_deployment(make_deployment("replacing")),
         describe_deployment(make_deployment("baking", 1)),
@@ -76,9 +82,7 @@ def test_follow_infers_outcome_of_superseded_deployment(
     later: dict[str, Any], end: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("time.sleep", lambda seconds: None)
-    last = follow_deployment(
-        make_deployment("replacing"), lambda: {**make_deployment("done", 3), **later}, ConnectionError
-    )
+    last = follow_deployment(make_deployment("replacing"), lambda: make_deployment("done", 3) | later)
     assert (last["id"], last["state"]) == (7, end)
 
 
@@ -96,7 +100,7 @@ def test_failure_says_whether_it_has_rolled_back(
     stage: str, fields: dict[str, object], is_rolled_back: bool
 ) -> None:
     with pytest.raises(CommandError) as failure:
-        wait_for_deployment(make_deployment(stage, reason="it died") | fields, "http://unused", None, "done")
+        wait_for_deployment(make_deployment(stage, reason="it died") | fields, AdminClient(""), "done")
     advice = "has already been rolled back to version 1 (shop:1); do not run `rollback`"
     assert (advice in str(failure.value)) == is_rolled_back
 
@@ -111,5 +115,5 @@ def test_failure_says_whether_it_has_rolled_back(
     ],
 )
 def test_rollback_names_the_restored_version(stage: str, folder: str, ending: str) -> None:
-    versions = [{"version": 1, "folder": "a"}, {"version": 2, "folder": folder}]
+    versions: Any = [{"version": 1, "folder": "a"}, {"version": 2, "folder": folder}]
     assert describe_rollback(make_deployment(stage), versions).endswith(ending)

@@ -5,7 +5,8 @@ from typing import Any
 
 import pytest
 
-from loadbalancer.cli.client import admin_client
+from loadbalancer.cli.client.admin_client import AdminClient
+from loadbalancer.cli.errors import CommandError
 from tests.support.harness import loadbalancer
 
 
@@ -14,11 +15,11 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     """Record the bodies of deployment requests, and reject each."""
     bodies: list[Any] = []
 
-    def reject(url: str, method: str, path: str, token: str | None, payload: Any = None) -> None:
+    def reject(client: AdminClient, payload: Any) -> None:
         bodies.append(payload)
-        raise admin_client.CommandError("rejected")
+        raise CommandError("rejected")
 
-    monkeypatch.setattr(admin_client, "call_across_restart", reject)
+    monkeypatch.setattr(AdminClient, "deploy", reject)
     return bodies
 
 

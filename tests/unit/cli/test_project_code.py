@@ -7,7 +7,8 @@ import pytest
 
 from loadbalancer.artifacts.manifest import ManifestEntry
 from loadbalancer.cli.client import upload
-from loadbalancer.cli.client.admin_client import CommandError
+from loadbalancer.cli.client.admin_client import AdminClient
+from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.project.file import read_services
 from loadbalancer.error_codes import ErrorCode
 from tests.support.error_assertions import assert_mentions
@@ -51,14 +52,14 @@ def test_quotes_alone_cause_no_warning(tmp_path: Path) -> None:
 def list_uploaded_files(file: Path, monkeypatch: pytest.MonkeyPatch) -> set[str]:
     paths: set[str] = set()
 
-    def record(url: str, token: str | None, folder: Path, entries: Sequence[ManifestEntry]) -> dict[str, str]:
+    def record(client: AdminClient, folder: Path, entries: Sequence[ManifestEntry]) -> dict[str, str]:
         paths.update(entry.path for entry in entries)
         return {}
 
     monkeypatch.setattr(upload, "send_folder", record)
     (service,), _ = read_services(file, ())
     assert service.code is not None
-    service.code.upload("", None)
+    service.code.upload(AdminClient(""))
     return paths
 
 

@@ -8,7 +8,17 @@ from unittest import mock
 
 import pytest
 
-from loadbalancer.cli.client import admin_client
+from loadbalancer.cli.client import waiting
+from loadbalancer.cli.client.admin_client import AdminClient
+from loadbalancer.cli.client.connection import AdminConnection
+from loadbalancer.cli.errors import (
+    CommandError,
+    ConnectionLostError,
+    EndpointNotFoundError,
+    NotRunningError,
+    OperationInProgressError,
+)
+from loadbalancer.error_codes import ErrorCode
 from tests.support.assertions import assert_mentions
 from tests.support.cli.responses import make_deployment
 from tests.support.harness import loadbalancer
@@ -61,7 +71,7 @@ SERVICE_COMMANDS: dict[str, tuple[str, Any]] = {
 
 @pytest.fixture
 def call() -> Iterator[mock.Mock]:
-    with mock.patch.object(admin_client, "call", return_value=RESPONSE) as called:
+    with mock.patch.object(AdminClient, "send", autospec=True, return_value=RESPONSE) as called:
         yield called
 
 
@@ -69,9 +79,9 @@ def last_request(call: mock.Mock, command: str) -> tuple[str, str, Any]:
     done = loadbalancer(*shlex.split(command), "--url", URL, "--token", "sesame")
     assert done.returncode == 0, done.stderr
     # `rollback` ends by asking for the drift.
-    url, method, path, token, *body = call.call_args_list[-2 if command.startswith("rollback") else -1].args
-    assert token == "sesame"
-    return url, f"{method} {path.removeprefix('/lb')}", body[0] if body else None
+    client, method, path, body = call.call_args_list[-2 if command.startswith("rollback") else -1].args
+    assert client._token == "sesame"
+    return client.url, f"{method} {path.removeprefix('/lb')}", body
 
 
 @pytest.mark.parametrize("command", SERVICE_COMMANDS)
@@ -79,7 +89,7 @@ def test_command_sends_expected_request(call: mock.Mock, command: str) -> None:
     assert last_request(call, command) == (URL, *SERVICE_COMMANDS[command])
     call.reset_mock()
     assert last_request(call, f"{command} --service api")[1:] == SERVICE_COMMANDS[command]
-    assert {one.args[0] for one in call.call_args_list} == {f"{URL}/lb/services/api"}
+    assert {one.args[0].url for one in call.call_args_list} == {f"{URL}/lb/services/api"}
 
 
 def test_certificates_retry_only_with_flag(call: mock.Mock) -> None:
@@ -88,12 +98,12 @@ def test_certificates_retry_only_with_flag(call: mock.Mock) -> None:
 
 
 def test_logs_options_become_query() -> None:
-    with mock.patch.object(admin_client, "stream") as stream:
+    with mock.patch.object(AdminConnection, "stream", autospec=True) as stream:
         loadbalancer("logs", "--url", URL)
         loadbalancer("logs", "a", "-n", "7", "-f", "--heartbeats", "--service", "api", "--url", URL)
-    assert [one.args[:2] for one in stream.call_args_list] == [
-        (URL, "/lb/logs?tail=100&follow=false"),
-        (f"{URL}/lb/services/api", "/lb/logs?tail=7&follow=true&heartbeats=true&hostname=a"),
+    assert [(one.args[0]._service, one.args[1]) for one in stream.call_args_list] == [
+        ("", "/lb/logs?tail=100&follow=false"),
+        ("api", "/lb/logs?tail=7&follow=true&heartbeats=true&hostname=a"),
     ]
 
 
@@ -101,13 +111,13 @@ def test_logs_options_become_query() -> None:
 def test_scale_sends_the_count_instead_of_a_difference(call: mock.Mock, arguments: str) -> None:
     last_request(call, f"scale {arguments}")
     changes = [one.args[1:] for one in call.call_args_list if one.args[1] != "GET"]
-    assert changes == [("POST", "/lb/processes/web/scale", "sesame", {"replicas": 4})]
-    assert {one.args[0] for one in call.call_args_list} == {f"{URL}/lb/services/api"}
+    assert changes == [("POST", "/lb/processes/web/scale", {"replicas": 4})]
+    assert {one.args[0].url for one in call.call_args_list} == {f"{URL}/lb/services/api"}
 
 
 @pytest.mark.parametrize(("count", "expected"), [(5, ("POST /add", {"n": 2})), (0, ("DELETE /rm", {"n": 3}))])
 def test_scale_sends_a_difference_to_an_earlier_release(call: mock.Mock, count: int, expected: Any) -> None:
-    call.side_effect = [RESPONSE, admin_client.EndpointNotFoundError("not found"), RESPONSE]
+    call.side_effect = [RESPONSE, EndpointNotFoundError("not found"), RESPONSE]
     assert last_request(call, f"scale {count}")[1:] == expected
 
 
@@ -128,3 +138,55 @@ def test_apply_prints_added_and_removed_services(
     monkeypatch.setitem(RESPONSE, "changes", ["old: goes", "goes: comes", "api: image, comes"])
     lines = loadbalancer("apply", str(file)).stdout.splitlines()
     assert lines[:3] == ["old: removed", "goes: added", "api: image, added"]
+
+
+def test_apply_prints_the_typed_plan(call: mock.Mock, tmp_path: Path) -> None:
+    (file := tmp_path / "lb.toml").write_text("port = 1")
+    change = {"service": "shop", "action": "update", "keys": ["host"]}
+    call.return_value = {**RESPONSE, "plan": {"changes": [change]}}
+    assert loadbalancer("apply", str(file), "--url", URL).stdout.splitlines()[0] == "shop: host"
+
+
+LOST = ConnectionLostError("lost")
+REFUSED = NotRunningError("refused")
+NOT_STARTED = CommandError("not started", code=ErrorCode.SERVICE_NOT_STARTED)
+BUSY = OperationInProgressError("busy", code=ErrorCode.DEPLOYMENT_IN_PROGRESS)
+CONFLICT_WITHOUT_CODE = OperationInProgressError("any conflict")
+RUNNING = make_deployment("replacing")
+
+
+@pytest.mark.parametrize(
+    ("responses", "status"),
+    [
+        pytest.param([REFUSED], 1, id="wrong address"),
+        pytest.param([NOT_STARTED], 1, id="service has failed to start"),
+        pytest.param([LOST, CommandError("invalid")], 1, id="refusal after an outage"),
+        pytest.param([RUNNING, NOT_STARTED, REFUSED, RESPONSE], 0, id="restart while following"),
+        pytest.param([BUSY, RUNNING, BUSY, RESPONSE, RESPONSE], 0, id="other deployment"),
+        pytest.param(
+            [BUSY, RUNNING, NOT_STARTED, NOT_STARTED, RUNNING, RESPONSE], 0, id="restart while waiting"
+        ),
+        pytest.param([CONFLICT_WITHOUT_CODE, RUNNING, RESPONSE], 0, id="old server is busy"),
+        pytest.param([CONFLICT_WITHOUT_CODE, RESPONSE, CONFLICT_WITHOUT_CODE], 1, id="old server is idle"),
+    ],
+)
+def test_deploy_waits_only_for_what_can_end(
+    call: mock.Mock, monkeypatch: pytest.MonkeyPatch, responses: list[object], status: int
+) -> None:
+    monkeypatch.setattr("time.sleep", lambda seconds: None)
+    call.side_effect = responses
+    assert loadbalancer("deploy", "--wait", "--url", URL).returncode == status
+    assert call.call_count == len(responses)
+
+
+def test_retries_share_an_idempotency_key(call: mock.Mock) -> None:
+    call.side_effect = [LOST, REFUSED, RESPONSE]
+    assert loadbalancer("deploy", "--url", URL).returncode == 0
+    (key,) = {one.kwargs["key"] for one in call.call_args_list}
+    assert key
+
+
+def test_retries_end(call: mock.Mock, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(waiting, "RECONNECT_TIMEOUT_SECONDS", 0.01)
+    call.side_effect = LOST
+    assert loadbalancer("deploy", "--url", URL).error_code is ErrorCode.ADMIN_API_UNAVAILABLE

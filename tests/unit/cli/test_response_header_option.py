@@ -6,8 +6,8 @@ from typing import Any
 import click
 import pytest
 
+from loadbalancer.advice import format_keys
 from loadbalancer.cli.commands.serve_options import ServeOptionsCommand
-from loadbalancer.cli.output.change_progress import format_change
 from loadbalancer.config.loader.sources import SettingsError, load_configuration, load_settings
 from loadbalancer.config.settings import FLAG_OPTIONS, strip_option_variables, to_option_name
 from loadbalancer.control.desired_state import SERVICE_FIELDS, ServiceEntry
@@ -62,4 +62,4 @@ def test_an_error_names_the_variable_that_is_set(variable: str) -> None:
 def test_plan_names_every_option_as_its_flag_does() -> None:
     for field in FLAG_OPTIONS.keys() & SERVICE_FIELDS:
         (key,) = ServiceEntry(name="shop").diff(ServiceEntry(name="shop", options={field: "1"}))
-        assert format_change(f"shop: {key}") == f"shop: {to_option_name(field).removeprefix('--')}"
+        assert format_keys([key]) == to_option_name(field).removeprefix("--")

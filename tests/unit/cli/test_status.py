@@ -37,7 +37,7 @@ def test_live_table_survives_connection_error(monkeypatch: pytest.MonkeyPatch) -
     answers: Iterator[Any] = iter([seen, ConnectionError("nobody there"), seen, KeyboardInterrupt()])
     pictures: list[str] = []
 
-    def look() -> dict[str, Any]:
+    def look() -> Any:
         answer: Any = next(answers)
         if isinstance(answer, BaseException):
             raise answer
@@ -59,7 +59,7 @@ def test_live_table_survives_connection_error(monkeypatch: pytest.MonkeyPatch) -
 
 @pytest.mark.wording
 def test_formats_scaling_line() -> None:
-    scaling = {"state": "panic", "concurrency": 40, "had": 2, "wanted": 8, "target": 5.0, "reason": None}
+    scaling: Any = {"state": "panic", "concurrency": 40, "had": 2, "wanted": 8, "target": 5.0, "reason": None}
     line = "scaling: panic, 40 in flight, 2 of 8 replicas for 5 each"
     assert describe_scaling(scaling) == line
-    assert describe_scaling({**scaling, "reason": "so it is"}) == f"{line}; so it is"
+    assert describe_scaling(scaling | {"reason": "so it is"}) == f"{line}; so it is"

@@ -5,8 +5,9 @@ from unittest import mock
 
 import pytest
 
-from loadbalancer.cli.client import admin_client, upload
-from loadbalancer.cli.client.admin_client import CommandError
+from loadbalancer.cli.client import upload
+from loadbalancer.cli.client.admin_client import AdminClient
+from loadbalancer.cli.errors import CommandError, NotRunningError
 from loadbalancer.error_codes import ErrorCode
 from tests.support.folders import add_missing_submodule, write_files
 from tests.support.harness import loadbalancer
@@ -14,8 +15,8 @@ from tests.support.harness import loadbalancer
 
 @pytest.fixture(autouse=True)
 def call(monkeypatch: pytest.MonkeyPatch) -> mock.Mock:
-    call = mock.Mock(side_effect=admin_client.NotRunningError("not running"))
-    monkeypatch.setattr(admin_client, "call", call)
+    call = mock.Mock(side_effect=NotRunningError("not running"))
+    monkeypatch.setattr(AdminClient, "send", call)
     return call
 
 
@@ -75,3 +76,18 @@ def test_lost_folder_is_sent_again() -> None:
     start = mock.Mock(side_effect=[CommandError("lost", code=ErrorCode.FOLDER_NOT_FOUND), "started"])
     assert artifact.deploy(start) == "started"
     start.assert_called_with({"folder": "new"})
+
+
+def test_empty_service_is_refused(call: mock.Mock) -> None:
+    assert loadbalancer("rollback", "--service", "").returncode == 2
+    assert not call.called
+
+
+@pytest.mark.parametrize("value", ["2026-01-31", "03:00:00", "[2026-01-31T03:00:00Z]"])
+def test_apply_and_up_refuse_a_date_alike(tmp_path: Path, call: mock.Mock, value: str) -> None:
+    file = write_files(tmp_path, {"lb.toml": f"[service.shop]\nenv.RELEASED = {value}"}) / "lb.toml"
+    applied = loadbalancer("apply", str(file))
+    assert applied.error_code is ErrorCode.INVALID_OPTION
+    assert "RELEASED" in applied.stderr
+    assert loadbalancer("up", "--config", str(file)).stderr == applied.stderr
+    assert not call.called

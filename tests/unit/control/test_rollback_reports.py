@@ -88,7 +88,7 @@ async def test_piped_status_omits_the_drift_of_others(
 ) -> None:
     await start(world, service_table("api") + service_table("shop"))
     await deploy(world, env={"MARK": "1"})
-    state = {
+    state: Any = {
         "fleet": await world.call("GET", f"/{service}/replicas"),
         "status": await world.call("GET", f"/{service}/status"),
     }

@@ -72,12 +72,12 @@ async def test_status_shows_workers_cron_commit_and_usage(world: ControlPlaneRig
     await advance_time(5)
     stub_resources(world)
     paths = {"fleet": "replicas", "deployment": "deploy", "scaling": "scaling", "status": "status"}
-    state = {key: await world.call("GET", f"/shop/{path}") for key, path in paths.items()}
+    state: Any = {key: await world.call("GET", f"/shop/{path}") for key, path in paths.items()}
     (service,) = state["status"]["services"]
     assert (service["served_by"], service["has_web"]) == ("nothing", False)
     console = Console(width=80)
     with console.capture() as capture:
-        console.print(render_status({**state, "usage": await get_usage(world)}, {}))
+        console.print(render_status(state | {"usage": await get_usage(world)}, {}))
     rows = {words[0]: words for line in capture.get().splitlines() if (words := line.split())}
     assert rows["shop-worker-1"][-2:] == ["64M", "50%"]
     assert {"succeeded", "03:00"} <= {*rows["nightly"]}

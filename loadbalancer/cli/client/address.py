@@ -1,0 +1,60 @@
+"""The addresses of an admin API: an HTTP URL, `unix:PATH` or `docker://CONTAINER`.
+
+Any of them may end with `/lb/services/NAME`, which selects a service.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+from urllib.parse import quote, unquote
+
+if TYPE_CHECKING:
+    import aiohttp
+
+SERVICES_PREFIX = "/lb/services/"
+
+CONTAINER_SCHEME = "docker://"
+"""`docker://CONTAINER` is the URL of an admin API that listens on `CONTAINER_SOCKET` in that container."""
+
+CONTAINER_SOCKET = "/tmp/admin.sock"  # noqa: S108 (the container has its own /tmp)
+
+
+def build_service_url(url: str, name: str) -> str:
+    """Return `URL/lb/services/NAME`, the base URL that directs admin requests to the service `name`."""
+    return f"{url.rstrip('/')}{SERVICES_PREFIX}{quote(name, safe='')}"
+
+
+def parse_service_name(url: str) -> str:
+    """Return the service name in a URL from `build_service_url`, or an empty string for other URLs."""
+    return unquote(url.partition(SERVICES_PREFIX)[2].rstrip("/"))
+
+
+def strip_service(url: str) -> str:
+    """Return the address of the load balancer itself."""
+    return url.partition(SERVICES_PREFIX)[0]
+
+
+def redact_url(url: str) -> str:
+    """Return a URL without credentials or service path, for use in messages."""
+    from yarl import URL
+
+    url = strip_service(url)
+    try:
+        return str(URL(url).with_user(None)) if "@" in url else url
+    except ValueError:
+        return "the given URL"
+
+
+def create_connector(url: str) -> tuple[aiohttp.BaseConnector, str]:
+    """Return the aiohttp connector for an address without a service, and the base URL for requests."""
+    import aiohttp
+
+    if url.startswith(CONTAINER_SCHEME):
+        from loadbalancer.cli.client.docker_exec import DockerExecConnector
+
+        container = url.removeprefix(CONTAINER_SCHEME).rstrip("/")
+        return DockerExecConnector(container, CONTAINER_SOCKET), "http://localhost"
+    if url.startswith("unix:"):
+        path = url.removeprefix("unix:")
+        return aiohttp.UnixConnector(path), "http://localhost"
+    return aiohttp.TCPConnector(), url.rstrip("/")

@@ -1,0 +1,109 @@
+"""Turns a response of the admin API into its `message`, or into an error. No I/O."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from http import HTTPStatus
+from typing import Any
+
+from loadbalancer.cli.client.address import redact_url
+from loadbalancer.cli.errors import (
+    AdminUnavailableError,
+    CommandError,
+    EndpointNotFoundError,
+    OperationInProgressError,
+    PayloadTooLargeError,
+    UploadRejectedError,
+)
+from loadbalancer.error_codes import ErrorCode
+
+_LEGACY_HTTPS_REQUIRED = "this port speaks HTTPS"
+"""The error text by which older load balancers, which send no error codes, report `ErrorCode.HTTPS_REQUIRED`.
+It must match their text exactly.
+"""
+
+
+_ERRORS_BY_CODE: dict[ErrorCode, type[CommandError]] = {
+    ErrorCode.NOT_FOUND: EndpointNotFoundError,
+    ErrorCode.DEPLOYMENT_IN_PROGRESS: OperationInProgressError,
+    ErrorCode.BODY_TOO_LARGE: PayloadTooLargeError,
+    ErrorCode.UPLOAD_CORRUPTED: UploadRejectedError,
+}
+
+_CODES_BY_STATUS: dict[int, ErrorCode] = {
+    HTTPStatus.NOT_FOUND: ErrorCode.NOT_FOUND,
+    HTTPStatus.CONFLICT: ErrorCode.DEPLOYMENT_IN_PROGRESS,
+    HTTPStatus.REQUEST_ENTITY_TOO_LARGE: ErrorCode.BODY_TOO_LARGE,
+    HTTPStatus.UNPROCESSABLE_ENTITY: ErrorCode.UPLOAD_CORRUPTED,
+}
+"""The likeliest cause of each status, for a release that sends no error codes."""
+
+_UNAVAILABLE_STATUSES = (
+    HTTPStatus.REQUEST_TIMEOUT,
+    HTTPStatus.BAD_GATEWAY,
+    HTTPStatus.SERVICE_UNAVAILABLE,
+    HTTPStatus.GATEWAY_TIMEOUT,
+)
+"""HTTP defines these failures as temporary, whatever their cause and whichever proxy reports them."""
+
+
+@dataclass(frozen=True, slots=True)
+class AdminResponse:
+    """The status, body and redirect location of a response."""
+
+    status: int
+    body: bytes
+    location: str | None = None
+    code: ErrorCode | None = None
+    """The error code from the response header, or None if the header is missing or holds a code that this
+    release does not know.
+    """
+
+
+def extract_message(response: AdminResponse, url: str) -> Any:
+    """Return the `message` field of an admin API response.
+
+    Raises:
+        CommandError: The response is an error, or comes from another program.
+    """
+    error_class = _choose_error_class(response)
+    try:
+        body = json.loads(response.body)
+        message, status = body["message"], body["status"]
+    except (ValueError, TypeError, KeyError):
+        if response.location:  # The plain HTTP port redirects to HTTPS.
+            raise CommandError(
+                f"{redact_url(url)} redirects to {redact_url(response.location)}; pass that address with "
+                "--url or LB_URL",
+                code=ErrorCode.UNEXPECTED_REDIRECT,
+            ) from None
+        # A proxy can report an outage or its size limit, but knows nothing of endpoints or deployments.
+        if error_class not in (AdminUnavailableError, PayloadTooLargeError):
+            error_class = CommandError
+        raise error_class(
+            f"{redact_url(url)} is not a loadbalancer admin API (status {response.status}); check --url or "
+            "LB_URL",
+            code=ErrorCode.UNEXPECTED_RESPONSE,
+        ) from None
+    code = response.code
+    if code is None and status != "successful" and _LEGACY_HTTPS_REQUIRED in str(message):
+        code = ErrorCode.HTTPS_REQUIRED
+    if code is ErrorCode.HTTPS_REQUIRED:
+        raise CommandError(
+            f"{redact_url(url)} requires HTTPS; pass https://HOST:PORT with --url or LB_URL", code=code
+        )
+    if response.status == HTTPStatus.UNAUTHORIZED:
+        raise CommandError(
+            "the admin token is missing or wrong; pass it with --token or LB_ADMIN_TOKEN", code=code
+        )
+    if status != "successful":
+        raise error_class(str(message), code=code)
+    return message
+
+
+def _choose_error_class(response: AdminResponse) -> type[CommandError]:
+    if response.status in _UNAVAILABLE_STATUSES:
+        return AdminUnavailableError
+    code = response.code or _CODES_BY_STATUS.get(response.status, ErrorCode.COMMAND_FAILED)
+    return _ERRORS_BY_CODE.get(code, CommandError)

@@ -1,0 +1,61 @@
+"""The errors with which a command fails."""
+
+import click
+
+from loadbalancer.error_codes import ErrorCode
+
+
+class CommandError(click.ClickException):
+    """A CLI command failed. The message is printed to standard error, and the exit status is 1.
+
+    Args:
+        message: The human-readable reason.
+        code: The specific cause, or None for the default code of the class.
+    """
+
+    code = ErrorCode.COMMAND_FAILED
+
+    def __init__(self, message: str, *, code: ErrorCode | None = None) -> None:
+        super().__init__(message)
+        if code is not None:
+            self.code = code
+
+
+class AdminUnavailableError(CommandError):
+    """The load balancer did not respond. A retry may succeed."""
+
+    code = ErrorCode.ADMIN_API_UNAVAILABLE
+
+
+class PayloadTooLargeError(CommandError):
+    """The load balancer, or a proxy in front of it, rejected the request body as too large."""
+
+
+class UploadRejectedError(CommandError):
+    """An upload was corrupted or incomplete on arrival."""
+
+    code = ErrorCode.UPLOAD_CORRUPTED
+
+
+class NotRunningError(AdminUnavailableError):
+    """No process is listening at the address of the admin API."""
+
+    code = ErrorCode.NOT_RUNNING
+
+
+class ConnectionLostError(AdminUnavailableError):
+    """A connection was established and then broke, so the request may have taken effect."""
+
+
+class EndpointNotFoundError(CommandError):
+    """The load balancer has no such endpoint, usually because it is of an earlier release."""
+
+
+class OperationInProgressError(CommandError):
+    """Another deployment has to finish first."""
+
+
+class DetachedError(CommandError):
+    """The user interrupted the command, but the deployment continues."""
+
+    code = ErrorCode.DEPLOYMENT_IN_PROGRESS

@@ -1,0 +1,60 @@
+"""The error that the client raises for each kind of response."""
+
+import json
+
+import pytest
+
+from loadbalancer.cli.client.response import AdminResponse, extract_message
+from loadbalancer.cli.errors import (
+    AdminUnavailableError,
+    CommandError,
+    EndpointNotFoundError,
+    OperationInProgressError,
+)
+from loadbalancer.error_codes import ErrorCode
+from tests.support.assertions import expect_error
+
+URL = "http://127.0.0.1:5000"
+
+
+def test_reports_redirect_target() -> None:
+    with expect_error(CommandError, ErrorCode.UNEXPECTED_REDIRECT, "https://shop.example.com/rep", "LB_URL"):
+        extract_message(AdminResponse(308, b"", "https://shop.example.com/rep"), URL)
+
+
+def test_reports_unexpected_status() -> None:
+    with expect_error(CommandError, ErrorCode.UNEXPECTED_RESPONSE, "404"):
+        extract_message(AdminResponse(404, b"<h1>Not Found</h1>"), URL)
+
+
+@pytest.mark.parametrize(
+    ("message", "code"),
+    [
+        ("any wording", ErrorCode.HTTPS_REQUIRED),
+        ("this port speaks HTTPS: use https:// instead of http://", None),
+    ],
+    ids=["by code", "release without codes"],
+)
+def test_https_port_is_recognized(message: str, code: ErrorCode | None) -> None:
+    body = json.dumps({"message": f"<Error> {message}", "status": "failure"}).encode()
+    with pytest.raises(CommandError, match="--url") as raised:
+        extract_message(AdminResponse(400, body, code=code), URL)
+    assert raised.value.code is ErrorCode.HTTPS_REQUIRED
+
+
+@pytest.mark.parametrize(
+    ("status", "code", "expected"),
+    [
+        (409, ErrorCode.DEPLOYMENT_IN_PROGRESS, OperationInProgressError),
+        (409, ErrorCode.SERVICE_NOT_STARTED, CommandError),
+        (409, None, OperationInProgressError),
+        (404, ErrorCode.NOT_FOUND, EndpointNotFoundError),
+        (404, ErrorCode.UNKNOWN_SERVICE, CommandError),
+        (404, None, EndpointNotFoundError),
+        (503, ErrorCode.SHUTTING_DOWN, AdminUnavailableError),
+    ],
+)
+def test_code_selects_the_error(status: int, code: ErrorCode | None, expected: type[CommandError]) -> None:
+    with pytest.raises(CommandError) as raised:
+        extract_message(AdminResponse(status, b'{"message": "", "status": "failure"}', code=code), URL)
+    assert raised.type is expected
