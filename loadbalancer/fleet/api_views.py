@@ -189,13 +189,13 @@ class DeploymentState:
     Args:
         id: Sequence number starting at 1, or 0 if nothing has been deployed.
         state: A `DeploymentStage` value.
-        before: The previous version (`from` in JSON), or None if nothing has been deployed.
-        to: The version being deployed.
+        old: The previous version, or None if nothing has been deployed.
+        new: The version being deployed.
         replaced: The number of replicas that run the new version.
         total: The total number of replicas.
         reason: Why the deployment was rolled back or failed.
         since: When the current stage started.
-        command: The pre-deploy command (`before` in JSON), or None if there is none.
+        pre_deploy: The pre-deploy command, or None if there is none.
         cause: The `RollbackCause`, or None if there was no rollback or its cause is unknown.
         waiting: Why the rollout waits for its state to be saved, or None if it does not.
         baked: True while the other replicas are replaced after the canaries have passed, and otherwise None.
@@ -205,13 +205,13 @@ class DeploymentState:
 
     id: int
     state: str
-    before: VersionState | None
-    to: VersionState
+    old: VersionState | None
+    new: VersionState
     replaced: int
     total: int
     reason: str | None
     since: str | None
-    command: PreDeployState | None = None
+    pre_deploy: PreDeployState | None = None
     cause: str | None = None
     waiting: str | None = None
     baked: bool | None = None
@@ -223,15 +223,15 @@ class DeploymentState:
         result: deployments.DeploymentSchema = {
             "id": self.id,
             "state": cast(deployments.Stage, self.state),
-            "from": self.before.as_dict() if self.before else None,
-            "to": self.to.as_dict(),
+            "from": self.old.as_dict() if self.old else None,
+            "to": self.new.as_dict(),
             "replaced": self.replaced,
             "total": self.total,
             "reason": self.reason,
             "since": self.since,
         }
-        if self.command is not None:
-            result["before"] = {"state": self.command.state, "output": self.command.output}
+        if self.pre_deploy is not None:
+            result["before"] = {"state": self.pre_deploy.state, "output": self.pre_deploy.output}
         if self.cause is not None:
             result["cause"] = self.cause
         if self.waiting is not None:

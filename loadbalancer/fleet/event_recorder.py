@@ -157,9 +157,9 @@ class EventRecorder:
         self._publish({"event": "deployment", **deployment.as_dict()})
         record = {
             "id": deployment.id,
-            "version": deployment.to.version,
-            "image": deployment.to.image,
-            "before": deployment.before.version if deployment.before else None,
+            "version": deployment.new.version,
+            "image": deployment.new.image,
+            "before": deployment.old.version if deployment.old else None,
             "replaced": deployment.replaced,
             "total": deployment.total,
             "reason": deployment.reason,
