@@ -23,7 +23,6 @@ from loadbalancer.admin.auth.exposure_warning import ADMIN_TOKEN_HINT, describe_
 from loadbalancer.backends.docker.own_container import find_published_hosts
 from loadbalancer.config.global_options import GlobalOptions
 from loadbalancer.config.option_types import format_listen_url, parse_listen
-from loadbalancer.config.service_options import ServiceOptions
 from loadbalancer.config.services import Configuration
 from loadbalancer.config.settings import IN_IMAGE_VARIABLE, Settings
 from loadbalancer.control.process_context import BalancerProcessContext
@@ -350,28 +349,6 @@ def _log_serving(settings: Settings, published_hosts: dict[int, list[str]]) -> N
         log.warning(
             "admin API is exposed", code=LogCode.ADMIN_API_EXPOSED, reason=reason, remedy=ADMIN_TOKEN_HINT
         )
-    if reason := describe_affinity_risk(settings):
-        log.warning(
-            "client affinity is not guaranteed under load",
-            code=LogCode.AFFINITY_NOT_GUARANTEED,
-            reason=reason,
-            remedy="use --sticky NAME to pin clients to their replicas, or --load-factor 0 to disable the "
-            "load limit; see docs/guides/run-your-application.md#sticky-sessions",
-        )
-
-
-def describe_affinity_risk(settings: ServiceOptions) -> str:
-    """Return a warning text if `--load-factor` may send a client to another replica than the one that
-    `--hash-on` selects. Otherwise return an empty string.
-    """
-    hashes_by_client = settings.hash_on.startswith(("client-ip", "header:", "cookie:"))
-    has_load_limit = settings.policy == "consistent-hash" and settings.load_factor > 0
-    if not hashes_by_client or not has_load_limit or settings.sticky:
-        return ""
-    return (
-        f"--hash-on {settings.hash_on} assigns each client to a replica, but --load-factor "
-        f"{settings.load_factor:g} sends the client elsewhere when that replica is overloaded"
-    )
 
 
 def _save_last_good_config(configuration: Configuration) -> None:

@@ -81,7 +81,8 @@ async def open_control_session(
     settings = context.configuration.settings
     run = _run_with_failover if settings.effective_backend() in _SHARED_BACKENDS else _run_standalone
     # The cache is locked, and the next process of a hot restart needs it.
-    with closing(StaticCache(get_state_folder() / "static" / f"{settings.fleet}-{settings.port}")) as cache:
+    folder = get_state_folder() / "static" / f"{settings.fleet}-{settings.port}"
+    with closing(StaticCache(folder, withheld=context.withheld_files)) as cache:
         context.static_cache = cache
         async with run(context, released, predecessor_demand) as session:
             yield session
@@ -112,6 +113,7 @@ async def _run_standalone(
             inherited,
             shut_down=on_start_failure,
             file=location.get_file(settings.fleet),
+            withheld=context.withheld_files,
         )
 
     async def update_keep_time() -> None:

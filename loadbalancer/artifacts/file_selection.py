@@ -2,11 +2,12 @@
 
 In a Git repository, the files that Git does not ignore are selected. Elsewhere, all files are selected except
 `.env` files, virtual environments, caches and files that a `.gitignore` lists. `--include` adds files, and
-`--exclude` overrides every other rule.
+`--exclude` overrides every other rule. Configuration and secret files are never selected (`withheld_files`).
 """
 
 import glob
 import os
+import re
 import stat
 import subprocess
 from collections.abc import Iterable, Iterator, Sequence
@@ -19,6 +20,7 @@ from pathspec import GitIgnoreSpec
 from loadbalancer.artifacts.disk import read_blocks
 from loadbalancer.artifacts.manifest import ManifestEntry, validate_manifest
 from loadbalancer.artifacts.uploads import compute_blob
+from loadbalancer.artifacts.withheld_files import WithheldFiles
 from loadbalancer.config.defaults import get_state_folder
 from loadbalancer.config.text_file import detect_encoding
 from loadbalancer.error_codes import ErrorCode
@@ -57,32 +59,41 @@ of the folder that contains the file, and the file's patterns.
 
 @dataclass(frozen=True)
 class FileSelection:
-    """The manifest entries of the files to upload, the Git submodules that are not checked out, and warnings
-    for the user.
+    """The manifest entries of the files to upload, the Git submodules that are not checked out, warnings
+    for the user, and the configuration and secret files that were left out.
     """
 
     entries: list[ManifestEntry]
     missing_submodules: list[str]
     warnings: list[str]
+    withheld: list[str]
 
 
-def select_files(folder: Path, include: Sequence[str] = (), exclude: Sequence[str] = ()) -> FileSelection:
+def select_files(
+    folder: Path, include: Sequence[str] = (), exclude: Sequence[str] = (), withheld: Iterable[Path] = ()
+) -> FileSelection:
     """Scan a folder and return the files to upload. The module docstring gives the selection rules.
 
     Args:
         include: Glob patterns, relative to the folder, of files and folders to add although they are ignored.
         exclude: Patterns in the syntax of `.gitignore`, of files and folders to leave out.
+        withheld: The configuration and secret files that the caller knows of.
 
     Raises:
         BadRequestError: The folder is unreadable or empty, it contains an invalid name or link, or a pattern
             is invalid or includes nothing.
     """
     with _translate_read_errors():
-        scanner = _FolderScanner(folder.resolve(strict=True), exclude)
+        top = folder.resolve(strict=True)
+        private = WithheldFiles(top, withheld)
+        # Excluding the names keeps the scan from reading these files, which may be unreadable.
+        patterns = ["/" + re.sub(r"([\\*?\[\] ])", r"\\\1", name) for name in private.list_names()]
+        scanner = _FolderScanner(top, [*exclude, *patterns])
         scanner.scan("", use_git=_is_in_repository(scanner.top))
         for pattern in include:
             scanner.include(pattern)
-    entries = validate_manifest(scanner.entries[path] for path in sorted(scanner.entries))
+    names = scanner.entries.keys() - private.select(scanner.entries)
+    entries = validate_manifest(scanner.entries[name] for name in sorted(names))
     if not any(entry.is_file for entry in entries):
         raise BadRequestError(
             f"{folder} has no files, or all of them are ignored", code=ErrorCode.EMPTY_FOLDER
@@ -91,12 +102,12 @@ def select_files(folder: Path, include: Sequence[str] = (), exclude: Sequence[st
         *map(describe_missing_submodule, scanner.missing_submodules),
         *_find_secret_warnings(scanner.top, entries),
     ]
-    return FileSelection(entries, scanner.missing_submodules, warnings)
+    return FileSelection(entries, scanner.missing_submodules, warnings, private.list_names())
 
 
-def build_manifest(folder: Path) -> list[ManifestEntry]:
+def build_manifest(folder: Path, withheld: Iterable[Path] = ()) -> list[ManifestEntry]:
     """Return the manifest of the files that `select_files` selects by default."""
-    return select_files(folder).entries
+    return select_files(folder, withheld=withheld).entries
 
 
 def describe_missing_submodule(path: str) -> str:

@@ -66,9 +66,13 @@ class FolderManager:
     Args:
         root: The parent directory, which is created on first use.
         in_use: Returns the names of the folders in which a process is running.
+        withheld: The server's configuration and secret files. The caller may add to them later.
     """
 
-    def __init__(self, root: Path, in_use: Callable[[], Collection[str]]) -> None:
+    def __init__(
+        self, root: Path, in_use: Callable[[], Collection[str]], withheld: Collection[Path] = ()
+    ) -> None:
+        self._withheld = withheld
         self._store = FolderStore(root)
         self.root = self._store.root
         self._in_use = in_use
@@ -117,7 +121,7 @@ class FolderManager:
         """
 
         def build() -> str:
-            selection = file_selection.select_files(folder)
+            selection = file_selection.select_files(folder, withheld=self._withheld)
             for warning in selection.warnings:
                 log.warning("check the files of --folder", code=LogCode.FOLDER_COPY_WARNING, reason=warning)
             entries = selection.entries
@@ -140,7 +144,8 @@ class FolderManager:
         `LoadBalancerError`.
         """
         return await run_disk_io(
-            self.root, lambda: self._store.matches(name, file_selection.build_manifest(folder))
+            self.root,
+            lambda: self._store.matches(name, file_selection.build_manifest(folder, self._withheld)),
         )
 
     def check_exists(self, name: str) -> None:

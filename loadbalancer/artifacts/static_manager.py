@@ -10,7 +10,7 @@ import os
 import tarfile
 import tempfile
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import ExitStack, suppress
 from functools import cached_property, partial
 from itertools import count
@@ -62,9 +62,13 @@ class StaticCache:
         preferred: The directory to use. If another running load balancer uses it, as when two containers
             share a volume, a number is appended.
         lb_prefix_only: Whether the admin API leaves `/add`, `/rm` and `/rep` to the services.
+        withheld: The server's configuration and secret files. The caller may add to them later.
     """
 
-    def __init__(self, preferred: Path, *, lb_prefix_only: bool = False) -> None:
+    def __init__(
+        self, preferred: Path, *, lb_prefix_only: bool = False, withheld: Collection[Path] = ()
+    ) -> None:
+        self.withheld = withheld
         self._preferred = preferred
         self.lb_prefix_only = lb_prefix_only
         self._stack = ExitStack()
@@ -256,7 +260,7 @@ class StaticFileManager:
                 code=ErrorCode.STATIC_DIRECTORY_NOT_FOUND,
             )
         try:
-            return read_directory(path, store_file) if os.path.isdir(path) else None
+            return read_directory(path, store_file, self._cache.withheld) if os.path.isdir(path) else None
         except OSError as error:
             if not isinstance(error.filename, bytes):  # The store failed, not the source.
                 raise

@@ -1,7 +1,8 @@
 """Reads a directory of static files, from the disk or from a tar archive, and selects the files to serve.
 
-Hidden files are left out, and so is anything that is neither a regular file nor a symlink. Symlinks are
-resolved among the files that were read, never through the file system, so none leads out of the directory.
+Hidden and withheld files are left out, and so is anything that is neither a regular file nor a symlink.
+Symlinks are resolved among the files that were read, never through the file system, so none leads out of the
+directory.
 """
 
 import os
@@ -9,9 +10,12 @@ import posixpath
 import stat
 import tarfile
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import IO
+
+from loadbalancer.artifacts.withheld_files import WithheldFiles, has_config_name
 
 StoreFile = Callable[[IO[bytes]], bytes]
 """Stores a file's contents and returns its manifest value."""
@@ -92,9 +96,14 @@ class StaticTree:
         return resolved
 
 
-def read_directory(directory: str, store: StoreFile) -> StaticTree:
-    """Store the files of a directory on the disk. `directory` must be a real path. May raise `OSError`."""
+def read_directory(directory: str, store: StoreFile, withheld: Iterable[Path] = ()) -> StaticTree:
+    """Store the files of a directory on the disk. `directory` must be a real path. May raise `OSError`.
+
+    Args:
+        withheld: The configuration and secret files that the caller knows of.
+    """
     tree = StaticTree(os.fsencode(directory).rstrip(b"/"))
+    paths = {}
     pending = [tree.root + b"/"]
     while pending:
         with os.scandir(pending.pop()) as entries:
@@ -106,9 +115,13 @@ def read_directory(directory: str, store: StoreFile) -> StaticTree:
                 elif entry.is_dir():
                     pending.append(entry.path)
                 elif entry.is_file():
-                    with open(os.open(entry.path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
-                        if stat.S_ISREG(os.fstat(file.fileno()).st_mode):
-                            tree.files[entry.path] = store(file)
+                    paths[os.fsdecode(entry.path[len(tree.root) + 1 :])] = entry.path
+    for name in WithheldFiles(Path(directory), withheld).select(paths):
+        del paths[name]
+    for path in paths.values():
+        with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
+            if stat.S_ISREG(os.fstat(file.fileno()).st_mode):
+                tree.files[path] = store(file)
     return tree
 
 
@@ -131,6 +144,8 @@ def read_archive(archive: IO[bytes], directory: str, store: StoreFile) -> Static
             if not path.startswith(tree.root + b"/") or any(
                 map(is_hidden, path[len(tree.root) :].split(b"/"))
             ):
+                continue
+            if has_config_name(member.name):
                 continue
             if member.name in symlinks:
                 tree.links[path] = os.fsencode(symlinks[member.name])

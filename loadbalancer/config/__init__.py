@@ -20,6 +20,7 @@ The modules, in reading order:
 - `container_template`: the inspect data of a container, from which replicas are cloned.
 - `static_options`: the options for static files.
 - `uploaded_options`: what `up` sends in place of a project's paths.
+- `secret_paths`: finds the secret files that a configuration names.
 - `published_directories`: keeps `apply` from publishing a directory of the server by mistake.
 - `upstream_options`: the options of a service whose servers run elsewhere.
 - `command_line`: finds what a command line expects of a shell.

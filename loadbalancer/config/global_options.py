@@ -8,6 +8,7 @@ from pydantic import BaseModel, ConfigDict, Field
 from loadbalancer.config.defaults import DEFAULT_HOST, DEFAULT_PORT
 from loadbalancer.config.option_traits import (
     HoldsPath,
+    NamesSecrets,
     NeedsOption,
 )
 from loadbalancer.config.option_types import (
@@ -41,7 +42,7 @@ class GlobalOptions(BaseModel):
     tls_cert: Annotated[PemFiles, NeedsOption("tls_key")] = Field(
         (), description="PEM file with a certificate chain for HTTPS; SIGHUP reloads it"
     )
-    tls_key: Annotated[PemFiles, NeedsOption("tls_cert")] = Field(
+    tls_key: Annotated[PemFiles, NamesSecrets(), NeedsOption("tls_cert")] = Field(
         (),
         description="PEM file with the private key for each --tls-cert, in the same order; SIGHUP reloads it",
     )
@@ -87,7 +88,7 @@ class GlobalOptions(BaseModel):
     acme_root: Annotated[str, HoldsPath("file"), NeedsOption("acme_email")] = Field(
         "", description="PEM file with the root certificate for verifying the ACME server"
     )
-    acme_folder: Annotated[str, HoldsPath("directory")] = Field(
+    acme_folder: Annotated[str, HoldsPath("directory"), NamesSecrets()] = Field(
         "", description="directory for storing certificates; default: the user's state directory"
     )
     backend: Literal["auto", "docker", "swarm", "process"] = Field(

@@ -126,6 +126,11 @@ class HoldsPath:
 
 
 @dataclass(frozen=True)
+class NamesSecrets:
+    """The value is the path of secret files, which `artifacts.withheld_files` keeps from being published."""
+
+
+@dataclass(frozen=True)
 class FileOnly:
     """Only the configuration file can set the option. It has no flag and no variable."""
 

@@ -17,6 +17,7 @@ from loadbalancer.config.option_traits import (
     NEEDS_SWARM,
     FileOnly,
     HoldsPath,
+    NamesSecrets,
     NeedsBackend,
     SecretMarker,
     Versioned,
@@ -64,7 +65,9 @@ Labels = Annotated[
 LogOptions = Annotated[
     tuple[Annotated[str, AfterValidator(validators.check_log_option)], ...], BeforeValidator(_normalize_pairs)
 ]
-EnvFiles = Annotated[tuple[str, ...], BeforeValidator(split_lines), HoldsPath("file", read_into="env")]
+EnvFiles = Annotated[
+    tuple[str, ...], BeforeValidator(split_lines), HoldsPath("file", read_into="env"), NamesSecrets()
+]
 Volumes = Annotated[
     tuple[Annotated[str, AfterValidator(validators.check_volume)], ...], BeforeValidator(split_lines)
 ]

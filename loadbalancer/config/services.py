@@ -139,6 +139,8 @@ class Configuration:
     load_error: str = ""
     save_last_good: Callable[[], None] = lambda: None
     warnings: tuple[ConfigWarning, ...] = ()
+    private_files: tuple[Path, ...] = ()
+    """The configuration file, and the secret files that any option names."""
 
     @property
     def dependencies(self) -> dict[str, tuple[str, ...]]:

@@ -118,6 +118,7 @@ class ConfigCommands:
                 changes=result["changes"],
                 after_restart=result["after_restart"] or None,
             )
+            context.withheld_files.update(configuration.private_files)
             # If this is the --config file, record it as loaded, so that the next start compares against it.
             is_config_file = await self._is_config_file(loaded)
             await self._manager.update(plan.wanted, loaded if is_config_file else self._desired.given)

@@ -7,6 +7,7 @@ are stored separately (`fleet.state.desired`), so that `/add` writes only one se
 import hashlib
 import json
 from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
 from typing import Any, Self
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
@@ -14,6 +15,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 from loadbalancer.config.access_controls import replace_access, select_access
 from loadbalancer.config.global_options import GlobalOptions
 from loadbalancer.config.middleware_options import to_key
+from loadbalancer.config.secret_paths import SECRET_PATH_OPTIONS
 from loadbalancer.config.service_options import ServiceOptions
 from loadbalancer.config.services import (
     DEFAULT_SERVICE,
@@ -24,7 +26,7 @@ from loadbalancer.config.services import (
     find_route_conflict,
     is_sample,
 )
-from loadbalancer.config.settings import GLOBAL_OPTIONS, Settings, to_option_name
+from loadbalancer.config.settings import GLOBAL_OPTIONS, PATH_OPTIONS, Settings, to_option_name
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError, ConflictError
 from loadbalancer.fleet.state.store import StoredState
@@ -80,6 +82,12 @@ class ServiceEntry(BaseModel):
     def is_sample(self) -> bool:
         """Whether the options name nothing to serve, so that the sample program would run."""
         return is_sample(Settings.model_validate(self.options).service_spec())
+
+    @property
+    def secret_files(self) -> list[Path]:
+        """The files of this machine from which secret options were read."""
+        sources = (self.files.get(PATH_OPTIONS[name].read_into) for name in SECRET_PATH_OPTIONS)
+        return [Path(path) for source in sources if source for path in source.paths]
 
     def compute_fingerprint(self) -> str:
         """Return a hash of the routes and options, by which a service recognizes an unchanged entry."""

@@ -75,6 +75,10 @@ class BalancerProcessContext:
         """
         self.warnings = self.configuration.warnings
         """The warnings about the last loaded configuration."""
+        self.withheld_files = {*self.configuration.private_files}
+        """The configuration and secret files that no service may publish. A file stays in this set when the
+        configuration drops it, because it still holds the secret.
+        """
         self._reload_lock = asyncio.Lock()
         self._reload_tasks = BackgroundTasks()
         self._stack = AsyncExitStack()
@@ -147,6 +151,7 @@ class BalancerProcessContext:
                 self.config_error, ConfigFailureCause.INVALID_CONFIG, remedy=INVALID_CONFIG_HINT
             )
             return None
+        self.withheld_files.update(configuration.private_files)
         loaded = self.loaded_config = await to_loaded_config(configuration)
         self.config_json = loaded.model_dump_json(exclude_defaults=True) if configuration.has_services else ""
         return loaded

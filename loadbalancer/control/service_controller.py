@@ -6,6 +6,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapp
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, replace
 
+import structlog
+
 from loadbalancer.config.access_controls import Controls, select_access
 from loadbalancer.config.service_options import ServiceOptions
 from loadbalancer.config.service_spec import ServiceSpec
@@ -14,7 +16,12 @@ from loadbalancer.control.change_status import ChangeStatus, ServiceProgress, ev
 from loadbalancer.control.desired_state import ServiceEntry
 from loadbalancer.control.failure_causes import log_config_failure
 from loadbalancer.control.process_context import BalancerProcessContext
-from loadbalancer.control.service_settings import build_fleet_options, build_health_check, resolve_service
+from loadbalancer.control.service_settings import (
+    build_fleet_options,
+    build_health_check,
+    describe_affinity_risk,
+    resolve_service,
+)
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import EngineUnavailableError, LoadBalancerError
 from loadbalancer.fleet.autoscaler import RequestDemand
@@ -28,6 +35,7 @@ from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.replica_set import FleetPhase
 from loadbalancer.fleet.model.shared_secret import FleetToken
 from loadbalancer.fleet.state.changes import ChangeStage, ConfigChange
+from loadbalancer.log_codes import LogCode
 from loadbalancer.status.traffic_sampler import TrafficSampler
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.util.backoff import backoff_delays
@@ -43,6 +51,8 @@ _POSSIBLY_TRANSIENT_CODES = (
     ErrorCode.IMAGE_PULL_FAILED,
     ErrorCode.PRE_DEPLOY_FAILED,
 )
+
+log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +116,7 @@ class ServiceController:
         """The event loop time of the next automatic retry, or infinity if none is scheduled."""
         self._backoff = backoff_delays(INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
         self._logged_error = ""
+        self._logged_affinity_risk = ""
         self._returning: list[Collection[int]] = []
         """The versions that each rollback is about to bring back, until the fleet has stored it."""
         self._token = FleetToken()
@@ -266,6 +277,20 @@ class ServiceController:
             log_config_failure(f"{self.active.name}: {status.message}", status.cause)
         self._logged_error = status.message
 
+    def _log_new_affinity_risk(self, settings: ServiceOptions) -> None:
+        reason = describe_affinity_risk(settings)
+        is_new = reason not in ("", self._logged_affinity_risk)
+        self._logged_affinity_risk = reason
+        if not is_new:
+            return
+        log.warning(
+            "client affinity is not guaranteed under load",
+            code=LogCode.AFFINITY_NOT_GUARANTEED,
+            reason=reason,
+            remedy="use --sticky NAME to pin clients to their replicas, or --load-factor 0 to disable the "
+            "load limit; see docs/guides/run-your-application.md#sticky-sessions",
+        )
+
     # Reconciliation steps
 
     async def apply(self, *, force: bool = False) -> ServiceEntry:
@@ -285,6 +310,7 @@ class ServiceController:
             is_leaving=self.wanted is None,
             project=entry.project,
         )
+        self._log_new_affinity_risk(settings)
         await self._configure_components(settings)
         try:
             if self.is_open:

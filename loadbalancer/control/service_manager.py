@@ -283,6 +283,8 @@ class ServiceManager:
         state, context = self.store.desired, self._context
         services = {DEFAULT_SERVICE: ServiceSettings(DEFAULT_SERVICE, context.settings, has_replicas=False)}
         created = {}
+        # After a restart, only the stored entries know which files `apply` has read.
+        context.withheld_files.update(path for entry in state.wanted for path in entry.secret_files)
         for entry in state.services:
             await yield_if_needed()
             if (controller := self.controllers.get(entry.name)) is None:

@@ -81,6 +81,20 @@ def build_health_check(settings: ServiceOptions) -> HeartbeatConfig:
     return HeartbeatConfig(settings.heartbeat_path, settings.heartbeat_timeout)
 
 
+def describe_affinity_risk(settings: ServiceOptions) -> str:
+    """Return a warning text if `--load-factor` may send a client to another replica than the one that
+    `--hash-on` selects. Otherwise return an empty string.
+    """
+    hashes_by_client = settings.hash_on.startswith(("client-ip", "header:", "cookie:"))
+    has_load_limit = settings.policy == "consistent-hash" and settings.load_factor > 0
+    if not hashes_by_client or not has_load_limit or settings.sticky:
+        return ""
+    return (
+        f"--hash-on {settings.hash_on} assigns each client to a replica, but --load-factor "
+        f"{settings.load_factor:g} sends the client elsewhere when that replica is overloaded"
+    )
+
+
 def _build_timing(settings: ServiceOptions) -> FleetTiming:
     return FleetTiming(
         interval=settings.heartbeat_interval,

@@ -88,6 +88,7 @@ class ProcessBackend(Backend):
         shut_down: Shuts the load balancer down with the given reason. It is called when no replica can ever
             start.
         file: The state file, next to which version folders are stored, or None to persist nothing.
+        withheld: The files that a copy of `--folder` leaves out.
     """
 
     can_attach = True
@@ -100,6 +101,7 @@ class ProcessBackend(Backend):
         environ: Mapping[str, str] | None = None,
         shut_down: Callable[[str], None] = lambda reason: None,
         file: Path | None = None,
+        withheld: Collection[Path] = (),
     ) -> None:
         self._owns_supervisor = supervisor is None
         self._supervisor = supervisor or ProcessSupervisor()
@@ -116,7 +118,9 @@ class ProcessBackend(Backend):
         self._found_jobs: dict[Instance, FoundJob] = {}
         self._job_cleanups = BackgroundTasks(BackendError)
         """Tasks that stop the jobs of an earlier run that cannot be adopted."""
-        self._folders = FolderManager(file.with_suffix(".folders"), self._folders_in_use) if file else None
+        self._folders = (
+            FolderManager(file.with_suffix(".folders"), self._folders_in_use, withheld) if file else None
+        )
 
     async def open(self) -> None:
         """Open the `ProcessSupervisor` if this backend created it."""

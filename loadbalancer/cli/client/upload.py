@@ -25,6 +25,7 @@ from loadbalancer.artifacts.disk import read_blocks
 from loadbalancer.artifacts.image import UNNAMED_IMAGE_REPOSITORY, ImageUpload, read_saved_image
 from loadbalancer.artifacts.manifest import ManifestEntry, encode_manifest
 from loadbalancer.artifacts.uploads import Blob, compute_blob
+from loadbalancer.artifacts.withheld_files import WithheldFiles
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.client.resumable_transfer import (
     MAX_UPLOAD_ATTEMPTS,
@@ -97,6 +98,12 @@ def upload_artifact(client: AdminClient, options: ArtifactOptions) -> Artifact |
     if options.folder is not None:
         return _upload_folder(client, options.folder, options)
     if options.build is not None:
+        try:
+            WithheldFiles(options.build).check_build_context(
+                options.dockerfile or options.build / "Dockerfile"
+            )
+        except ValueError as error:
+            raise CommandError(f"--build: {error}", code=ErrorCode.INVALID_OPTION) from None
         build = ImageBuild(options.build, options.dockerfile, options.target, options.build_args)
         return _upload_image(client, options.image, build)
     return _upload_image(client, options.image, None) if options.push else None
@@ -277,17 +284,22 @@ def _select_files(folder: Path, options: ArtifactOptions) -> list[ManifestEntry]
 
 
 def select_files(
-    folder: Path, include: Sequence[str], exclude: Sequence[str], exclusion: str = "{} to folder.exclude"
+    folder: Path,
+    include: Sequence[str],
+    exclude: Sequence[str],
+    exclusion: str = "{} to folder.exclude",
+    withheld: Sequence[Path] = (),
 ) -> list[ManifestEntry]:
     """Return the files of a folder to upload, and print warnings about them.
 
     Args:
         exclusion: Says how the user excludes the path that takes the place of `{}`.
+        withheld: The configuration and secret files that the command has read.
 
     Raises:
         BadRequestError: The folder cannot be uploaded completely.
     """
-    selection = file_selection.select_files(folder, include, exclude)
+    selection = file_selection.select_files(folder, include, exclude, withheld)
     if selection.missing_submodules:
         raise BadRequestError(
             "\n".join(
@@ -299,6 +311,9 @@ def select_files(
         )
     for warning in selection.warnings:
         click.echo(f"warning: {warning}", err=True)
+    if selection.withheld and not withheld:  # The user of `deploy` has named none of these files.
+        names = make_printable(", ".join(selection.withheld))
+        click.echo(f"note: configuration and secret files are not uploaded: {names}", err=True)
     return selection.entries
 
 

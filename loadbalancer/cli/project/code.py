@@ -4,9 +4,8 @@ import glob
 import hashlib
 import json
 import os
-import re
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
@@ -14,8 +13,8 @@ from typing import Annotated, Any, TypeVar
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError
 
 from loadbalancer.artifacts import file_selection
-from loadbalancer.artifacts.dockerignore import is_in_build_context
 from loadbalancer.artifacts.manifest import ManifestEntry, encode_manifest
+from loadbalancer.artifacts.withheld_files import WithheldFiles
 from loadbalancer.cli.client import upload
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.shared_options import ImageBuild
@@ -167,11 +166,7 @@ def _read_build(value: object, resolve: Resolve, secrets: Sequence[Path]) -> Ima
     dockerfile = context / (table.dockerfile or "Dockerfile")  # Compose looks for it there too.
     if not dockerfile.is_file():
         raise ValueError(f"there is no file {dockerfile}")
-    for name in _list_names_in(context, secrets):
-        if is_in_build_context(context, dockerfile, name):
-            raise ValueError(
-                f"the image could contain the secrets in {name}; add that line to {context}/.dockerignore"
-            )
+    WithheldFiles(context, secrets).check_build_context(dockerfile)
     args = tuple(f"{name}={value}" for name, value in table.args.items())
     return ImageCode(ImageBuild(context, dockerfile, table.target, args))
 
@@ -198,7 +193,7 @@ def _read_folder(options: dict[str, Any], resolve: Resolve, withheld: Sequence[P
         if path != folder:
             include.append(glob.escape(mounts[prefix]))  # Git often ignores a build's output.
     _set_mounts(options, mounts)
-    entries = _select_files(folder, include, table.exclude, withheld)
+    entries = upload.select_files(folder, include, table.exclude, withheld=withheld)
     return FolderCode("folder", folder, entries, options.get("build_command"))
 
 
@@ -215,7 +210,7 @@ def _read_static_directories(
     for directory in directories.values():
         # What Git ignores in the project's own directory is private. Further down, it is a build's output.
         include = [] if project.is_relative_to(directory) else ["."]
-        for entry in _select_files(directory, include, (), withheld):
+        for entry in upload.select_files(directory, include, (), withheld=withheld):
             path = (directory / entry.path).relative_to(root).as_posix()
             entries[path] = replace(entry, path=path)
     _set_mounts(options, {prefix: path.relative_to(root).as_posix() for prefix, path in directories.items()})
@@ -245,30 +240,3 @@ def _list_mounts(options: Mapping[str, Any]) -> list[tuple[str, str]]:
 def _set_mounts(options: dict[str, Any], mounts: Mapping[str, str]) -> None:
     if mounts:
         options["static"] = [f"{prefix or '/'}={directory}" for prefix, directory in mounts.items()]
-
-
-def _list_names_in(directory: Path, paths: Iterable[Path]) -> list[str]:
-    """Return the relative names of the `paths` in `directory`, and of the files that they link to."""
-    top = directory.resolve()
-    spellings = {
-        spelling for path in paths for spelling in (path.parent.resolve() / path.name, path.resolve())
-    }
-    return sorted(path.relative_to(top).as_posix() for path in spellings if path.is_relative_to(top))
-
-
-def _select_files(
-    directory: Path, include: Sequence[str], exclude: Sequence[str], withheld: Sequence[Path]
-) -> list[ManifestEntry]:
-    """Return the files to upload, without the `withheld` ones under any of their names."""
-    # Excluding the names keeps the scan from warning about these files, or rejecting them as links.
-    patterns = ["/" + re.sub(r"([\\*?\[\] ])", r"\\\1", name) for name in _list_names_in(directory, withheld)]
-    entries = upload.select_files(directory, include, [*exclude, *patterns])
-    # A file has further names through a linked directory, a hard link, or a file system that ignores case.
-    for path in filter(os.path.isfile, withheld):
-        size = path.stat().st_size
-        entries = [
-            entry
-            for entry in entries
-            if not (entry.is_file and entry.size == size and path.samefile(directory / entry.path))
-        ]
-    return entries

@@ -21,6 +21,7 @@ from loadbalancer.config.loader.option_origins import normalize_keys, suggest_na
 from loadbalancer.config.loader.upstream_checks import extract_certificates
 from loadbalancer.config.option_types import split_lines
 from loadbalancer.config.replica_options import ReplicaOptions
+from loadbalancer.config.secret_paths import list_secret_paths
 from loadbalancer.config.settings import GLOBAL_OPTIONS
 from loadbalancer.config.text_file import read_text, read_toml
 from loadbalancer.error_codes import ErrorCode
@@ -122,7 +123,7 @@ def read_services(file: Path, names: Sequence[str]) -> tuple[list[ServiceTable],
             message = f"{file} has no service {name}{suggest_name(name, tables)}"
             raise CommandError(message, code=ErrorCode.UNKNOWN_SERVICE)
     # One service's folder may contain the secrets of another.
-    secrets = [path for table in tables.values() for path in _list_secret_files(table)]
+    secrets = [path for table in tables.values() for path in list_secret_paths(table.options, file.parent)]
     services = [table for name, table in tables.items() if not names or name in names]
     for service in services:
         reject_dates(service.options, file, ("service", service.name))
@@ -156,13 +157,6 @@ def _list_tables(service: ServiceTable) -> Iterator[tuple[str, Table]]:
 def _to_list(value: object) -> list[Any]:
     split = split_lines(value)
     return [*split] if isinstance(split, list | tuple) else [split]
-
-
-def _list_secret_files(service: ServiceTable) -> Iterator[Path]:
-    for _, table in _list_tables(service):
-        for path in (*_to_list(table.get("env_file", ())), table.get("basic_auth_file")):
-            if isinstance(path, str) and path:
-                yield service.resolve(path)
 
 
 def _resolve_variables(service: ServiceTable) -> None:

@@ -61,7 +61,10 @@ def load_project(request: ProjectRequest, settings: GlobalOptions) -> Generator[
     options = {name: service.options for name, service in request.services.items()}
     tables = service_tables.collect_service_sources(options, request.file, {})
     notices: list[str] = []
-    warnings: list[ConfigWarning] = [*tolerated_errors.check_mistyped_services(tables)]
+    warnings: list[ConfigWarning] = [
+        *tolerated_errors.check_mistyped_services(tables),
+        *tolerated_errors.check_service_count(len(tables), request.file),
+    ]
     services = []
     for (name, sources), sent in zip(tables.items(), request.services.values(), strict=True):
         location = f"[service.{name}] of {request.file}"

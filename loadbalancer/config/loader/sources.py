@@ -7,9 +7,10 @@ import os
 import re
 import sys
 from collections import ChainMap
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Generator, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -35,6 +36,7 @@ from loadbalancer.config.loader.option_origins import (
 from loadbalancer.config.loader.option_origins import SettingsError as SettingsError
 from loadbalancer.config.loader.upstream_checks import resolve_upstream_options
 from loadbalancer.config.middleware_options import MiddlewareOptions
+from loadbalancer.config.secret_paths import list_secret_paths
 from loadbalancer.config.services import (
     DEFAULT_SERVICE,
     Configuration,
@@ -133,11 +135,16 @@ def load_global_options(
     skipped = {*MiddlewareOptions.model_fields, *TABLE_OPTIONS, *(files - GLOBAL_OPTIONS)}
     names = Settings.model_fields.keys() - skipped
     known = {name: value for name, value in top_level.items() if name in names}
-    settings, _ = _build_settings(
-        _collect_sources(options, environ, known, f"the last good copy of {config}"), environ, [], []
-    )
+    sources = _collect_sources(options, environ, known, f"the last good copy of {config}")
+    settings, _ = _build_settings(sources, environ, [], [])
     reload = partial(_reload, options, config, environ, bool(top_level.keys() - GLOBAL_OPTIONS))
-    return Configuration(settings, (ServiceSettings(DEFAULT_SERVICE, settings),), reload, config)
+    return Configuration(
+        settings,
+        (ServiceSettings(DEFAULT_SERVICE, settings),),
+        reload,
+        config,
+        private_files=_list_private_files(config, sources),
+    )
 
 
 def _collect_sources(
@@ -218,9 +225,23 @@ def _load_in_steps(
         raise SettingsError(reason)
     warnings += tolerated_errors.check_job_names(services)
     has_services = has_default_service or bool(tables)
+    private_files = _list_private_files(config, chain(sources, *tables.values()))
     return _check_configuration(
-        Configuration(settings, tuple(services), reload, config, has_services, warnings=tuple(warnings))
+        Configuration(
+            settings,
+            tuple(services),
+            reload,
+            config,
+            has_services,
+            warnings=tuple(warnings),
+            private_files=private_files,
+        )
     )
+
+
+def _list_private_files(config: Path | None, sources: Iterable[OptionSource]) -> tuple[Path, ...]:
+    secrets = tuple(path for _, values in sources for path in list_secret_paths(values, Path()))
+    return (config.absolute(), *secrets) if config else secrets
 
 
 def load_named_service(

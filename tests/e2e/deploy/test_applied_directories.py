@@ -83,3 +83,13 @@ def test_force_and_up_replace_an_uploaded_folder(tmp_path: Path) -> None:
             assert lb.call("GET", "/").body == b"uploaded"
             assert_succeeds(loadbalancer(*command, "--url", url_of(lb)))
             assert lb.call("GET", "/").body == b"configured"
+
+
+@pytest.mark.parametrize("folder", ["", 'folder = "."'])
+def test_serve_publishes_neither_its_configuration_nor_its_secrets(tmp_path: Path, folder: str) -> None:
+    files = {"index.html": "public", "server.conf": f'static = "."\n{folder}', "production.env": "KEY=1"}
+    write_files(tmp_path, files)
+    lb = LoadBalancer("--config", "server.conf", "--env-file", "production.env", replicas=None)
+    lb.wrap("env", "--chdir", str(tmp_path))
+    with lb:
+        assert [lb.call("GET", f"/{name}").status for name in files] == [200, 404, 404]

@@ -11,8 +11,8 @@ from http.cookies import SimpleCookie
 import pytest
 from websockets.asyncio.client import connect
 
-from loadbalancer.app import describe_affinity_risk
 from loadbalancer.config.loader.sources import load_settings
+from loadbalancer.control.service_settings import describe_affinity_risk
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.dispatch.sticky import compute_cookie_value

@@ -5,7 +5,8 @@ from typing import Any
 import pytest
 
 from loadbalancer.error_codes import ErrorCode
-from tests.support.control.rig import ControlPlaneRig, scenario
+from loadbalancer.log_codes import LogCode
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 from tests.support.fleet.fakes import MISSING_IMAGE, advance_time
 
 BACKGROUND: dict[str, Any] = {
@@ -180,3 +181,13 @@ async def test_failed_first_up_says_how_to_free_its_host(world: ControlPlaneRig,
         assert "loadbalancer down web" in failure
     await down(world, "shop")
     assert not (await up(world, "blog", "blog", host="shop"))["failures"]
+
+
+@scenario
+async def test_each_service_gets_the_affinity_warning_once(world: ControlPlaneRig) -> None:
+    await world.start(service_table("blog", hash_on="cookie:reader"))
+    for _ in range(2):
+        await up(world, "shop", hash_on="cookie:buyer")
+    blog, shop = world.logged(LogCode.AFFINITY_NOT_GUARANTEED)
+    assert "cookie:reader" in blog["reason"]
+    assert "cookie:buyer" in shop["reason"]

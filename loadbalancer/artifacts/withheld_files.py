@@ -1,0 +1,102 @@
+"""Finds the configuration and secret files that are never uploaded, copied into a version or served.
+
+A caller passes the files that it has read itself. Further ones are found on the disk, because `deploy` reads
+no configuration, and one directory may hold the files of both staging and production. The functions block.
+"""
+
+import glob
+import os
+import re
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from loadbalancer.artifacts.dockerignore import is_in_build_context
+from loadbalancer.config.secret_paths import list_secret_paths, list_tables
+from loadbalancer.config.text_file import read_toml
+
+_CONFIG_NAME = re.compile(r"lb(\..+)?\.toml")
+
+_PROJECT_KEYS = frozenset(("build", "folder", "static"))
+"""A TOML file of another name is a configuration if a `[service.NAME]` table has one of these keys."""
+
+
+def has_config_name(path: str) -> bool:
+    return bool(_CONFIG_NAME.fullmatch(os.path.basename(path)))
+
+
+def _read_table(file: Path) -> dict[str, Any]:
+    """Return the contents of a TOML file, or nothing if it is invalid or is no regular file."""
+    with suppress(ValueError):
+        if os.path.isfile(file):
+            return read_toml(file)
+    return {}
+
+
+class WithheldFiles:
+    """The files to leave out of one directory.
+
+    Args:
+        known: The configuration and secret files that the caller knows of.
+    """
+
+    def __init__(self, directory: Path, known: Iterable[Path] = ()) -> None:
+        self._top = directory.resolve()
+        self._configs: set[Path] = set()
+        self._secrets = {*known}
+        for parent in (self._top, *self._top.parents):
+            for name in glob.glob("*.toml", root_dir=parent):
+                self._inspect(parent / name)
+
+    def list_names(self) -> list[str]:
+        """Return the relative paths of the withheld files that can be found without a scan."""
+        return self._to_names(self._configs | self._secrets)
+
+    def select(self, names: Iterable[str]) -> set[str]:
+        """Return those of the directory's files, given by their relative paths, that must be withheld."""
+        names = [*names]
+        for name in filter(has_config_name, names):
+            self._inspect(self._top / name)
+        prefixes = tuple(f"{name}/" for name in self.list_names())
+        # A file has further names through a hard link, or a file system that ignores case.
+        identities = {*map(_identify, self._configs | self._secrets)} - {None}
+        if not identities:
+            return set()
+        return {
+            name
+            for name in names
+            if f"{name}/".startswith(prefixes) or _identify(f"{self._top}/{name}") in identities
+        }
+
+    def check_build_context(self, dockerfile: Path) -> None:
+        """Raise `ValueError` if a build of the directory could copy a secret file into the image."""
+        for name in self._to_names(self._secrets):
+            if is_in_build_context(self._top, dockerfile, name):
+                raise ValueError(
+                    f"the image could contain the secrets in {name}; "
+                    f"add that line to {self._top}/.dockerignore"
+                )
+
+    def _inspect(self, file: Path) -> None:
+        table = _read_table(file)
+        services = list_tables(table.get("service"))
+        if has_config_name(file.name) or any(_PROJECT_KEYS & service.keys() for service in services):
+            self._configs.add(file)
+            self._secrets.update(list_secret_paths(table, file.parent))
+
+    def _to_names(self, paths: Iterable[Path]) -> list[str]:
+        """Return the relative names of the `paths` in the directory, and of the files that they link to."""
+        spellings = set()
+        for path in filter(os.path.exists, paths):
+            spellings |= {path.parent.resolve() / path.name, path.resolve()}
+        return sorted(
+            path.relative_to(self._top).as_posix() for path in spellings if self._top in path.parents
+        )
+
+
+def _identify(path: str | Path) -> tuple[int, int] | None:
+    with suppress(OSError):
+        status = os.stat(path)
+        return status.st_dev, status.st_ino
+    return None

@@ -1,0 +1,60 @@
+"""Uploads, static directories and builds leave out the same configuration and secret files."""
+
+import io
+import os
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from loadbalancer.artifacts.file_selection import select_files
+from loadbalancer.artifacts.static_tree import read_archive, read_directory
+from loadbalancer.artifacts.withheld_files import WithheldFiles
+from tests.support.folders import write_files
+
+PUBLIC = {"index.html": "", "settings.toml": "[service.db]\nport = 1", "broken.toml": "["}
+
+
+@pytest.mark.parametrize(
+    "private",
+    [
+        {"lb.toml": 'env-file = "a b.env"\ntls_key = ["key.pem"]', "a b.env": "", "key.pem": ""},
+        {"lb.toml": 'acme-folder = "certs"', "certs/site/key.pem": ""},
+        {"lb.toml": "invalid ["},
+        {"lb.toml": "service = 1\nenv-file = [2]"},
+        {"lb.staging.toml": '[service.a.process.b]\nenv-file = "b.env"', "b.env": ""},
+        {"shop.toml": '[service.a]\nfolder = "."\nbasic-auth-file = "users"', "users": ""},
+        {"../lb.toml": '[service.a]\nenv-file = "site/a.env"', "a.env": ""},
+        {"inner/lb.toml": '[service.a]\nenv-file = "../a.env"', "a.env": ""},
+    ],
+)
+def test_private_files_are_neither_uploaded_nor_served(tmp_path: Path, private: dict[str, str]) -> None:
+    site = write_files(tmp_path / "site", PUBLIC | private)
+    assert {entry.path for entry in select_files(site, include=["*"]).entries} == PUBLIC.keys()
+    served = read_directory(str(site), lambda _: b"").list_files()
+    assert {os.fsdecode(path[1:]) for path, _ in served} == PUBLIC.keys()
+
+
+def test_a_known_file_is_withheld_under_every_name(tmp_path: Path) -> None:
+    secret = write_files(tmp_path, {"server.conf": "token", "index.html": ""}) / "server.conf"
+    (tmp_path / "hard").hardlink_to(secret)
+    (tmp_path / "soft").symlink_to(secret.name)
+    assert [entry.path for entry in select_files(tmp_path, withheld=[secret]).entries] == ["index.html"]
+    assert [*read_directory(str(tmp_path), lambda _: b"", [secret]).list_files()] == [(b"/index.html", b"")]
+
+
+def test_an_image_gets_no_secret_and_serves_no_configuration(tmp_path: Path) -> None:
+    write_files(tmp_path, {"lb.toml": 'env-file = "a.env"', "a.env": ""})
+    with pytest.raises(ValueError, match=r"a\.env"):
+        WithheldFiles(tmp_path).check_build_context(tmp_path / "Dockerfile")
+    write_files(tmp_path, {".dockerignore": "a.env"})
+    WithheldFiles(tmp_path).check_build_context(tmp_path / "Dockerfile")
+
+    archive = io.BytesIO()
+    with tarfile.open(fileobj=archive, mode="w") as tar:
+        for name in ("app/lb.toml", "app/index.html"):
+            tar.addfile(tarfile.TarInfo(name))
+    archive.seek(0)
+    tree = read_archive(archive, "/app", lambda _: b"")
+    assert tree is not None
+    assert [*tree.files] == [b"/app/index.html"]
