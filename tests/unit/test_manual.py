@@ -17,6 +17,7 @@ PAGES = [
     *ROOT.glob("*.md"),
     ROOT / "server/README.md",
     ROOT / "analysis/README.md",
+    ROOT / "tests/README.md",
     *ROOT.glob("docs/**/*.md"),
     ROOT / "analysis/results/report/README.md",
 ]
