@@ -68,7 +68,7 @@ class Checkout:
             return None
         if response.status != 200:
             return None
-        return sum(service["up"] for service in response.json["message"]["services"])
+        return sum(int(service["up"]) for service in response.json["message"]["services"])
 
 
 def deploy_and_roll_back(shop: Path, port: int) -> None:
