@@ -276,7 +276,7 @@ def _find_diagnosis() -> Diagnosis | None:
 
 def _takes_requests(managed: ManagedService) -> bool:
     """Return whether a service is meant to serve requests. Its Procfile may turn out to have no `web`."""
-    spec = managed.fleet.version.spec
+    spec = managed.fleet.running_spec
     return managed.service.settings.web and (spec.has_web or bool(spec.static))
 
 

@@ -368,3 +368,10 @@ class ServiceVersion(BaseModel):
 
 FIRST_VERSION = ServiceVersion()
 """Version 1 with a default spec."""
+
+
+def get_spec(version: ServiceVersion | None) -> ServiceSpec:
+    """Return the spec of `version`. A service without a version has the defaults: it expects a web process,
+    and has no code, variables, workers or external servers.
+    """
+    return (version or FIRST_VERSION).spec

@@ -296,7 +296,7 @@ class ConfigCommands:
         """Describe the first relative path that would make a service use a new directory of the server."""
         spec = service.settings.service_spec()
         controller = self._manager.controllers.get(service.name)
-        running = controller.fleet.version.spec if controller else ServiceSpec()
+        running = controller.fleet.running_spec if controller else ServiceSpec()
         if spec.folder:
             key = "folder"
             paths = [service.settings.folder] if spec.folder != running.folder else []

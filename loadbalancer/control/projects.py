@@ -7,7 +7,7 @@ configuration, which `apply`, SIGHUP and a start change. Its project is then the
 from collections.abc import Collection, Sequence
 
 from loadbalancer.api.plan import list_keys
-from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.services import DEFAULT_SERVICE, format_route
 from loadbalancer.config.uploaded_options import UploadedCode
 from loadbalancer.control.desired_state import DesiredServices, ServiceEntry, check_routes, index_by_name
@@ -92,7 +92,7 @@ def find_deployed_code(desired: DesiredFleet, digest: str) -> UploadedCode | Non
     versions = [desired.baseline[1]]
     if desired.preparing is not None:
         versions.append(desired.get_version(desired.preparing.new))
-    for version in versions:
+    for version in filter(None, versions):
         spec = version.spec
         if spec.code == digest and not spec.awaits_upload:
             return UploadedCode(
@@ -120,20 +120,24 @@ def find_redeployed(desired: DesiredFleet, spec: ServiceSpec, image_id: str | No
         image_id: The image to which the tag in `spec` points now, if that is known.
     """
 
-    def has_same_code(version: ServiceVersion) -> bool:
+    def has_same_code(version: ServiceVersion | None) -> bool:
+        if version is None:
+            return False
         if spec.code or version.spec.code:
             return version.spec.code == spec.code
         return version.image_id == image_id if image_id else version.spec.image == spec.image
 
     running = desired.baseline[1]
-    wanted = config_merge.add_deployed_variables(spec, running, desired.applied)
-    edited = {*config_merge.diff_fields(running.spec, wanted)} - {"code", "image"}
+    wanted = config_merge.add_deployed_variables(spec, running, desired.applied) if running else spec
+    edited = {*config_merge.diff_fields(get_spec(running), wanted)} - {"code", "image"}
     versions = {version.number: version for version in desired.versions}
-    predecessors = {record.new: versions.get(record.old) for record in reversed(desired.deployments)}
+    predecessors = {
+        record.new: versions.get(record.old) for record in reversed(desired.deployments) if record.old
+    }
     for version in reversed(list_rolled_back(desired)):
         # A rollback has undone only what the version changed, and not what it shares with its predecessor.
         before = predecessors.get(version.number) or running
-        undone = {*config_merge.diff_fields(before.spec, version.spec)}
+        undone = {*config_merge.diff_fields(get_spec(before), version.spec)}
         restored = (undone & edited) - {*config_merge.diff_fields(version.spec, wanted)}
         if restored or (has_same_code(version) and not has_same_code(before) and not has_same_code(running)):
             return version.number
@@ -158,6 +162,8 @@ def describe_reserved_routes(entry: ServiceEntry) -> str:
 def list_kept_variables(desired: DesiredFleet, configured: Collection[str]) -> list[str]:
     """Return the variables that only `deploy` has set, which `up` leaves alone."""
     applied, version = desired.baseline
+    if version is None:
+        return []
     return [
         name for name, _ in config_merge.select_deployed_variables(version, applied) if name not in configured
     ]

@@ -201,7 +201,7 @@ class ServiceController:
     @property
     def runs_sample(self) -> bool:
         """Whether the service runs the default program, because nobody has configured or deployed one."""
-        return is_sample(self.fleet.version.spec)
+        return is_sample(self.fleet.running_spec)
 
     @property
     def lacks_sample_image(self) -> bool:

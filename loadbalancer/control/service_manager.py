@@ -109,7 +109,7 @@ class ServiceManager:
     def list_neighbors(self, service: str) -> dict[str, ServiceSpec]:
         """Return the running specs of the other services that are not leaving, by `Fleet.name`."""
         return {
-            controller.fleet.name: controller.fleet.version.spec
+            controller.fleet.name: controller.fleet.running_spec
             for name, controller in self.controllers.items()
             if name != service and not controller.is_leaving
         }

@@ -138,7 +138,9 @@ class VersionState:
     image_id: str | None
 
     @classmethod
-    def from_version(cls, version: ServiceVersion) -> "VersionState":
+    def from_version(cls, version: ServiceVersion | None) -> "VersionState":
+        if version is None:  # Clients expect a number.
+            return cls(0, None, None)
         return cls(version.number, version.image, version.image_id)
 
     def as_dict(self) -> deployments.VersionState:

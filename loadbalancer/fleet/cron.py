@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Protocol
 
-from loadbalancer.config.service_spec import CronSpec, ServiceVersion
+from loadbalancer.config.service_spec import CronSpec, ServiceVersion, get_spec
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError, ConflictError, LoadBalancerError
 from loadbalancer.fleet.api_views import format_timestamp
@@ -98,7 +98,7 @@ class CronScheduler:
         self,
         replica_set: ReplicaSet,
         store: StateStore[DesiredFleet],
-        get_version: Callable[[], ServiceVersion],
+        get_version: Callable[[], ServiceVersion | None],
         start_job: Callable[[JobRequest], Job],
         observer: CronObserver,
         wall_clock: WallClock,
@@ -117,7 +117,7 @@ class CronScheduler:
 
     def describe(self) -> list[CronJobView]:
         """Return the admin API's view of the current version's cron jobs."""
-        return [self._describe_job(job) for job in self._get_version().spec.cron]
+        return [self._describe_job(job) for job in get_spec(self._get_version()).cron]
 
     def list_gauges(self) -> list[tuple[str, bool, float]]:
         """Return each job's name, whether it has a problem, and the Unix time of its last success or 0."""
@@ -143,11 +143,11 @@ class CronScheduler:
         async with self._lock:
             self._collect_results()
             if self._finished:
-                await self._save_plan(self._get_version().spec.cron, may_start=False)
+                await self._save_plan(get_spec(self._get_version()).cron, may_start=False)
 
     async def step(self) -> float:
         """Save finished runs, and start the jobs that are due. Return the seconds until the next time."""
-        if not (self._get_version().spec.cron or self._store.desired.cron or self._running):
+        if not (get_spec(self._get_version()).cron or self._store.desired.cron or self._running):
             return math.inf
         async with self._lock:
             if not await self._advance():
@@ -167,7 +167,7 @@ class CronScheduler:
         async with self._lock:
             self._replica_set.check_open()
             await self._advance()
-            jobs = {job.name: job for job in self._get_version().spec.cron}
+            jobs = {job.name: job for job in get_spec(self._get_version()).cron}
             if name not in jobs:
                 raise BadRequestError(
                     f"there is no cron job '{name[:80]}'; the jobs are: {', '.join(jobs) or 'none'}",
@@ -191,7 +191,7 @@ class CronScheduler:
     async def _advance(self) -> bool:
         """Carry out one plan. Return False if jobs are due but could not be recorded."""
         self._collect_results()
-        jobs = self._get_version().spec.cron
+        jobs = get_spec(self._get_version()).cron
         try:
             plan = await self._save_plan(jobs, may_start=True)
         except BackendError:  # The store has logged it, and `status` shows it.

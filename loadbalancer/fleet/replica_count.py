@@ -2,7 +2,7 @@
 
 from contextlib import nullcontext
 
-from loadbalancer.config.service_spec import WEB
+from loadbalancer.config.service_spec import WEB, get_spec
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.deploy.deployer import Deployer
@@ -48,9 +48,7 @@ class ReplicaCountUpdater:
         """Whether a deployment has brought the service's first web process, or has taken it away."""
         desired = self._store.desired
         if WEB not in self._deployer.process_versions:
-            return bool(
-                self._deployer.version.number and (self._replica_set.size or desired.applied_replicas)
-            )
+            return bool(self._deployer.version and (self._replica_set.size or desired.applied_replicas))
         is_first = not desired.current or (
             not desired.applied_replicas and self._replica_set.options.size > 0
         )
@@ -60,11 +58,11 @@ class ReplicaCountUpdater:
     def _has_stale_external_members(self) -> bool:
         """Whether the members must change because a rollout to or from external servers has progressed."""
         desired = self._store.desired
-        return bool(desired.current_version.spec.upstream) and self._fit_members(desired) != desired
+        return bool(get_spec(desired.current_version).upstream) and self._fit_members(desired) != desired
 
     def _fit_members(self, desired: DesiredFleet) -> DesiredFleet:
         options = self._replica_set.options
-        if self._replica_set.phase is FleetPhase.CLOSING or not self._deployer.version.number:
+        if self._replica_set.phase is FleetPhase.CLOSING or self._deployer.version is None:
             return desired
         has_web = WEB in self._deployer.process_versions
         if (fitted := self._replica_manager.fit_external_members(desired)) is not None:

@@ -186,9 +186,7 @@ class ReplicaManager:
         """Raise an error unless the fleet is open and has a version that runs this process type."""
         self._replica_set.check_open()
         if process == WEB and not self._store.desired.current:
-            raise ConflictError(
-                "the service has no version yet; deploy one first", code=ErrorCode.SERVICE_NOT_STARTED
-            )
+            raise _make_no_version_error()
         self.check_process(process)
 
     def check_process(self, process: str) -> None:
@@ -266,7 +264,7 @@ class ReplicaManager:
 
         def scale(desired: DesiredFleet) -> DesiredFleet:
             nonlocal delta
-            if self._replica_set.size != sampled_size:
+            if self._replica_set.size != sampled_size or self._deployer.version is None:
                 return desired
             delta = min(n - sampled_size, max(0, self.free_capacity))
             return (
@@ -294,7 +292,10 @@ class ReplicaManager:
 
     @property
     def _web_version(self) -> ServiceVersion:
-        return self._deployer.process_versions.get(WEB) or self._deployer.version
+        version = self._deployer.process_versions.get(WEB) or self._deployer.version
+        if version is None:
+            raise _make_no_version_error()
+        return version
 
     def fit_external_members(self, desired: DesiredFleet) -> DesiredFleet | None:
         """Return `desired` with one member for each external server, or None if the fleet is not heading for
@@ -304,14 +305,14 @@ class ReplicaManager:
         tests them. Surplus members leave when it has ended. Our own replicas keep their count until then,
         because a rollback needs them.
         """
-        running, target = desired.running, desired.current_version
-        if running is not None:
-            target = desired.get_version(running.new if running.is_rolling_forward else running.old)
-        if not (servers := len(target.spec.upstream)):
+        running = desired.running
+        target = desired.find_version(running.target if running else desired.current)
+        if target is None or not target.spec.upstream:
             return None
+        servers = len(target.spec.upstream)
         replicas = self._replica_set.replicas
         if running and replicas:
-            versions = (desired.get_version(number) for number in (running.old, running.new))
+            versions = (desired.get_version(number) for number in (running.old, running.new) if number)
             if any(WEB in choose_versions(version) and not version.spec.upstream for version in versions):
                 return desired
         names = {replica.hostname.lower() for replica in self._replica_set.all_replicas}
@@ -451,8 +452,9 @@ class ReplicaManager:
             self._replica_set.drain(worker)
         for identity, version in changes.added.items():
             self._replica_set.add(self._create_replica(identity, version), "starting")
-        for worker in self._find_stray_workers():
-            self._replica_set.set_target(worker, desired.current_version)
+        if (current := desired.current_version) is not None:
+            for worker in self._find_stray_workers():
+                self._replica_set.set_target(worker, current)
 
     def adopt(
         self,
@@ -478,8 +480,9 @@ class ReplicaManager:
                 replica.adopt_exit_reason(instances)
             self._replica_set.add(replica, "adopted" if instances else "starting")
             reconciler.adopt(replica, instances, survivor, serving)
-        for identity in {instance.identity: None for instance in found}:  # These were being removed.
-            replica = self._create_replica(identity, desired.current_version, MembershipState.LEAVING)
+        leaving = {instance.identity: instance.version for instance in found}  # These were being removed.
+        for identity, version in leaving.items():
+            replica = self._create_replica(identity, version, MembershipState.LEAVING)
             self._replica_set.add(replica, "adopted")
             reconciler.adopt(
                 replica, [instance for instance in found if instance.identity == identity], None, ()
@@ -529,3 +532,9 @@ class ReplicaManager:
 
 def _has_ready_instance(replica: Replica) -> bool:
     return any(instance.phase is InstancePhase.READY for instance in replica.instances)
+
+
+def _make_no_version_error() -> ConflictError:
+    return ConflictError(
+        "the service has no version yet; deploy one first", code=ErrorCode.SERVICE_NOT_STARTED
+    )

@@ -9,7 +9,7 @@ import structlog
 
 from loadbalancer.advice import cli_hint
 from loadbalancer.artifacts.static_manager import StaticCache, StaticFileManager
-from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, LoadBalancerError
@@ -25,27 +25,28 @@ MISSING_STATIC_FILES_ERRORS = (ErrorCode.STATIC_DIRECTORY_NOT_FOUND, ErrorCode.S
 log = structlog.get_logger(__name__)
 
 
-def order_versions(desired: DesiredFleet) -> tuple[int, int, list[int]]:
+def order_versions(desired: DesiredFleet) -> tuple[int | None, int | None, list[int]]:
     """Return the version numbers (current, other, retained) in the order in which files are looked up.
 
     `current` is the version whose files are served, and `other` is the second version of a running rollout,
-    or 0. `retained` lists the remaining versions that can be rolled back to, newest first.
+    or None. `retained` lists the remaining versions that can be rolled back to, newest first.
 
     A new version's files take over when its deployment is done, because it may still fail until then. A
     rollback switches them as soon as it starts.
     """
-    current, other = desired.current, 0
+    current = desired.current
+    other = None
     if (running := desired.running) is not None:
         is_new_served = running.is_rolling_forward and (running.is_manual_rollback or not running.old)
         current, other = (running.new, running.old) if is_new_served else (running.old, running.new)
     return current, other, [number for number in reversed(desired.served) if number not in (current, other)]
 
 
-def _needs_replicas(desired: DesiredFleet, number: int) -> bool:
+def _needs_replicas(desired: DesiredFleet, number: int | None) -> bool:
     """Return whether a version serves more than its static files. An image's own command counts unless the
     service is configured with `replicas = 0`.
     """
-    spec = desired.get_version(number).spec
+    spec = get_spec(desired.find_version(number))
     return spec.has_web and bool(spec.command or desired.applied_replicas)
 
 
@@ -117,12 +118,13 @@ class StaticFilePublisher:
         plan = None
         if any(version.spec.static for version in desired.versions):
             current, other, retained = order_versions(desired)
-            spec, other_spec = desired.get_version(current).spec, desired.get_version(other).spec
+            spec = get_spec(desired.find_version(current))
+            other_spec = get_spec(desired.find_version(other))
             protected = [self._describe_retained(desired, number) for number in retained]
             plan = StaticPlan(
                 str(self._manager.store.root),
-                current=self._describe(desired.get_version(current)),
-                other=self._describe(desired.get_version(other)),
+                current=self._describe(desired.find_version(current)),
+                other=self._describe(desired.find_version(other)),
                 retained=tuple(filter(None, protected)),
                 spa=spec.spa,
                 asset_paths=tuple(sorted({*spec.asset_paths, *other_spec.asset_paths})),
@@ -140,10 +142,10 @@ class StaticFilePublisher:
         if remove:
             self._publisher.publish_static(None)
 
-    def _describe(self, version: ServiceVersion) -> StaticVersion | None:
-        spec = version.spec
-        if not spec.static:
+    def _describe(self, version: ServiceVersion | None) -> StaticVersion | None:
+        if version is None or not version.spec.static:
             return None
+        spec = version.spec
         # An image never changes. A folder does, when a later version runs a command in it.
         created_at = version.created_at and version.created_at.timestamp()
         build = version.image_id or (spec.image, spec.files, version.number, created_at)

@@ -6,7 +6,7 @@ Code that only reports on a service takes a `FleetView`, so the type checker kee
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 
-from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion
+from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.fleet.api_views import (
     DeploymentState,
     FleetState,
@@ -82,7 +82,7 @@ class FleetView:
         """A message that says why the fleet cannot start replicas or has none in rotation, or "" if there is
         no known problem.
         """
-        if self._replica_set.phase is FleetPhase.OPENING or not self.version.number:
+        if self._replica_set.phase is FleetPhase.OPENING or self.version is None:
             return strip_log_tail(self.version_problem)
         return self._backend.problem or self._replica_set.problem
 
@@ -200,9 +200,14 @@ class FleetView:
     # Versions
 
     @property
-    def version(self) -> ServiceVersion:
-        """The version that newly added replicas get."""
+    def version(self) -> ServiceVersion | None:
+        """The version that newly added replicas get, or None before the first one is rolled out."""
         return self._deployer.version
+
+    @property
+    def running_spec(self) -> ServiceSpec:
+        """The spec of `version`, or the defaults if there is none."""
+        return get_spec(self.version)
 
     @property
     def process_types(self) -> Collection[str]:

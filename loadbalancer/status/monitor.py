@@ -159,7 +159,7 @@ class StatusMonitor:
 
     def _collect_inputs(self) -> DiagnosisInputs:
         fleet, snapshot = self._fleet, self._fleet.snapshot
-        members, spec = fleet.web_members, fleet.version.spec
+        members, spec = fleet.web_members, fleet.running_spec
         workers = [worker for worker in fleet.workers if worker.is_member]
         wait_reasons = {
             ServiceStatus.MAINTENANCE: snapshot.maintenance,
@@ -173,7 +173,7 @@ class StatusMonitor:
             up=len(snapshot.upstreams),
             wait_reason=next((state for state, applies in wait_reasons.items() if applies), None),
             blocker=problem if (problem := fleet.problem) and problem != fleet.replica_problem else "",
-            blocker_output="" if fleet.version.number else Reason.from_source(fleet.version_problem).output,
+            blocker_output="" if fleet.version else Reason.from_source(fleet.version_problem).output,
             replica_problems=[
                 self._build_problem(replica, reason)
                 for replica in members

@@ -319,7 +319,7 @@ def add_deployment_routes(app: Quart) -> None:
         return success_response(
             VersionList(
                 versions=[serialize_version(version) for version in fleet.history.list_versions()],
-                current=fleet.desired.current or None,
+                current=fleet.desired.current,
                 rollback_target=fleet.desired.rollback_target,
                 drift=drift,
                 project=current_service().project or None,

@@ -108,7 +108,8 @@ def add_project_routes(app: Quart, commands: ProjectCommands) -> None:
         """List the names of the current version's variables, and where each came from."""
         service = current_service()
         fleet = service.fleet
-        listed = list_variables(fleet.desired.current_version, fleet.configured_spec, service.env_sources)
+        version = fleet.desired.current_version
+        listed = list_variables(version, fleet.configured_spec, service.env_sources) if version else []
         return success_response(VariableList(variables=[*map(serialize_variable, listed)]))
 
 

@@ -20,6 +20,7 @@ from loadbalancer.api.status import ServiceList, ServiceState
 from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError, UnknownReplicaError
+from loadbalancer.fleet.api_views import VersionState
 
 SERVICE_PATH_PREFIX = "/lb/services/"
 
@@ -135,14 +136,14 @@ def add_service_routes(
 
 async def _describe_service(managed: ManagedService) -> ServiceState:
     service, fleet = managed.service, managed.fleet
-    version = fleet.version
+    version = VersionState.from_version(fleet.version)
     return {
         "service": service.name,
         "host": list(service.hosts),
         "path": list(service.paths),
         "N": fleet.size,
         "up": len(fleet.snapshot.upstreams),
-        "version": version.number,
+        "version": version.version,
         "image": version.image,
         "trouble": fleet.problem or None,
         "project": managed.project or None,

@@ -191,9 +191,9 @@ def _find_warnings(inputs: StatusInputs, rows: Sequence[ServiceSummary]) -> Iter
 
 def _classify_web(service: ServiceSettings, fleet: FleetView) -> ServedBy:
     version = fleet.version
-    if version.spec.upstream:
+    if fleet.running_spec.upstream:
         return ServedBy.UPSTREAM
-    if not version.number:
+    if version is None:
         return ServedBy.REPLICAS if service.settings.web else ServedBy.NOTHING
     if fleet.size or WEB in fleet.process_types:
         return ServedBy.REPLICAS
@@ -217,16 +217,16 @@ def _summarize_service(
         level=summary.get_severity(state),
         N=fleet.size,
         up=fleet.count_by_state()["up"],
-        version=fleet.version.number,
+        version=fleet.version.number if fleet.version else 0,
         traffic=sampler.rates.get_traffic(),
         certificate=certificate,
         has_web=served_by is not ServedBy.NOTHING,
         served_by=served_by,
         cron=tuple(fleet.describe_cron()),
-        commit=fleet.version.commit,
+        commit=fleet.version.commit if fleet.version else None,
         project=fleet.options.project or None,
         workers=tuple(process for process in fleet.describe_processes() if process.name != WEB)
-        if fleet.workers or fleet.version.spec.processes
+        if fleet.workers or fleet.running_spec.processes
         else (),
         front=summary.summarize_middleware(
             service, sampler.rejections, maintenance=fleet.snapshot.maintenance

@@ -136,7 +136,7 @@ def add_upload_routes(app: Quart) -> None:
             FolderUpload, parse_json_object(await request.body, example='{"listing": …}')
         )
         fleet = _get_open_fleet()
-        is_idle = fleet.version.spec.is_static_only
+        is_idle = fleet.running_spec.is_static_only
         result = await fleet.folders().import_upload(folder, _get_upload_store(), is_idle=is_idle)
         return success_response(serialize_folder_upload(result))
 

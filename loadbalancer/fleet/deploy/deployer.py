@@ -15,7 +15,7 @@ import structlog
 
 from loadbalancer.advice import cli_hint
 from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS
-from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import (
     BackendError,
@@ -34,7 +34,6 @@ from loadbalancer.fleet.model.process_plan import choose_versions
 from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet
 from loadbalancer.fleet.state import config_merge, reconfiguration
 from loadbalancer.fleet.state.desired import (
-    NO_VERSION,
     Deployment,
     DeploymentStage,
     DesiredFleet,
@@ -109,21 +108,21 @@ class Deployer:
         self._tasks = BackgroundTasks(LoadBalancerError)
 
     @property
-    def version(self) -> ServiceVersion:
-        """The version that newly added replicas get."""
+    def version(self) -> ServiceVersion | None:
+        """The version that newly added replicas get, or None before the first one is rolled out."""
         if (run := self._runner.run) is None:
             return self._store.desired.current_version
-        return run.new if run.state_machine.is_new_version_trusted or not run.old.number else run.old
+        return run.new if run.state_machine.is_new_version_trusted or run.old is None else run.old
 
     @property
-    def active_version(self) -> ServiceVersion:
+    def active_version(self) -> ServiceVersion | None:
         """The version whose processes and cron jobs should run.
 
         A service that `up` brings back after `down` still has its last version. Nothing of it may start while
         the new code is being uploaded, because the upload may never finish.
         """
         is_waiting = self._replica_set.options.service.awaits_upload and self._runner.run is None
-        return NO_VERSION if is_waiting else self.version
+        return None if is_waiting else self.version
 
     @property
     def process_versions(self) -> dict[str, ServiceVersion]:
@@ -176,7 +175,7 @@ class Deployer:
                     f"({cli_hint('rollback', self._replica_set.name)})",
                     code=ErrorCode.DEPLOYMENT_IN_PROGRESS,
                 )
-            spec = desired.current_version.spec if desired.current else options.service
+            spec = desired.current_version.spec if desired.current_version else options.service
             new = plan_version(desired, request.to_version_request(spec)).version
             pace = {"batch": request.batch, "canary": request.canary, "bake": request.bake}
             applied = None if desired.current else options.service
@@ -207,7 +206,7 @@ class Deployer:
         log.info(
             "deploying changed options",
             code=LogCode.CONFIG_CHANGE_DEPLOYING,
-            options=", ".join(config_merge.diff_options(self.version.spec, plan.version.spec)),
+            options=", ".join(config_merge.diff_options(get_spec(self.version), plan.version.spec)),
             instead_of_deployment=desired.running and desired.running.id,
         )
         desired = reconfiguration.begin_change(desired, request)
@@ -276,16 +275,16 @@ class Deployer:
         if stage is DeploymentStage.PREPARING:
             stage = DeploymentStage.ROLLING_BACK if record.cause else DeploymentStage.REPLACING
         known = {version.number: version for version in desired.versions}
-        old, new = (
-            VersionState.from_version(known.get(number) or ServiceVersion(number=number))
-            for number in (record.old, record.new)
-        )
+
+        def describe_version(number: int) -> VersionState:
+            return VersionState.from_version(known.get(number) or ServiceVersion(number=number))
+
         preparation = self._preparation if self._preparation.deployment_id == record.id else None
         return DeploymentState(
             id=record.id,
             state=stage.value,
-            old=old if record.old else None,
-            new=new,
+            old=describe_version(record.old) if record.old else None,
+            new=describe_version(record.new),
             replaced=sum(replica.version.number == record.new for replica in members),
             total=len(members),
             reason=record.reason,
@@ -313,8 +312,8 @@ class Deployer:
             raise ConflictError("another deployment is being prepared", code=ErrorCode.DEPLOYMENT_IN_PROGRESS)
         present = (replica.version.number for replica in self._replica_set.all_replicas)
         number, now = 1 + max([desired.last_version, *present]), self._now()
-        base = desired.baseline[1].number
-        based_on = base if 0 < base < number - 1 else None
+        base = desired.baseline[1]
+        based_on = base.number if base and base.number < number - 1 else None
         new = new.model_copy(update={"number": number, "created_at": now, "based_on": based_on})
         return desired.begin(new, DeploymentStage.PREPARING, now, **fields)
 

@@ -83,16 +83,18 @@ class VersionHistory:
         if is_project:
             # An uploaded image is named after its contents.
             return not options.code and MOVED_TAG in await self.find_drift(base, options)
-        if not (options.folder and base.spec.files and self._is_uploaded(base)):
+        if base is None or not (options.folder and base.spec.files and self._is_uploaded(base)):
             return False
         return await self._differs_from_folder(base.spec.files, options.folder)
 
-    async def find_folder_drift(self, version: ServiceVersion, max_age: float = 0.0) -> list[str]:
+    async def find_folder_drift(self, version: ServiceVersion | None, max_age: float = 0.0) -> list[str]:
         """Return `[EDITED_FOLDER]` if `version` runs a copy of `folder` and the original has changed since.
 
         Args:
             max_age: The seconds for which an earlier result may be reused. The comparison reads every file.
         """
+        if version is None:
+            return []
         spec = version.spec
         if not (spec.folder and spec.files):
             return []
@@ -118,7 +120,7 @@ class VersionHistory:
 
     async def find_drift(
         self,
-        version: ServiceVersion,
+        version: ServiceVersion | None,
         options: ServiceSpec,
         max_age: float = 0.0,
         *,
@@ -132,9 +134,11 @@ class VersionHistory:
             max_age: The seconds for which an earlier lookup of the image tag may be reused.
             keeps_variables: Whether the variables that only `deploy` has set are no difference.
         """
+        if version is None:
+            return []
         if keeps_variables:
             options = config_merge.add_deployed_variables(options, version, self._store.desired.applied)
-        fields = config_merge.diff_fields(version.spec, options) if version.number else []
+        fields = config_merge.diff_fields(version.spec, options)
         (looked_up, at, has_moved), now = self._last_lookup, asyncio.get_running_loop().time()
         if looked_up != version or now - at >= max_age:
             image_id = await self.find_image_id(version.spec) if version.image_id else None

@@ -135,7 +135,7 @@ class VersionPreparation:
         """
         base = desired.baseline[1]
         # A first version or a fresh copy of `--folder` has no dependencies installed yet.
-        needs_setup = not base.number or (new.cause == "config" and new.spec.needs_folder_copy)
+        needs_setup = base is None or (new.cause == "config" and new.spec.needs_folder_copy)
         before = before or (options.before if needs_setup else "")
         self.note = BEFORE_SKIPPED_NOTE if options.before and not before else None
         await wait_for_first(self.cancelled, work=self._resolve(new, base))
@@ -149,16 +149,18 @@ class VersionPreparation:
         if hint := describe_postdeploy(new.spec):
             log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=hint)
             self.note = f"{self.note}; {hint}" if self.note else hint
-        prepared = {desired.current, base.number, *desired.served}
+        prepared = {desired.current, base and base.number, *desired.served}
         built = {version.spec.files for version in desired.versions if version.number in prepared}
         if requests := plan_commands(options, new, before, built, timeout):
             self.respond()  # The caller polls for the commands' output.
             await self._run_commands(requests, new, options.timing)
         await self._store_static_files(new)
+        if base is None:
+            return new
         return inherit_replicas(config_merge.inherit_commit(new, base), base)
 
-    async def _resolve(self, new: ServiceVersion, base: ServiceVersion) -> None:
-        is_image_kept = new.image_id is not None and new.image_id == base.image_id
+    async def _resolve(self, new: ServiceVersion, base: ServiceVersion | None) -> None:
+        is_image_kept = base is not None and new.image_id is not None and new.image_id == base.image_id
         try:
             resolved = await resolve_version(self._backend, new)
         except BackendError as error:

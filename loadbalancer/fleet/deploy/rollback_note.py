@@ -11,7 +11,7 @@ def describe_restored_variables(desired: DesiredFleet, record: Deployment) -> st
     """Return a note with the names of the variables that a user's running rollback changes. Return None if it
     changes none, or if `record` is another kind of deployment. The note contains no value.
     """
-    if not (record.is_manual_rollback and record.is_running):
+    if record.old is None or not (record.is_manual_rollback and record.is_running):
         return None
     source = record.old if record.is_rolling_forward else record.new
     target = record.new if record.is_rolling_forward else record.old

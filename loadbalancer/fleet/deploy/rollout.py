@@ -307,6 +307,8 @@ class RolloutStateMachine:
     def _plan_rollback_batch(self, replicas: Sequence[ObservedReplica], now: float) -> list[RolloutAction]:
         """Return the replacements that can start now among the replicas of one process type."""
         rollout = self.rollout
+        if rollout.old is None:  # `DesiredFleet.record` removes the replicas of a first version instead.
+            return []
         budget = rollout.batch - sum(
             replica.successor_version == rollout.old or (replica.is_in_gap and replica.version == rollout.old)
             for replica in replicas
@@ -342,7 +344,7 @@ def _group_by_process(replicas: Iterable[ObservedReplica]) -> list[list[Observed
     return [*groups.values()]
 
 
-def _all_at_version(replicas: Iterable[ObservedReplica], version: int) -> bool:
+def _all_at_version(replicas: Iterable[ObservedReplica], version: int | None) -> bool:
     """Return whether every replica is at `version`, with no other version starting or draining."""
     return all(
         replica.version == version

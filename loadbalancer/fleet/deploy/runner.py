@@ -12,7 +12,7 @@ import sys
 
 import structlog
 
-from loadbalancer.config.service_spec import WEB, ServiceVersion
+from loadbalancer.config.service_spec import WEB, ServiceVersion, get_spec
 from loadbalancer.errors import (
     EngineUnavailableError,
 )
@@ -53,15 +53,16 @@ class DeploymentRun:
 
     def __init__(self, record: Deployment, desired: DesiredFleet) -> None:
         self.record = record
-        self.old, self.new = desired.get_version(record.old), desired.get_version(record.new)
+        self.old = desired.find_version(record.old)
+        self.new = desired.get_version(record.new)
         # Replicas that keep running have nothing to prove, and lose no capacity while they change versions.
-        if self.old.shares_replicas_with(self.new):
+        if self.old is not None and self.old.shares_replicas_with(self.new):
             record = record.update(record.since, canary=100, bake=0.0, batch=sys.maxsize)
         self.state_machine = RolloutStateMachine(record)
         self.stats = VersionStats(record.old, record.new)
 
     @property
-    def direction(self) -> tuple[ServiceVersion, ServiceVersion]:
+    def direction(self) -> tuple[ServiceVersion | None, ServiceVersion | None]:
         """The version that the replicas are leaving, and the version that they are moving to."""
         machine = self.state_machine
         is_forward = machine.is_rolling_forward or machine.stage is DeploymentStage.DONE
@@ -131,7 +132,9 @@ class RolloutRunner:
                     if replica.serving_instance is not None:
                         replica_set.set_target(replica, replica.serving_instance.version)
                 elif replica.successor_version is None and replica.should_run:
-                    replica_set.set_target(replica, run.new if action.version == run.new.number else run.old)
+                    replica_set.set_target(
+                        replica, run.old if run.old and action.version != run.new.number else run.new
+                    )
             # The reconciler sees nothing to do for an instance that has changed its version in place.
             if versions != [replica.version.number for replica, _ in actions]:
                 replica_set.publish()
@@ -168,28 +171,29 @@ class RolloutRunner:
             if (machine.stage, machine.reason) != (record.stage, record.reason):
                 progress = {"stage": machine.stage, "reason": machine.reason, "cause": machine.cause}
                 desired = desired.record(record.update(now, **progress))
-        if desired.current != next(reversed(desired.served), None) and self._is_serving(desired):
-            desired = desired.mark_served(desired.current, now)
+        current = desired.current_version
+        if current and current.number != next(reversed(desired.served), None) and self._is_serving(current):
+            desired = desired.mark_served(current.number, now)
         if desired.replica_headers != (headers := self._replica_set.replica_headers):
             desired = desired.model_copy(update={"replica_headers": headers})
         return desired.keep_latest(self._replica_set.options.keep_versions)
 
-    def _is_serving(self, desired: DesiredFleet) -> bool:
+    def _is_serving(self, current: ServiceVersion) -> bool:
         """Return whether the current version is up. Workers count only if there are no web replicas, and a
         version without any process, or with only its static files, is always up.
         """
         members = self._replica_set.members() or self._replica_set.all_members()
-        if desired.current_version.spec.static and not members:
+        if current.spec.static and not members:
             return True
-        return not desired.current_version.spec.process_types or any(
-            replica.serving_instance is not None and replica.version.number == desired.current
+        return not current.spec.process_types or any(
+            replica.serving_instance is not None and replica.version.number == current.number
             for replica in members
         )
 
     async def _plan_replacements(self, run: DeploymentRun) -> list[tuple[Replica, RolloutAction]]:
         """Run one step of the rollout state machine, and return the resulting (replica, action) pairs."""
         async with self._replica_set.lock.read():
-            types = run.direction[1].spec.process_types
+            types = get_spec(run.direction[1]).process_types
             replicas = {
                 replica.hostname: replica
                 for replica in self._replica_set.select()
@@ -199,7 +203,7 @@ class RolloutRunner:
             old, new = run.stats.get_outcomes()
             observed = [_observe_replica(replica, types) for replica in replicas.values()]
             actions = run.state_machine.step(observed, old, new, asyncio.get_running_loop().time())
-        types = run.direction[1].spec.process_types  # The step may have started a rollback.
+        types = get_spec(run.direction[1]).process_types  # The step may have started a rollback.
         pairs = ((replicas[action.hostname], action) for action in actions)
         return [(replica, action) for replica, action in pairs if replica.identity.process in types]
 

@@ -15,18 +15,18 @@ class VersionStats:
     that affects both versions, such as a database outage, would be blamed on the new one.
 
     Args:
-        old: Number of the old version.
+        old: Number of the old version, or None in a first deployment.
         new: Number of the new version.
     """
 
-    def __init__(self, old: int, new: int) -> None:
+    def __init__(self, old: int | None, new: int) -> None:
         self._old = old
         self._new = new
         self._versions: dict[Upstream, int] = {}
         """The version of each upstream that can still handle requests."""
         self._retired = {old: RequestOutcomes(), new: RequestOutcomes()}
         """The requests of the other upstreams, by version."""
-        self._baseline: dict[int, RequestOutcomes] = {}
+        self._baseline: dict[int | None, RequestOutcomes] = {}
         """The requests from before both versions were serving, by version."""
         self._are_both_serving = False
 
@@ -58,7 +58,7 @@ class VersionStats:
         )
         return (old if old.total >= MIN_SAMPLE_SIZE else totals[self._old]), new
 
-    def _count_requests(self) -> dict[int, RequestOutcomes]:
+    def _count_requests(self) -> dict[int | None, RequestOutcomes]:
         totals = dict(self._retired)
         for upstream, version in self._versions.items():
             if version in totals:

@@ -19,13 +19,13 @@ def drop_own_replicas(version: ServiceVersion) -> ServiceVersion:
     return version.model_copy(update={"spec": spec, "image_id": None})
 
 
-def check_own_replicas(version: ServiceVersion, command: str) -> None:
+def check_own_replicas(version: ServiceVersion | None, command: str) -> None:
     """Raise `BadRequestError` if `version` uses `--upstream`, whose servers run elsewhere.
 
     Args:
         command: What the user attempted, such as "scaling", for the error message.
     """
-    if version.spec.upstream:
+    if version is not None and version.spec.upstream:
         raise BadRequestError(
             f"{command} does not apply to this service, because its servers run elsewhere (upstream); to "
             "change them, edit upstream in the configuration and apply it",

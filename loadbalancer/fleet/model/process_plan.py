@@ -10,7 +10,9 @@ from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.update_order import demands_stop_first, has_shared_storage
 
 
-def choose_versions(current: ServiceVersion, new: ServiceVersion | None = None) -> dict[str, ServiceVersion]:
+def choose_versions(
+    current: ServiceVersion | None, new: ServiceVersion | None = None
+) -> dict[str, ServiceVersion]:
     """Map each process type that should run to its version: `current` if that has the type, and otherwise
     `new`, which is being rolled out.
 
@@ -20,10 +22,10 @@ def choose_versions(current: ServiceVersion, new: ServiceVersion | None = None) 
     versions = {
         name: version
         for version in (new, current)
-        if version is not None and version.number
+        if version is not None
         for name in version.spec.process_types
     }
-    if new is not None and _list_own_stop_first_types(new, current):
+    if current and new and _list_own_stop_first_types(new, current):
         for name in _list_own_stop_first_types(current, new):
             versions.pop(name, None)
     return versions

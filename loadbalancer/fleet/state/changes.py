@@ -9,7 +9,7 @@ from typing import Any, Self
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.fleet.state import config_merge
 
 
@@ -56,10 +56,10 @@ class ConfigChange(BaseModel):
     def is_waiting_for(self, deployment: int) -> bool:
         return self.stage is ChangeStage.RUNNING and self.deployment == deployment
 
-    def list_missing_fields(self, version: ServiceVersion) -> list[str]:
+    def list_missing_fields(self, version: ServiceVersion | None) -> list[str]:
         """Return the edited fields in which `version` differs from the configuration."""
         edited = {*self.fields, *self.aborted_fields}
-        return [name for name in config_merge.diff_fields(version.spec, self.spec) if name in edited]
+        return [name for name in config_merge.diff_fields(get_spec(version), self.spec) if name in edited]
 
     def wait_for(self, deployment: int | None) -> Self:
         return self.model_copy(update={"stage": ChangeStage.RUNNING, "deployment": deployment})
@@ -76,11 +76,13 @@ class ConfigChange(BaseModel):
     def abort(self) -> Self:
         return self.inherit_abort([*self.fields]).model_copy(update={"stage": ChangeStage.ABORTED})
 
-    def finish(self, current: ServiceVersion) -> Self:
+    def finish(self, current: ServiceVersion | None) -> Self:
         """Return the final record of a change that waits for no deployment while `current` serves."""
         missing = self.list_missing_fields(current)
         if not missing:
             return self.model_copy(update={"stage": ChangeStage.DONE, "aborted_fields": (), "reason": None})
         if {*missing} <= {*self.aborted_fields}:
             return self.model_copy(update={"stage": ChangeStage.ABORTED, "reason": None})
+        if current is None:
+            return self.fail("the service has no version", self.deployment)
         return self.fail(f"version {current.number} has taken its place", self.deployment)

@@ -10,7 +10,13 @@ from collections.abc import Iterator
 from typing import Any
 
 from loadbalancer.config.procfile import strip_procfile
-from loadbalancer.config.service_spec import NameValuePairs, ProcessSpec, ServiceSpec, ServiceVersion
+from loadbalancer.config.service_spec import (
+    NameValuePairs,
+    ProcessSpec,
+    ServiceSpec,
+    ServiceVersion,
+    get_spec,
+)
 from loadbalancer.config.settings import FILE_ONLY_OPTIONS, VERSION_OPTIONS, to_option_name
 
 OPTION_BY_FIELD = {
@@ -73,13 +79,13 @@ def _get_entries(spec: ServiceSpec, field: str) -> dict[str, Any]:
     return {job.name: job for job in spec.cron} if field == "cron" else dict(getattr(spec, field))
 
 
-def includes_changes(base: ServiceVersion, first: ServiceVersion, second: ServiceVersion) -> bool:
+def includes_changes(base: ServiceVersion | None, first: ServiceVersion, second: ServiceVersion) -> bool:
     """Return whether the version `second` keeps every change that the version `first` made to `base`. A
     different image ID or folder counts as a change too.
     """
-    if _get_build(first) not in (_get_build(base), _get_build(second)):
+    if _get_build(first) not in (_get_build(base) if base else "", _get_build(second)):
         return False
-    return {*diff_fields(base.spec, first.spec)}.isdisjoint(diff_fields(first.spec, second.spec))
+    return {*diff_fields(get_spec(base), first.spec)}.isdisjoint(diff_fields(first.spec, second.spec))
 
 
 def completes_change(applied: ServiceSpec | None, configured: ServiceSpec, spec: ServiceSpec) -> bool:

@@ -10,15 +10,15 @@ readable only by those who can already read a replica's environment.
 from collections.abc import Callable, Collection, Iterable, Mapping
 from datetime import datetime
 from enum import StrEnum
-from typing import Any, Self
+from typing import Annotated, Any, Self
 
-from pydantic import BaseModel, ConfigDict, Field, model_serializer
+from pydantic import AfterValidator, BaseModel, ConfigDict, Field, PlainSerializer, model_serializer
 
 from loadbalancer.advice import cli_hint
 from loadbalancer.api.deployments import Outcome
 from loadbalancer.config.access_controls import select_dropped_access
 from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS, DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
-from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError, ConflictError, IdempotencyKeyReusedError
 from loadbalancer.fleet.model.instance import ReplicaIdentity
@@ -64,8 +64,12 @@ MAX_DEPLOYMENTS = 20
 the deployment that it started.
 """
 
-NO_VERSION = ServiceVersion(number=0)
-"""The placeholder for the current version of a service that has none yet."""
+_OptionalNumber = Annotated[
+    int | None,
+    AfterValidator(lambda number: number or None),
+    PlainSerializer(lambda number: number or 0, return_type=int, when_used="json"),
+]
+"""The number of a version, if there is one. The stored format has 0 for None."""
 
 MANUAL_ROLLBACK_REASON = "a user asked for it"
 
@@ -85,6 +89,7 @@ class Deployment(BaseModel):
 
     Args:
         since: When the stage began.
+        old: None if the deployment brings the first version.
         batch: Maximum number of replicas replaced concurrently.
         canary: Percentage of the replicas that are canaries. There is always at least one.
         bake: Seconds that the canaries serve before the rollout continues.
@@ -102,7 +107,7 @@ class Deployment(BaseModel):
     id: int
     stage: DeploymentStage
     since: datetime
-    old: int
+    old: _OptionalNumber
     new: int
     batch: int = DEFAULT_BATCH_SIZE
     canary: int = DEFAULT_CANARY_PERCENT
@@ -137,7 +142,7 @@ class Deployment(BaseModel):
         return self.reason is not None and not self.is_manual_rollback
 
     @property
-    def target(self) -> int:
+    def target(self) -> int | None:
         """The number of the version that serves if the deployment goes on as it is going."""
         is_aborted = self.stage is DeploymentStage.PREPARING and self.cause is not None
         return self.old if is_aborted or self.stage is DeploymentStage.ROLLING_BACK else self.new
@@ -190,8 +195,8 @@ class DesiredFleet(StoredState):
     Args:
         members: The replicas of the web process.
         versions: All versions that the state refers to.
-        current: The number of the current version. A new version becomes current only when its deployment is
-            done.
+        current: The number of the current version, or None before the first. A new version becomes current
+            only when its deployment is done.
         last_version: The highest version number that was ever used.
         served: Maps the number of each version that can be rolled back to, and of the current one, to the
             time when it first served. The version that was current most recently is last.
@@ -213,7 +218,7 @@ class DesiredFleet(StoredState):
 
     members: tuple[MemberEntry, ...] = ()
     versions: tuple[ServiceVersion, ...] = ()
-    current: int = NO_VERSION.number
+    current: _OptionalNumber = None
     last_version: int = 0
     served: dict[int, datetime | None] = {}  # noqa: RUF012 (pydantic copies it)
     rejected: tuple[int, ...] = ()
@@ -241,8 +246,8 @@ class DesiredFleet(StoredState):
         return retained - {""}
 
     @property
-    def current_version(self) -> ServiceVersion:
-        return self.get_version(self.current)
+    def current_version(self) -> ServiceVersion | None:
+        return self.find_version(self.current)
 
     @property
     def preparing(self) -> Deployment | None:
@@ -272,7 +277,7 @@ class DesiredFleet(StoredState):
         numbers = {self.current, *(member.version for member in self.members)}
         if (running := self.running) is not None:
             numbers |= {running.old, running.new}
-        return numbers
+        return {number for number in numbers if number is not None}
 
     @property
     def failed_rollback(self) -> Deployment | None:
@@ -297,23 +302,27 @@ class DesiredFleet(StoredState):
         return None if self.is_rolled_back else next(targets, None)
 
     @property
-    def baseline(self) -> tuple[ServiceSpec | None, ServiceVersion]:
+    def baseline(self) -> tuple[ServiceSpec | None, ServiceVersion | None]:
         """The values that (`applied`, `current_version`) will have once the running deployment succeeds. They
         are the present values if no deployment is running or if it has failed.
         """
         if (running := self.running) is None or running.has_failed:
             return self.applied, self.current_version
         number = running.new if running.is_rolling_forward else running.old
-        return running.options or self.applied, self.get_version(number)
+        return running.options or self.applied, self.find_version(number)
 
     def get_version(self, number: int) -> ServiceVersion:
         """Return the version with `number`, or raise `BackendError` if the state does not contain it."""
-        for version in (*self.versions, NO_VERSION):
+        for version in self.versions:
             if version.number == number:
                 return version
         raise BackendError(
             f"cannot read the saved state: it has no version {number}", code=ErrorCode.STATE_CORRUPTED
         )
+
+    def find_version(self, number: int | None) -> ServiceVersion | None:
+        """Like `get_version`, but return None for None."""
+        return None if number is None else self.get_version(number)
 
     def find_deployment(self, matches: Callable[[Deployment], bool]) -> Deployment | None:
         """Return the most recent deployment for which `matches` is true, or None."""
@@ -421,7 +430,7 @@ class DesiredFleet(StoredState):
             return self
         if (running := self.running) is None or running.has_failed:
             return self.copy_with(applied=options)
-        is_serving = config_merge.completes_change(self.applied, options, self.current_version.spec)
+        is_serving = config_merge.completes_change(self.applied, options, get_spec(self.current_version))
         desired = self.copy_with(applied=options) if is_serving else self
         return desired.record(running.update(running.since, options=options))
 
@@ -481,7 +490,7 @@ class DesiredFleet(StoredState):
                 ending.update(reason=f"superseded by deployment {record.id}", cause=RollbackCause.SUPERSEDED)
             desired = self.record(running.update(now, **ending))
         record = record.update(now, stage=DeploymentStage.REPLACING, old=desired.current)
-        controls = desired.controls.inherit(new, (self.baseline[1], desired.current_version))
+        controls = desired.controls.inherit(new, filter(None, (self.baseline[1], desired.current_version)))
         return desired.copy_with([new], controls=controls).record(record)
 
     def record(self, record: Deployment) -> Self:
@@ -491,7 +500,7 @@ class DesiredFleet(StoredState):
         No other method changes the current version. A configuration change ends with its deployment.
         """
         changes: dict[str, Any] = {}
-        if record.stage is DeploymentStage.ROLLING_BACK and record.old == NO_VERSION.number:
+        if record.stage is DeploymentStage.ROLLING_BACK and record.old is None:
             record = record.update(record.since, stage=DeploymentStage.ROLLED_BACK)
             changes.update(members=(), applied_replicas=0)
         if record.get_outcome() != "pending":
@@ -507,9 +516,9 @@ class DesiredFleet(StoredState):
         desired = self.copy_with(deployments=deployments, **changes)
         if record.get_outcome() != "pending":
             desired = desired._follow_ended_deployment(record)
-        if record.is_manual_rollback and changes.get("current") in self.served:
+        if record.is_manual_rollback and (chosen := changes.get("current")) and chosen in self.served:
             # A later deployment may take over before any replica runs the version that the user chose.
-            return desired.mark_served(desired.current, record.since)
+            return desired.mark_served(chosen, record.since)
         return desired
 
     def roll_back(self, to: int | None, key: str, now: datetime, service: str) -> Self:
@@ -569,7 +578,9 @@ class DesiredFleet(StoredState):
                 code=ErrorCode.UNKNOWN_VERSION,
             )
         detail = f"all replicas are at version {self.current}" if self.deployments else "nothing was deployed"
-        if self.is_rolled_back:
+        if self.current is None and self.deployments:
+            detail = "the service has no version yet"
+        elif self.is_rolled_back:
             detail = f"a user already rolled back to version {self.current}"
         hint = f"; to choose a version, pass one from `{cli_hint('versions', service)}`" if others else ""
         raise BadRequestError(f"nothing to roll back: {detail}{hint}", code=ErrorCode.NO_PREVIOUS_VERSION)
@@ -582,7 +593,8 @@ class DesiredFleet(StoredState):
         """
         if self.change is None or self.change.stage is ChangeStage.RUNNING:
             return []
-        held = select_dropped_access(self.change.controls, self.controls.get(self.current))
+        enforced = self.controls.applied if self.current is None else self.controls.get(self.current)
+        held = select_dropped_access(self.change.controls, enforced)
         return [name.replace("_", "-") for name in held]
 
     def with_change(self, change: ConfigChange | None) -> Self:
@@ -594,15 +606,16 @@ class DesiredFleet(StoredState):
         """
         if self.change is None:
             return self
-        change = self.change.finish(self.current_version)
+        current = self.current_version
+        change = self.change.finish(current)
         if change.stage is not ChangeStage.DONE:
             return self.with_change(change)
         retained = [version.number for version in self.versions]
         controls = self.controls.apply(change.controls, retained, self.serving_versions)
-        if get_code_field(self.current_version) in change.fields:
+        if current is not None and get_code_field(current) in change.fields:
             # The user has named the running code together with these controls. An unrelated edit releases
             # nothing, because the configuration may have been written for newer code than a rollback left.
-            controls = controls.release(self.current)
+            controls = controls.release(current.number)
         return self.model_copy(update={"change": change, "controls": controls, "applied": change.spec})
 
     def _follow_ended_deployment(self, record: Deployment) -> Self:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Self
 
 from loadbalancer.config.access_controls import Controls
-from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.config.service_spec import ServiceSpec, get_spec
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.state import config_merge
 from loadbalancer.fleet.state.changes import ChangeStage, ConfigChange
@@ -123,7 +123,7 @@ def begin_change(desired: DesiredFleet, request: ConfigRequest) -> DesiredFleet:
         fields = _list_edited_fields(desired, request)
         if request.force:
             planned = plan_version(desired, request.to_version_request()).version
-            fields += config_merge.diff_fields(desired.baseline[1].spec, planned.spec)
+            fields += config_merge.diff_fields(get_spec(desired.baseline[1]), planned.spec)
     number = previous.id if previous else 0
     change = ConfigChange(
         id=number if find_change(desired, request) else number + 1,
@@ -149,7 +149,7 @@ def record_without_deployment(desired: DesiredFleet, request: ConfigRequest) -> 
     deployment = desired.in_progress
     if change is not None and deployment is not None and not deployment.has_failed:
         missing_now = {*change.list_missing_fields(desired.current_version)}
-        missing_then = {*change.list_missing_fields(desired.get_version(deployment.target))}
+        missing_then = {*change.list_missing_fields(desired.find_version(deployment.target))}
         if missing_then < missing_now or not desired.current:
             return desired.with_change(change.wait_for(deployment.id))
     return desired.finish_change()

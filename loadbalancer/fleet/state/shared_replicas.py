@@ -23,7 +23,7 @@ def inherit_replicas(new: ServiceVersion, base: ServiceVersion) -> ServiceVersio
     """
     changed = {*config_merge.diff_options(base.spec, new.spec)}
     needs_restart = new.cause == "deploy" or not changed or not changed <= _RESTART_FREE_OPTIONS
-    if not base.number or needs_restart or _identify_code(new) != _identify_code(base):
+    if needs_restart or _identify_code(new) != _identify_code(base):
         return new
     return new.model_copy(update={"replicas_of": base.replicas_of or base.number})
 
@@ -39,7 +39,8 @@ def restore_inherited_version(instance: Instance, desired: DesiredFleet) -> Serv
     """
     numbers = [member.version for member in desired.members if member.hostname == instance.identity.hostname]
     # Workers are not stored. If a rollout had already moved one on, it does so again when it resumes.
-    numbers.append(desired.current)
+    if desired.current is not None:
+        numbers.append(desired.current)
     if desired.running is not None:
         numbers.append(desired.running.new)
     stored = {version.number: version for version in desired.versions}

@@ -14,7 +14,7 @@ from typing import Any
 from pydantic import Field, model_validator
 
 from loadbalancer.config.access_controls import Controls
-from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.state import config_merge, migration
@@ -178,9 +178,10 @@ def _replace_omitted_versions(desired: DesiredFleet, _: _Sources) -> DesiredFlee
     """
     known = {version.number for version in desired.versions}
     orphans = [member for member in desired.members if member.version not in known]
-    if not orphans or not desired.current:
+    if not orphans:
         return desired
-    current = desired.get_version(desired.current)
+    if (current := desired.current_version) is None:
+        return desired.remove_members({member.hostname for member in orphans})
     return desired.add_members(
         {ReplicaIdentity(member.hostname, member.number): current for member in orphans}
     )
@@ -226,7 +227,7 @@ def _infer_aborted_fields(desired: DesiredFleet) -> tuple[str, ...]:
         return ()
     specs = {version.number: version.spec for version in desired.versions}
     aborted = specs.get(record.new, desired.applied)
-    return tuple(config_merge.diff_fields(desired.current_version.spec, aborted)) if aborted else ()
+    return tuple(config_merge.diff_fields(get_spec(desired.current_version), aborted)) if aborted else ()
 
 
 _STEPS: tuple[Callable[[DesiredFleet, _Sources], DesiredFleet], ...] = (

@@ -60,7 +60,7 @@ def plan_version(desired: DesiredFleet, request: VersionRequest) -> VersionPlan:
     applied, base = desired.baseline
     spec = request.spec
     fields = []
-    if base.number:
+    if base is not None:
         if request.force and request.keeps_variables:
             spec = config_merge.add_deployed_variables(spec, base, applied)
         previous = base.spec if request.force else applied or spec
@@ -83,9 +83,9 @@ def plan_version(desired: DesiredFleet, request: VersionRequest) -> VersionPlan:
     return VersionPlan(version, is_new=True, fields=tuple(fields))
 
 
-def _choose_image(spec: ServiceSpec, base: ServiceVersion, request: VersionRequest) -> str | None:
+def _choose_image(spec: ServiceSpec, base: ServiceVersion | None, request: VersionRequest) -> str | None:
     """Return the ID of the new version's image, or None if its preparation must look up the tag."""
-    if request.resolves_image or not base.number:
+    if request.resolves_image or base is None:
         return request.image_id
     if spec.container_template is not None:
         return spec.container_template.image_id
@@ -93,8 +93,8 @@ def _choose_image(spec: ServiceSpec, base: ServiceVersion, request: VersionReque
 
 
 def _list_configured_variables(
-    spec: ServiceSpec, base: ServiceVersion, request: VersionRequest
+    spec: ServiceSpec, base: ServiceVersion | None, request: VersionRequest
 ) -> tuple[str, ...]:
-    inherited = {*base.configured_env} - {*request.deployed_variables}
+    inherited = {*base.configured_env} - {*request.deployed_variables} if base else set()
     configured = request.spec.env if request.cause == "config" else ()
     return tuple(name for name, value in spec.env if name in inherited or (name, value) in configured)

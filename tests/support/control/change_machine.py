@@ -303,6 +303,7 @@ class ConfigChangeMachine:
             desired = fleet.desired
             if desired.running is not None and name in self.world.controllers:
                 settings = self.world.controllers[name].service.settings
+                assert desired.running.target is not None
                 held = desired.controls.get_held(desired.running.target)
                 exposed.extend({*held.get("private", ())} - {*settings.private})
 

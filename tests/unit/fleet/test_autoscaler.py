@@ -204,6 +204,7 @@ async def test_removal_sleeps_and_deployment_wakes() -> None:
         await fleet.deploy(DeploymentRequest(bake=0.5, env={"A": "1"}))
         await wait_until(lambda: fleet.describe_deployment().state == "done", within=20)
         assert recorder.scalings[0][:2] == (0, 1)
+        assert fleet.version is not None
         assert fleet.version.number == 2
 
 
@@ -225,7 +226,7 @@ async def test_sleep_survives_restart() -> None:
         load.in_flight = 1
         second.publisher.request_waits()
         await wait_until(lambda: bool(upstream_names(second)), within=1)
-        assert second.deployer.version == slept
+        assert second.version == slept
 
 
 @scenario
@@ -239,7 +240,7 @@ async def test_changed_options_wake_service() -> None:
         backend.engine.never_ready = lambda container: container.version.image == "bad"
         await configure(fleet, service=ServiceSpec(image="bad"))
         await wait_until(lambda: fleet.describe_deployment().state == "rolled-back", within=60)
-        assert fleet.version.image != "bad"
+        assert fleet.running_spec.image != "bad"
         assert list_missing_fields(fleet) == ["image"]
 
 

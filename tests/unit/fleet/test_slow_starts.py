@@ -57,7 +57,7 @@ async def test_deployment_start_timeout_persists() -> None:
         assert "--start-timeout" in reason
         await fleet.deploy(replace(QUICK_DEPLOYMENT, start_timeout=120.0))
         await wait_for_stage(fleet, "done", within=200)
-        assert fleet.version.spec.start_timeout == 120
+        assert fleet.running_spec.start_timeout == 120
         backend.crash("Server-1")
         await advance_time(1)
         await wait_until(lambda: len(fleet.snapshot.upstreams) == 1, within=101)

@@ -68,6 +68,7 @@ async def test_replaces_every_replica_without_losing_capacity() -> None:
         assert sorted(one.name for one in backend.engine.running.values()) == await fleet.members()
         assert [stage for stage, _ in recorder.stages] == ["replacing", "baking", "replacing", "done"]
         assert recorder.hostnames_for("down") == []
+        assert fleet.version is not None
         assert fleet.version.number == 2
 
 
@@ -124,6 +125,7 @@ def test_rolls_back_version_that_never_gets_ready(fault: str) -> None:
             }
             assert values[fault] in reason
             assert recorder.stages[-1] == ("rolled-back", reason)
+            assert fleet.version is not None
             assert fleet.version.number == 1
 
     run(main())
@@ -244,7 +246,7 @@ async def test_add_and_remove_work_during_deployment() -> None:
         await fleet.add(1, ["early"])
         assert backend.container("early").version.number == 1, "the canary is not proven yet"
         await fleet.remove(1, ["Server-2"])
-        await wait_until(lambda: fleet.version.number == 2, within=5)
+        await wait_until(lambda: fleet.version is not None and fleet.version.number == 2, within=5)
         await fleet.add(1, ["late"])
         assert backend.container("late").version.number == 2
         await wait_for_stage(fleet, "done")

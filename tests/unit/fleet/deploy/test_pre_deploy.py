@@ -147,7 +147,7 @@ async def test_crash_during_command_keeps_replicas() -> None:
     await later.open()
     await wait_until(lambda: len(later.snapshot.upstreams) == 2, within=5)
     assert (get_stage(later), get_versions(later)) == ("rolled-back", [1, 1])
-    assert later.deployer.describe().cause == RollbackCause.SHUTDOWN
+    assert later.describe_deployment().cause == RollbackCause.SHUTDOWN
     assert successor.commands == [], "the replicas that were found serve already"
     await later.close()
 

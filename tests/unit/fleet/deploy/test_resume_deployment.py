@@ -19,7 +19,7 @@ async def test_deployment_resumes_after_shutdown() -> None:
     assert len(backend.engine.running) == 2
     successor, _ = make_fleet(FakeBackend(engine=backend.engine), replicas=2)
     await successor.open()
-    await wait_until(lambda: successor.deployer.describe().state == "done", within=30)
+    await wait_until(lambda: successor.describe_deployment().state == "done", within=30)
     await successor.remove(2)
     await successor.close()
     assert not backend.engine.containers

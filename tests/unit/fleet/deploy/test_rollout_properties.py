@@ -48,12 +48,14 @@ class DeploymentMachine(RuleBasedStateMachine):
     def get_default_version(self) -> int:
         if self.machine is None:
             return 1
+        assert self.machine.rollout.old is not None
         return self.machine.rollout.new if self.machine.is_new_version_trusted else self.machine.rollout.old
 
     def react(self) -> None:
         if self.machine is None:
             return
         rollout = self.machine.rollout
+        assert rollout.old is not None
         old, new = self.outcomes[rollout.old], self.outcomes[rollout.new]
         for action in self.machine.step(list(self.replicas.values()), old, new, self.now):
             seen = self.replicas[action.hostname]

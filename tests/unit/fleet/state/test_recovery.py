@@ -114,7 +114,7 @@ def test_changed_options_deploy_on_top_of_manual_deployment() -> None:
             assert fleet.is_deploying
             assert len(upstream_names(fleet)) == 3, "the old version serves meanwhile"
             await wait_until(lambda: not fleet.is_deploying, within=60)
-            spec = fleet.version.spec
+            spec = fleet.running_spec
             assert (spec.image, spec.memory, spec.env) == ("shop:2", 64 << 20, (("A", "2"),))
             await fleet.close(keep=True)
         async with start_fleet(engine, changed) as fleet:
@@ -167,7 +167,7 @@ def test_each_version_uses_its_own_health_check(
             await fleet.open()
             await advance_time(60)
             assert len(upstream_names(fleet)) == 3
-            assert getattr(fleet.version.spec, field) == right
+            assert getattr(fleet.running_spec, field) == right
             assert not recorder.hostnames_for("missed")
             assert not recorder.hostnames_for("down")
             await fleet.close(keep=True)
@@ -242,7 +242,7 @@ def test_pending_changes_merge_with_later_ones(how: str) -> None:
         fixed = ServiceSpec(image="shop:2", env=(("A", "1"),))
         async with start_fleet(engine, fixed) as fleet:
             await wait_until(lambda: not fleet.is_deploying, within=60)
-            assert fleet.version.spec == fixed
+            assert fleet.running_spec == fixed
             assert list_missing_fields(fleet) == []
             await fleet.close()
 
@@ -377,7 +377,7 @@ def test_reconfiguration_keeps_requests_and_pending_add() -> None:
             assert fleet.snapshot.upstreams == before, "their counts go on"
             assert (await adding)[-1] == "a"
             await wait_until(lambda: not fleet.is_deploying and len(upstream_names(fleet)) == 4, within=60)
-            assert fleet.version.spec.env == (("A", "2"),)
+            assert fleet.running_spec.env == (("A", "2"),)
             assert not any(replica.restarts for replica in fleet.web_replicas)
             before[0].release()
             await fleet.close()
@@ -595,7 +595,7 @@ def test_options_without_state_keep_deployable_fields() -> None:
                 async with start_fleet(engine, options, replicas=1) as fleet:
                     await wait_until(lambda: not fleet.is_deploying, within=60)
                     await fleet.close(keep=True)
-            spec = fleet.version.spec
+            spec = fleet.running_spec
             assert (spec.image, spec.memory, spec.env) == (
                 "shop:1",
                 64 << 20,

@@ -12,7 +12,7 @@ from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.state import reconfiguration
-from loadbalancer.fleet.state.desired import DesiredFleet
+from loadbalancer.fleet.state.desired import DeploymentStage, DesiredFleet
 from loadbalancer.fleet.state.reconfiguration import ConfigRequest
 from loadbalancer.fleet.state.upgrade import SavedFleet, upgrade_state
 
@@ -70,3 +70,11 @@ async def test_current_state_does_not_depend_on_the_options_or_the_instances() -
     desired = reconfiguration.record_without_deployment(load("{}", 1), ConfigRequest.from_options(OPTIONS))
     other = FleetOptions(mock.Mock(), ServiceSpec(heartbeat_path="/other", upstream_protocol="http1"))
     assert load(desired.serialize(), 5, 5, options=other).serialize() == desired.serialize()
+
+
+def test_first_deployment_is_stored_as_coming_from_version_0() -> None:
+    text = DesiredFleet().begin(ServiceVersion(spec=SPEC), DeploymentStage.REPLACING, NOW).serialize()
+    stored = json.loads(text)
+    assert (stored.get("current", 0), stored["deployments"][0]["old"]) == (0, 0)
+    desired = load(text)
+    assert (desired.current_version, desired.deployments[0].old) == (None, None)
