@@ -5,12 +5,14 @@ from pathlib import Path
 
 import pytest
 
+from analysis.chaos.strict_load import StrictLoad
 from analysis.harness.docker_cli import docker
 from loadbalancer.log_codes import LogCode
 from tests.support.docker.balancer import DockerBalancer
 from tests.support.docker.engine import list_containers
 from tests.support.harness import eventually
-from tests.support.releases import BEFORE_1_0, WITH_SERVICES, extract_release
+from tests.support.hot_restart import hot_restart
+from tests.support.releases import BEFORE_1_0, WITH_HOT_RESTART, WITH_SERVICES, Installation, extract_release
 
 pytestmark = pytest.mark.usefixtures("images")
 
@@ -91,3 +93,45 @@ def test_keeps_changes_made_during_downgrade(fleet: str, tmp_path: Path, commit:
                 assert [version_info["version"] for version_info in versions] == (
                     [3, 2, 1] if deploys else [2, 1]
                 )
+
+
+@pytest.mark.parametrize("commit", WITH_HOT_RESTART)
+@pytest.mark.parametrize("earlier", ["leader", "standby"])
+def test_standby_follows_and_replaces_leader_of_another_release(
+    fleet: str, tmp_path: Path, commit: str, earlier: str
+) -> None:
+    env = {earlier: Installation(commit, tmp_path).env}
+    with (
+        DockerBalancer(fleet, "--standby", replicas=1, env=env.get("leader")) as leader,
+        DockerBalancer(fleet, "--standby", replicas=0, env=env.get("standby")) as standby,
+    ):
+        leader.wait_for(LogCode.STANDBY_CONNECTED)
+        eventually(lambda: standby.request_status() == 200, "the standby knows the replica")
+        with StrictLoad(standby.port) as load:
+            # The standby forwards this request, and must then learn the address of the new container.
+            deploy(standby, "two")
+            eventually(lambda: list_containers(fleet) == leader.names, "the former container is gone")
+            ids = leader.container_ids()
+            standby.assert_not_logged(LogCode.LEADERSHIP_ACQUIRED)
+            leader.assert_not_logged(LogCode.STANDBY_LOST)
+            assert leader.stop() == 0
+            standby.wait_for(LogCode.LEADERSHIP_ACQUIRED)
+        assert [*load.outcomes] == ["200"]
+        assert standby.container_ids() == ids
+        assert standby.call("DELETE", "/lb/deploy").status == 202
+        standby.wait_for(LogCode.DEPLOYMENT_ROLLED_BACK)
+        assert [replica["version"] for replica in standby.state().values()] == [1]
+
+
+@pytest.mark.parametrize("commit", WITH_HOT_RESTART)
+def test_hot_restart_from_earlier_release_keeps_containers(fleet: str, tmp_path: Path, commit: str) -> None:
+    installation = Installation(commit, tmp_path)
+    with DockerBalancer(fleet, replicas=1, env=installation.env) as lb:
+        ids = lb.container_ids()
+        installation.upgrade()
+        with StrictLoad(lb.port) as load:
+            hot_restart(lb)
+        assert [*load.outcomes] == ["200"]
+        assert lb.container_ids() == ids
+        assert lb.call("GET", "/lb/deploy").json["message"]["state"] == "idle"
+    assert list_containers(fleet) == []

@@ -1,6 +1,9 @@
 """The code of earlier releases, from the history of this clone."""
 
+import os
+import shutil
 import subprocess
+import sys
 import tarfile
 from io import BytesIO
 from pathlib import Path
@@ -24,8 +27,14 @@ WITH_MIDDLEWARE = "dea37d5"
 WITH_PROCESS_TYPES = "6d56b850"
 """1.0.2, the first release with process types, cron jobs and static files."""
 
-WITH_IMPORT_ALIASES = (WITH_MIDDLEWARE, WITH_PROCESS_TYPES)
-"""The releases whose internal names stay importable, oldest first. Append the commit of each new release."""
+WITH_PROJECTS = "5d67778d"
+"""1.1.0, the first release with `up` and hot restarts."""
+
+WITH_HOT_RESTART = (WITH_PROJECTS,)
+"""The releases that a hot restart can replace, oldest first. Append the commit of each new release."""
+
+WITH_IMPORT_ALIASES = (WITH_MIDDLEWARE, WITH_PROCESS_TYPES, *WITH_HOT_RESTART)
+"""The releases whose internal names stay importable, oldest first."""
 
 WITH_SERVICES = (BEFORE_GLOBAL_STATE, *WITH_IMPORT_ALIASES)
 """The releases that run several services, oldest first."""
@@ -46,3 +55,29 @@ def extract_release(commit: str, folder: Path, paths: tuple[str, ...] = ("loadba
     with tarfile.open(fileobj=BytesIO(packed.stdout)) as archive:
         archive.extractall(folder, filter="data")
     return folder
+
+
+class Installation:
+    """An installed release, which `upgrade` replaces with the current code at the same path, as pip does."""
+
+    def __init__(self, commit: str, folder: Path) -> None:
+        self._folder = extract_release(commit, folder)
+        self.env = {"PYTHONPATH": str(folder), "PYTHONSAFEPATH": "1"}
+        """The variables with which Python imports this installation instead of the working directory."""
+        location = self._run_python("-c", "import loadbalancer; print(loadbalancer.__file__)")
+        assert location.startswith(str(folder))
+
+    def run(self, *arguments: str) -> str:
+        """Run a `loadbalancer` command that must succeed, and return the output of both streams."""
+        return self._run_python("-m", "loadbalancer", *arguments)
+
+    def upgrade(self) -> None:
+        for package in ("loadbalancer", "server"):
+            shutil.rmtree(self._folder / package)
+            (self._folder / package).symlink_to(ROOT / package)
+
+    def _run_python(self, *arguments: str) -> str:
+        argv = [sys.executable, *arguments]
+        result = subprocess.run(argv, env=os.environ | self.env, capture_output=True, text=True)
+        assert result.returncode == 0, result.stdout + result.stderr
+        return result.stdout + result.stderr

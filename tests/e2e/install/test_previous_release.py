@@ -1,6 +1,7 @@
 """The CLI of earlier releases and their documented HTTP calls keep working."""
 
 import json
+import os
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -10,8 +11,17 @@ from typing import Any
 import pytest
 
 from loadbalancer.log_codes import LogCode
+from tests.support.deployments import url_of
 from tests.support.harness import LoadBalancer
-from tests.support.releases import BEFORE_1_0, FIRST_RELEASE, WITH_SERVICES, extract_release
+from tests.support.releases import (
+    BEFORE_1_0,
+    FIRST_RELEASE,
+    WITH_HOT_RESTART,
+    WITH_SERVICES,
+    Installation,
+    extract_release,
+)
+from tests.support.shop_project import assert_shop_serves, write_shop
 
 CHANGES = (
     ("rep", "Server-1\nServer-2\n"),
@@ -28,6 +38,13 @@ DEPLOYMENTS = (
     ("logs --tail 1", ""),
 )
 SINCE_1_0 = (("versions", "current"), ("services", "default"), ("get /lb/scaling", '"state": "off"'))
+SINCE_1_1 = (
+    ("run echo marker", "marker"),
+    ("jobs list", "echo"),
+    ("scale 2", ""),
+    ("restart Server-1", "Server-1"),
+    ("version", ""),
+)
 
 CALLS: tuple[tuple[str, str, Any, int, set[str]], ...] = (
     ("GET", "/rep", None, 200, {"N", "replicas"}),
@@ -91,19 +108,38 @@ def lb() -> Iterator[LoadBalancer]:
         (FIRST_RELEASE, CHANGES),
         (BEFORE_1_0, CHANGES + DEPLOYMENTS),
         *((commit, CHANGES + DEPLOYMENTS + SINCE_1_0) for commit in WITH_SERVICES),
+        *((commit, SINCE_1_1) for commit in WITH_HOT_RESTART),
     ],
 )
 def test_cli_of_earlier_release_works(
     lb: LoadBalancer, tmp_path: Path, commit: str, script: tuple[tuple[str, str], ...]
 ) -> None:
     folder = extract_release(commit, tmp_path)
-    lines = [[*command.split(), "--url", f"http://127.0.0.1:{lb.port}"] for command, _ in script]
+    lines = [[*command.split(), "--url", url_of(lb)] for command, _ in script]
+    # `run` passes a trailing option on to the job, so it needs the variable.
+    env = {**os.environ, "LB_URL": url_of(lb)}
     argv = [sys.executable, "-c", RUN_COMMANDS, json.dumps(lines)]
-    result = subprocess.run(argv, cwd=folder, capture_output=True, text=True)
+    result = subprocess.run(argv, cwd=folder, env=env, capture_output=True, text=True)
     assert result.returncode == 0, result.stderr
     outputs = zip(result.stdout.split(OUTPUT_SEPARATOR), result.stderr.split(OUTPUT_SEPARATOR), strict=True)
     for (command, expected), output in zip(script, outputs, strict=False):
         assert expected in "".join(output), command
+
+
+@pytest.mark.parametrize("commit", WITH_HOT_RESTART)
+def test_cli_of_earlier_release_manages_a_project(tmp_path: Path, commit: str) -> None:
+    client = Installation(commit, tmp_path / "release")
+    shop = write_shop(tmp_path / "shop", 1)
+    with LoadBalancer("--backend", "process", "--empty", replicas=None) as lb:
+        options = ("--config", str(shop / "lb.toml"), "--url", url_of(lb))
+        client.run("up", *options)
+        write_shop(shop, 2)
+        assert "KEY" in client.run("up", "--dry-run", *options)
+        assert_shop_serves(lb, 1)
+        client.run("up", *options)
+        assert_shop_serves(lb, 2)
+        client.run("down", *options)
+        assert lb.call("GET", "/lb/services/shop/versions").status == 404
 
 
 def test_endpoints_keep_their_fields(lb: LoadBalancer) -> None:

@@ -14,11 +14,31 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
+from analysis.chaos.strict_load import StrictLoad
 from analysis.simulation import command
 from loadbalancer.config.loader.last_good import load_with_fallback
 from loadbalancer.log_codes import LogCode
-from tests.support.harness import HEARTBEAT_TIMEOUT, LoadBalancer, replica_command
-from tests.support.releases import BEFORE_GLOBAL_STATE, WITH_MIDDLEWARE, WITH_SERVICES, extract_release
+from tests.support.adoption_scenario import (
+    check_counter,
+    describe_job,
+    get_last_backup,
+    is_running,
+    list_ids,
+    run_application,
+    start_backup,
+)
+from tests.support.deployments import assert_succeeds, url_of
+from tests.support.harness import HEARTBEAT_TIMEOUT, LoadBalancer, eventually, replica_command
+from tests.support.hot_restart import hot_restart, run_command
+from tests.support.releases import (
+    BEFORE_GLOBAL_STATE,
+    WITH_HOT_RESTART,
+    WITH_MIDDLEWARE,
+    WITH_SERVICES,
+    Installation,
+    extract_release,
+)
+from tests.support.shop_project import assert_shop_serves, run_in, write_shop
 
 OPTION_FILES = {
     "private-admin-path": 'private = ["/internal", "/lb/metrics"]',
@@ -133,7 +153,7 @@ def select_known(new: dict[str, Any], old: dict[str, Any]) -> dict[str, Any]:
         name: select_known(new[name], value) if value and isinstance(value, dict) else new[name]
         for name, value in old.items()
     }
-    if "update_order" in known:
+    if old.get("update_order"):
         known["update_order"] = known["update_order"] or "start-first"
     return known
 
@@ -190,6 +210,52 @@ def test_an_upgrade_keeps_the_stored_state_and_deploys_nothing(tmp_path: Path, c
         lb.wait_for(LogCode.DEPLOYMENT_ROLLED_BACK)
         version_1 = {name: value for name, value in replicas["extra"][1].items() if name != "MARK"}
         assert get_replicas(lb) == dict.fromkeys(replicas, (1, version_1))
+
+
+@pytest.mark.parametrize("commit", WITH_HOT_RESTART)
+def test_an_upgrade_keeps_a_project_and_its_history(tmp_path: Path, commit: str) -> None:
+    installation = Installation(commit, tmp_path / "release")
+    shop = tmp_path / "shop"
+    env = {**installation.env, "XDG_STATE_HOME": str(tmp_path / "state")}
+    with LoadBalancer("--backend", "process", "--empty", replicas=None, env=env) as lb:
+        for number in (1, 2):
+            write_shop(shop, number, "start-timeout = 77")
+            installation.run("up", "--config", str(shop / "lb.toml"), "--url", url_of(lb))
+        assert lb.stop() == 0
+
+        installation.upgrade()
+        mark = lb.mark()
+        lb.start()
+        lb.wait_for(LogCode.REPLICA_UP, after=mark)
+        assert_shop_serves(lb, 2)
+        assert_succeeds(run_in(shop, lb, "up"))
+        assert [entry["version"] for entry in get_message(lb, "versions")["versions"]] == [2, 1]
+        assert_succeeds(run_command(lb, "rollback"))
+        assert_shop_serves(lb, 1)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="a hot restart needs Linux")
+@pytest.mark.parametrize("commit", WITH_HOT_RESTART)
+def test_a_hot_restart_from_a_release_disturbs_nothing(tmp_path: Path, commit: str) -> None:
+    installation = Installation(commit, tmp_path / "release")
+    with run_application(tmp_path, **installation.env) as lb:
+        ids = list_ids(lb)
+        job = start_backup(lb)
+        installation.upgrade()
+        with StrictLoad(lb.port) as load, StrictLoad(lb.port, "/lb/resume") as admin_load:
+            hot_restart(lb)
+            lb.wait_for(LogCode.STANDBY_DISCONNECTED)  # The old process has followed the new one.
+        assert (*load.outcomes, *admin_load.outcomes) == ("200", "200")
+        assert list_ids(lb) == ids
+        check_counter(lb)
+
+        (tmp_path / "go").touch()
+        eventually(lambda: get_last_backup(lb)["exit_status"] == 7, "cron has the result")
+        assert describe_job(lb, job)["output"] == ["begun", "ended"]
+        lb.assert_not_logged(LogCode.STANDBY_LOST, LogCode.REPLICA_DOWN)
+        assert lb.call("GET", "/lb/deploy").json["message"]["state"] == "idle"
+        assert lb.stop() == 0
+        assert not any(map(is_running, ids.values()))
 
 
 def simulate(program: Path, *options: str) -> tuple[int, str]:
