@@ -17,8 +17,10 @@ from tests.support.harness import free_port, request
 
 SECRET = "s3cret$HOME"
 
+BASE_IMAGE = os.environ.get("BASE_IMAGE", "python:3.13-slim")
+
 DOCKERFILE = f"""\
-FROM {os.environ.get("BASE_IMAGE", "python:3.13-slim")}
+FROM {BASE_IMAGE}
 COPY app.py release /
 ENTRYPOINT ["python", "/app.py"]
 """
