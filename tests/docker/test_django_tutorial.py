@@ -55,7 +55,6 @@ def shop(images: None, tmp_path: Path) -> Iterator[TutorialProject]:
         docker("rmi", *own)
 
 
-@pytest.mark.long
 @pytest.mark.timeout(1200)
 @pytest.mark.skipif(not INSTALLED, reason=SKIP_REASON)
 def test_django_tutorial_with_docker(shop: TutorialProject) -> None:
