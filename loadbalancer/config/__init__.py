@@ -30,6 +30,7 @@ The modules, in reading order:
 - `middleware_options`: the options of a service's middleware.
 - `htpasswd`: parses and generates htpasswd entries for basic auth.
 - `validators`: validates values in the syntax of `docker run`.
+- `ulimits`: parses the values of `--ulimit`.
 - `env_file`: parses environment files as Docker Compose does.
 - `text_file`: decodes user-supplied text files.
 """

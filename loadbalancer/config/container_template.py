@@ -21,6 +21,12 @@ COMPOSE_LABEL_PREFIX = "com.docker.compose."
 _SORT_KEYS = {"Mounts": "Target", "Ulimits": "Name"}
 """The lists of objects in `HostConfig` that Compose fills in random order, and the key that orders each."""
 
+_ENDPOINT_IDENTITY = (
+    *("Aliases", "DNSNames", "EndpointID", "NetworkID", "MacAddress", "IPAMConfig"),
+    *("IPAddress", "IPPrefixLen", "Gateway", "GlobalIPv6Address", "GlobalIPv6PrefixLen", "IPv6Gateway"),
+)
+"""The names, IDs and addresses in a network endpoint. Each container gets its own."""
+
 
 class ContainerTemplate(BaseModel):
     """How to create the containers of one process type. Validation also accepts a container's inspect data.
@@ -106,7 +112,7 @@ def _reduce_inspect_data(details: Mapping[str, Any]) -> dict[str, Any]:
         host["ExtraHosts"] = sorted(host["ExtraHosts"], key=lambda entry: entry.partition(":")[0])
     primary = host.pop("NetworkMode", "")
     endpoints = {
-        name: {"Links": sorted(endpoint["Links"])} if endpoint.get("Links") else {}
+        name: _reduce_endpoint(endpoint)
         for name, endpoint in ((details.get("NetworkSettings") or {}).get("Networks") or {}).items()
         if name != "none"
     }
@@ -119,6 +125,14 @@ def _reduce_inspect_data(details: Mapping[str, Any]) -> dict[str, Any]:
         "volumes": _list_volumes(config, host),
         "has_healthcheck": bool(build_healthcheck_command(config)),
     }
+
+
+def _reduce_endpoint(endpoint: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings of a network endpoint. Unset ones are omitted, because they vary by engine."""
+    settings = {key: value for key, value in endpoint.items() if value and key not in _ENDPOINT_IDENTITY}
+    if "Links" in settings:
+        settings["Links"] = sorted(settings["Links"])
+    return settings
 
 
 def _list_volumes(config: Mapping[str, Any], host: Mapping[str, Any]) -> list[str]:

@@ -11,6 +11,7 @@ from pydantic import BaseModel, Field
 from loadbalancer.config import validators
 from loadbalancer.config.option_traits import NEEDS_CONTAINERS, Versioned
 from loadbalancer.config.option_types import Entrypoint, StopSignal
+from loadbalancer.config.ulimits import Ulimits
 
 PullPolicy = Literal["never", "missing", "always"]
 """When to pull an image, as in `docker run --pull`."""
@@ -37,6 +38,9 @@ class VersionOptions(BaseModel):
         ge=0,
         lt=validators.INT64_LIMIT,
         description="docker: process and thread limit per replica; 0 uses the engine's default",
+    )
+    ulimit: Annotated[Ulimits, Versioned(), NEEDS_CONTAINERS] = Field(
+        default=(), description="docker: resource limit, as NAME=SOFT[:HARD], such as nofile=65536"
     )
     entrypoint: Annotated[Entrypoint | None, Versioned(), NEEDS_CONTAINERS] = Field(
         default=None, description="docker: command that replaces the image's ENTRYPOINT and CMD; may be empty"

@@ -215,6 +215,10 @@ _HINTS = (
         (ReasonCode.PORT_UNREACHABLE,),
     ),
     _Hint(
+        "this machine cannot reach the containers: run the load balancer in a container",
+        (ReasonCode.NETWORK_UNREACHABLE,),
+    ),
+    _Hint(
         "unless someone killed the replica, the machine may be out of memory: check `journalctl -k`",
         (ReasonCode.KILLED,),
     ),

@@ -116,7 +116,7 @@ def test_deposed_leader_changes_nothing(fleet: str, tmp_path: Path) -> None:
             eventually(lambda: get_health(active) == "serving (standby)", "it stands by")
         assert set(statuses) == {200}
         made = [
-            name for name in list_created_containers(fleet, started_at) if "-log-" not in name
+            name for name in list_created_containers(fleet, started_at) if "-probe-" not in name
         ]  # asks for the engine's default
         # The engine's own log: one container, which gets the hostname as it serves.
         assert [name.partition("-next-")[0] for name in made] == [victim]

@@ -14,7 +14,8 @@ The modules, in reading order:
 - `stats`: reads the memory and CPU counters of containers.
 - `job_streams`: attaches to the standard streams of a job.
 - `log_limits`: default log rotation options.
-- `log_driver`: detects the engine's default log configuration.
+- `ulimits`: the resource limits of a container.
+- `engine_defaults`: detects the engine's log configuration and its limit of open files.
 - `images`: resolves, pulls and retains images.
 - `image_files`: copies files out of an image.
 - `image_loader`: loads uploaded images into the engine.

@@ -12,6 +12,7 @@ _OPTION_PATTERNS: tuple[tuple[str, str], ...] = (
     ("--cpus", r"range of cpus|nanocpus|cpu cfs"),
     ("--memory", r"memory limit|minimum memory|memory\.max|memory\.limit|memoryswap"),
     ("--pids-limit", r"pids? limit|pids\.max"),
+    ("--ulimit", r"[ru]limit"),
     ("--user", r"unable to find (user|group)|no matching entries in (passwd|group)|invalid user"),
     ("--tmpfs", r"tmpfs"),
     (

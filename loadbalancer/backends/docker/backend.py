@@ -9,6 +9,7 @@ import asyncio
 import math
 import re
 from collections.abc import Callable, Collection, Container, Sequence
+from contextlib import AsyncExitStack
 from functools import partial
 from typing import IO, Any
 
@@ -23,6 +24,7 @@ from loadbalancer.backends.docker.api_errors import explain_api_error
 from loadbalancer.backends.docker.client import (
     CALL_TIMEOUT_SECONDS,
     CONFLICT,
+    INTERNAL_ERROR,
     NOT_FOUND,
     EngineConnectivity,
     engine_call,
@@ -53,6 +55,7 @@ from loadbalancer.backends.docker.container_watcher import (
     ContainerWatcher,
     collect_log_tail,
 )
+from loadbalancer.backends.docker.engine_defaults import EngineDefaultsDetector
 from loadbalancer.backends.docker.failed_start_cleanup import LABEL_START_ID, FailedStartCleanup
 from loadbalancer.backends.docker.health_command import run_health_command
 from loadbalancer.backends.docker.healthcheck import HEALTHY, UNHEALTHY, parse_health
@@ -67,7 +70,6 @@ from loadbalancer.backends.docker.images import (
     retain_images,
 )
 from loadbalancer.backends.docker.job_streams import ContainerStreams, configure_attachment
-from loadbalancer.backends.docker.log_driver import DockerLogConfigDetector
 from loadbalancer.backends.docker.log_feed import EngineLogFeed, get_log_folder
 from loadbalancer.backends.docker.log_limits import build_log_options
 from loadbalancer.backends.docker.logs import make_container_output
@@ -78,6 +80,7 @@ from loadbalancer.backends.docker.state_store import (
 from loadbalancer.backends.docker.stats import read_container_resources
 from loadbalancer.backends.docker.template_config import add_binds
 from loadbalancer.backends.docker.template_readiness import TemplateReadinessCheck
+from loadbalancer.backends.docker.ulimits import raise_open_files
 from loadbalancer.backends.interrupted_jobs import log_interrupted_job
 from loadbalancer.backends.procfs import are_leaves_stopped
 from loadbalancer.backends.replica_env import check_env_size
@@ -142,6 +145,8 @@ class DockerBackend(Backend):
         """The network that an earlier release created for this service alone, if it still exists."""
         self._in_container = in_container
         self._docker: Docker
+        self._exit_stack = AsyncExitStack()
+        """Undoes `open`. It is empty unless that has succeeded."""
         self._shut_down = shut_down
         self._own_container: OwnContainer | None = None
         self._connectivity = EngineConnectivity()
@@ -152,7 +157,7 @@ class DockerBackend(Backend):
         self._stale_networks: set[str] = set()
         """The keys of `_networks` whose network must be looked up again, because it may have been removed."""
         self._network_lock = asyncio.Lock()
-        self._default_log_config: DockerLogConfigDetector
+        self._defaults: EngineDefaultsDetector
         self._image_loader: ImageLoader
         self._retained_images: Collection[str] | None = None
         """The images that are tagged to protect them from pruning, or None until this process first updates
@@ -191,7 +196,7 @@ class DockerBackend(Backend):
         self.storage = storage
         self._closed = asyncio.get_running_loop().create_future()
         self._image_loader = ImageLoader(self._docker, self._fleet)
-        self._default_log_config = DockerLogConfigDetector(self._docker, self._fleet, self._connectivity)
+        self._defaults = EngineDefaultsDetector(self._docker, self._fleet, self._connectivity)
         self._watcher = ContainerWatcher(
             self._docker,
             f"{LABEL_FLEET}={self._fleet}",
@@ -202,18 +207,20 @@ class DockerBackend(Backend):
         legacy_state = await storage.read_legacy() if project else ""
         self._volumes = ComposeVolumeResolver(self._docker, self._fleet, project, legacy_state)
         self._anonymous_volumes = AnonymousVolumes(self._docker, self._fleet)
+        self._exit_stack.push_async_callback(self._docker.close)
+        self._exit_stack.push_async_callback(self._remove_networks)
+        self._exit_stack.callback(self._closed.set_result, None)
+        self._exit_stack.push_async_callback(self._watcher.close)
+        self._exit_stack.push_async_callback(self._start_cleanup.close)
+        self._exit_stack.push_async_callback(self._job_cleanups.join)
 
     async def close(self) -> None:
         """Wait until leftover containers have been removed, remove the fleet's own network if it is unused,
         and disconnect from the Docker Engine.
         """
-        if not hasattr(self, "_watcher"):
-            return  # `open` did not succeed.
-        await self._job_cleanups.join()
-        await self._start_cleanup.close()
-        await self._watcher.close()
-        if not self._closed.done():
-            self._closed.set_result(None)
+        await self._exit_stack.aclose()
+
+    async def _remove_networks(self) -> None:
         for replica_network in filter(None, (*self._networks.values(), self._former_network)):
             if replica_network.is_managed and self.problem:
                 log.warning(
@@ -224,7 +231,6 @@ class DockerBackend(Backend):
                 )
             else:
                 await replica_network.remove(self._docker, LABEL_FLEET)
-        await self._docker.close()
 
     def validate_hostname(self, hostname: str) -> None:
         """Reject a hostname that is not a valid container name."""
@@ -498,6 +504,7 @@ class DockerBackend(Backend):
                 check_ready=TemplateReadinessCheck(instance, container, details["Config"])
                 if has_template
                 else None,
+                has_remote_address=not self._in_container and network.is_remote_address(details, address),
             )
         )
         instance.set_paused(bool(details["State"].get("Paused")))
@@ -550,9 +557,10 @@ class DockerBackend(Backend):
         if (cloned := config["HostConfig"].get("LogConfig")) is not None:
             cloned["Config"] = build_log_options(cloned.get("Config") or {}, cloned)
         else:
-            default = await self._default_log_config.detect(config["Image"], start_id)
-            options = build_log_options(dict(version.spec.log_options), default)
+            defaults = await self._defaults.detect(config["Image"], start_id)
+            options = build_log_options(dict(version.spec.log_options), defaults.log_config)
             config["HostConfig"]["LogConfig"] = {"Type": "", "Config": options}
+            raise_open_files(config["HostConfig"], defaults.open_files)
         if instance.attachment is not None:
             configure_attachment(config, instance.attachment)
         names = candidate_names(identity.hostname, self._fleet)
@@ -591,9 +599,14 @@ class DockerBackend(Backend):
                 raise BackendError(
                     f"cannot start {instance.identity.hostname}: {message}", code=ErrorCode.IMAGE_NOT_FOUND
                 ) from None
-            if error.status != CONFLICT:
-                raise
-            return None
+            if error.status == CONFLICT:
+                return None
+            # Podman has no status of its own for a name that is taken.
+            if error.status == INTERNAL_ERROR and await self._inspect(
+                self._docker.containers.container(name)
+            ):
+                return None
+            raise
 
     async def _remove_failed_start(self, start_id: str) -> None:
         async with engine_call("clean up after a failed start"):

@@ -29,7 +29,12 @@ CALL_TIMEOUT_SECONDS = 20.0
 UNREACHABLE_STATUS = 900
 """The status that aiodocker reports for a call that did not reach the engine."""
 
-NOT_FOUND, CONFLICT = 404, 409
+NOT_FOUND = 404
+CONFLICT = 409
+INTERNAL_ERROR = 500
+
+NEWEST_TESTED_API_VERSION = "1.51"
+"""The API version of Docker Engine 28.5. A later one may lack fields that the backends read."""
 
 _API_VERSION_MISMATCH = re.compile(r"client version \S+ is too (?:old|new)")
 """Matches the error for an unsupported API version. Source: api/server/middleware/version.go of Docker
@@ -82,6 +87,17 @@ class EngineConnectivity:
         self._lost_at = None
 
 
+def parse_api_version(text: str) -> tuple[int, ...]:
+    """Convert a version such as `1.41` or `v1.41` to a tuple that sorts correctly."""
+    return tuple(int(part) for part in text.removeprefix("v").split("."))
+
+
+def choose_api_version(oldest: str, newest: str) -> str:
+    """Return the version in an engine's range that is closest to the newest tested one."""
+    capped = min(newest, NEWEST_TESTED_API_VERSION, key=parse_api_version)
+    return max(oldest, capped, key=parse_api_version)
+
+
 class EngineClient(Docker):
     """A Docker Engine client without a connection limit, so that no call waits for another to finish.
 
@@ -93,6 +109,13 @@ class EngineClient(Docker):
         super().__init__(url, timeout=timeout)
         self.connector._limit = 0
         self._logged_warnings: set[str] = set()
+
+    async def _check_version(self) -> None:
+        """Negotiate the API version. On its own, aiodocker would take the engine's newest."""
+        if self.api_version == "auto":
+            engine = await self._query_json("version", versioned_api=False)
+            oldest = engine.get("MinAPIVersion") or "1.0"
+            self.api_version = "v" + choose_api_version(oldest, engine["ApiVersion"])
 
     @asynccontextmanager
     async def _query(

@@ -6,7 +6,8 @@ from typing import Any
 
 from loadbalancer import __version__
 from loadbalancer.backends.docker.network import ReplicaNetwork
-from loadbalancer.backends.docker.template_config import clone_template, get_links
+from loadbalancer.backends.docker.template_config import clone_endpoint, clone_template
+from loadbalancer.backends.docker.ulimits import build_ulimits
 from loadbalancer.backends.replica_env import build_replica_env, expand_variables
 from loadbalancer.config.container_template import ContainerTemplate
 from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion, format_worker_prefix
@@ -123,9 +124,8 @@ def build_endpoint(
     identity: ReplicaIdentity, service: ServiceSpec, service_name: str, network: str
 ) -> dict[str, Any]:
     """Return the settings with which a container joins a network that resolves names."""
-    endpoint = {"Aliases": build_aliases(identity, service, service_name)}
-    if links := get_links(service.container_template, network):
-        endpoint["Links"] = links
+    endpoint = clone_endpoint(service.container_template, network)
+    endpoint["Aliases"] = build_aliases(identity, service, service_name)
     return endpoint
 
 
@@ -206,6 +206,8 @@ def _build_host_config(service: ServiceSpec) -> dict[str, Any]:
     }
     if service.pids_limit:
         config["PidsLimit"] = service.pids_limit
+    if service.ulimit:
+        config["Ulimits"] = build_ulimits(service.ulimit)
     return config
 
 

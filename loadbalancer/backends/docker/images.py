@@ -4,7 +4,7 @@ pruning.
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from typing import Any
 
 import structlog
@@ -126,7 +126,13 @@ async def list_image_names(docker: Docker, repository: str, fleet: str) -> set[s
     """
     listed = await docker.images.list(filters={"reference": [f"{repository}:{fleet}-*"]})
     pattern = re.compile(rf"{repository}:{re.escape(fleet)}-[0-9a-f]{{12}}")
-    return {name for image in listed for name in image["RepoTags"] or () if pattern.fullmatch(name)}
+    return {name for image in listed for name in get_tags(image) if pattern.fullmatch(name)}
+
+
+def get_tags(image: Mapping[str, Any]) -> list[str]:
+    """Return the names in the data of an image, without the registry that Podman adds to short ones."""
+    names = image.get("RepoTags") or ()
+    return [name.removeprefix("docker.io/library/").removeprefix("localhost/") for name in names]
 
 
 async def untag_image(docker: Docker, name: str) -> None:

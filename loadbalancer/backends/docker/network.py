@@ -6,6 +6,7 @@ network, which all its services share, and removes it at shutdown. In either cas
 """
 
 import asyncio
+import errno
 import re
 import socket
 from dataclasses import dataclass
@@ -158,6 +159,22 @@ def get_advertised_address(own_details: dict[str, Any]) -> str:
         if address := networks[name]["IPAddress"] or networks[name].get("GlobalIPv6Address"):
             return str(address)
     return "127.0.0.1"  # The container uses host networking.
+
+
+def is_remote_address(details: dict[str, Any], address: str) -> bool:
+    """Return whether a container's address is on a network whose gateway is not this machine.
+
+    The bridges of rootless Docker are in another network namespace, and those of Docker Desktop are in a
+    virtual machine. A route may lead there all the same, so the result only serves to explain a failure.
+    """
+    for endpoint in details["NetworkSettings"]["Networks"].values():
+        if endpoint["IPAddress"] == address and endpoint.get("Gateway"):
+            try:
+                with socket.socket() as probe:
+                    probe.bind((endpoint["Gateway"], 0))
+            except OSError as error:
+                return error.errno == errno.EADDRNOTAVAIL
+    return False
 
 
 async def connect_container(docker: Docker, name: str, container_id: str, endpoint: dict[str, Any]) -> None:

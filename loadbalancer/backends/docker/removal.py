@@ -14,7 +14,7 @@ from loadbalancer.artifacts.image import UNNAMED_IMAGE_REPOSITORY
 from loadbalancer.backends.docker.client import CALL_TIMEOUT_SECONDS, connect, engine_call, ignore_not_found
 from loadbalancer.backends.docker.compose_volume_names import LABEL_PROJECT, LABEL_USES
 from loadbalancer.backends.docker.container_config import LABEL_FLEET
-from loadbalancer.backends.docker.images import RETAINED_REPOSITORY, untag_image
+from loadbalancer.backends.docker.images import RETAINED_REPOSITORY, get_tags, untag_image
 from loadbalancer.backends.docker.leader_lock import LeaderLock
 from loadbalancer.backends.docker.legacy_state import LABEL_RECORD, LABEL_SLEEP
 from loadbalancer.backends.docker.state_store import LABEL_DOCUMENT
@@ -102,7 +102,7 @@ async def list_local_parts(docker: Docker, folder: Path, fleet: str) -> list[Fle
     for image in await docker.images.list(filters={"reference": ["loadbalancer-*"]}):
         parts.extend(
             make_engine_part(f"image tag {name}", partial(untag_image, docker, name))
-            for name in image["RepoTags"] or ()
+            for name in get_tags(image)
             if (match := _IMAGE_NAME.fullmatch(name)) and belongs_to(match[1], fleet)
         )
     logs = [path for path in sorted((folder / "logs").glob("*")) if belongs_to(path.name, fleet)]

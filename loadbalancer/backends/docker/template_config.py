@@ -59,10 +59,10 @@ def clone_template(
     return config
 
 
-def get_links(template: ContainerTemplate | None, network: str) -> list[str]:
-    """Return the other names under which the template's containers know containers on a network."""
+def clone_endpoint(template: ContainerTemplate | None, network: str) -> dict[str, Any]:
+    """Return the template's settings for a network, such as its links and the priority of its gateway."""
     endpoints = template.build_request()["NetworkingConfig"]["EndpointsConfig"] if template else {}
-    return [*endpoints.get(network, {}).get("Links", ())]
+    return dict(endpoints.get(network, {}))
 
 
 def add_binds(host_config: dict[str, Any], binds: Iterable[str]) -> None:

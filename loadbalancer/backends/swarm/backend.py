@@ -7,6 +7,7 @@ container of the Docker backend. Reading order: `start`, `assign_hostname`, `sto
 import asyncio
 import re
 from collections.abc import Collection, Sequence
+from contextlib import AsyncExitStack
 from functools import partial
 from typing import IO, Any
 
@@ -132,6 +133,8 @@ class SwarmBackend(Backend):
         """The platforms of each image that has been started, by its reference."""
         self._own_task: OwnTask
         self._docker: Docker
+        self._exit_stack = AsyncExitStack()
+        """Undoes `open`. It is empty unless that has succeeded."""
         self._own_details: dict[str, Any] | None = None
         self._retained_images: Collection[str] | None = None
         self._task_watcher: TaskWatcher
@@ -141,7 +144,6 @@ class SwarmBackend(Backend):
         self._engines: NodeEngines
         self._images: ImageDistributor
         self._interactive_jobs: InteractiveJobs
-        self._rebalancer: SupervisedTask | None = None
         self._leftover_tasks: set[str] = set()
         """The tasks of an earlier run's jobs, which may still be using their grace period."""
 
@@ -168,6 +170,13 @@ class SwarmBackend(Backend):
         self._images = ImageDistributor(self._fleet, self._engines, self._poller)
         self._interactive_jobs = InteractiveJobs(self._fleet, self._service, self._engines)
         self._task_watcher = TaskWatcher(self._docker, self._poller)
+        self._exit_stack.push_async_callback(self._docker.close)
+        self._exit_stack.callback(self._closed.set_result, None)
+        self._exit_stack.callback(self._leave_scheduler)
+        self._exit_stack.push_async_callback(self._images.close)
+        self._exit_stack.push_async_callback(self._interactive_jobs.close)
+        self._exit_stack.push_async_callback(self._task_watcher.close)
+        self._exit_stack.push_async_callback(self._start_cleanup.close)
 
     def start_rebalancing(self, restart: RestartReplica) -> None:
         """Start a background task that moves replicas off nodes that are being drained, and spreads them onto
@@ -181,24 +190,17 @@ class SwarmBackend(Backend):
             partial(self._scheduler.is_starting, self._fleet),
             self._images.find_obstacles,
         )
-        self._rebalancer = SupervisedTask(rebalancer.run, "replica rebalancer")
-        self._rebalancer.start()
+        task = SupervisedTask(rebalancer.run, "replica rebalancer")
+        task.start()
+        self._exit_stack.push_async_callback(task.stop)
 
     async def close(self) -> None:
         """Stop rebalancing, wait for the cleanup of failed starts, and disconnect from the Swarm manager."""
-        if not hasattr(self, "_task_watcher"):
-            return  # `open` did not succeed.
-        if self._rebalancer is not None:
-            await self._rebalancer.stop()
-        await self._start_cleanup.close()
-        await self._task_watcher.close()
-        await self._interactive_jobs.close()
-        await self._images.close()
+        await self._exit_stack.aclose()
+
+    def _leave_scheduler(self) -> None:
         if self._scheduler.fleets.get(self._fleet) is self._services:
             del self._scheduler.fleets[self._fleet]
-        if not self._closed.done():
-            self._closed.set_result(None)
-        await self._docker.close()
 
     def validate_hostname(self, hostname: str) -> None:
         """Raise `BadRequestError` if a hostname cannot be used as a Swarm service name."""

@@ -17,6 +17,7 @@ from loadbalancer.backends.docker.container_config import (
     parse_replica_identity,
 )
 from loadbalancer.backends.docker.log_limits import build_log_options
+from loadbalancer.backends.docker.ulimits import build_ulimits
 from loadbalancer.backends.replica_env import build_replica_env
 from loadbalancer.backends.swarm.placement import get_constraints
 from loadbalancer.config.service_spec import HEALTH_COMMAND_RETRIES, ServiceSpec, ServiceVersion
@@ -129,6 +130,8 @@ def build_service_config(
         container["Command"] = build_entrypoint(service.entrypoint, replica_env)
     if service.stop_signal and not identity.is_job:
         container["StopSignal"] = service.stop_signal
+    if service.ulimit:
+        container["Ulimits"] = build_ulimits(service.ulimit)
     log_driver = {
         "Name": "",
         "Options": build_log_options(dict(service.log_options), {}),

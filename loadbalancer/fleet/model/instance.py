@@ -136,6 +136,7 @@ class InstanceInspector:
         anonymous_volumes: The mount points of the container's anonymous volumes.
         check_ready: Must pass once before the instance's other health checks begin. Returns why it failed,
             or an empty string if it passed, and raises `BackendError` if it never will.
+        has_remote_address: Whether the container's network is outside the load balancer's network namespace.
     """
 
     output: OutputSource
@@ -149,6 +150,7 @@ class InstanceInspector:
     feed: OutputFeed | None = None
     anonymous_volumes: Sequence[str] = ()
     check_ready: Callable[[], Awaitable[str]] | None = None
+    has_remote_address: bool = False
 
 
 @dataclass(eq=False)
@@ -355,6 +357,10 @@ class Instance:
     def is_output_logged(self) -> bool:
         """Whether the backend copies the output to the load balancer's log."""
         return self.handle is not None and self.handle.is_output_logged
+
+    @property
+    def has_remote_address(self) -> bool:
+        return self.handle is not None and self.handle.has_remote_address
 
     @property
     def anonymous_volumes(self) -> Sequence[str]:

@@ -48,6 +48,8 @@ class ReasonCode(StrEnum):
     WRONG_PORT = "wrong_port"
     NOT_LISTENING = "not_listening"
     PORT_UNREACHABLE = "port_unreachable"
+    NETWORK_UNREACHABLE = "network_unreachable"
+    """The container's network is not on this machine, as with rootless Docker or Docker Desktop."""
     HEALTH_CHECK_REFUSED = "health_check_refused"
     HEALTH_CHECK_BROKEN = "health_check_broken"
     """The connection or the stream failed, or the replica speaks another protocol."""

@@ -290,11 +290,11 @@ class InstanceRunner:
                         self._replica_set.notify_changed()
                     await asyncio.sleep(self._timing.interval if instance.origin else READINESS_POLL_SECONDS)
         except TimeoutError:
+            reason = _explain_not_ready(last_miss, instance)
+            if reason.code is not ReasonCode.NETWORK_UNREACHABLE:
+                reason = reason.wrap(suffix="; if it needs longer to start, increase --start-timeout")
             raise BackendError(
-                _explain_not_ready(last_miss, instance).wrap(
-                    f"{instance.identity.hostname} did not pass a heartbeat within {timeout:g} s: ",
-                    "; if it needs longer to start, increase --start-timeout",
-                ),
+                reason.wrap(f"{instance.identity.hostname} did not pass a heartbeat within {timeout:g} s: "),
                 code=ErrorCode.START_TIMEOUT,
             ) from None
 
@@ -520,6 +520,12 @@ def _explain_not_ready(
     """Explain why an instance has not become ready, with a troubleshooting hint."""
     if not isinstance(last_miss, HeartbeatMiss) or not last_miss.hint:
         return Reason.from_source(last_miss.reason)
+    if instance.has_remote_address:
+        return Reason.from_source(last_miss.reason).wrap(
+            suffix="; the container's network is not on this machine, as with rootless Docker or Docker "
+            "Desktop; run the load balancer in a container",
+            code=ReasonCode.NETWORK_UNREACHABLE,
+        )
     addresses = instance.find_listen_addresses() if last_miss.refused else None
     suffix = "" if addresses is None else f"; it listens on {', '.join(addresses) or 'no port yet'}"
     code: ReasonCode | None

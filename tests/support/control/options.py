@@ -19,6 +19,7 @@ OPTIONS: dict[str, tuple[Any, dict[str, Any]]] = {
     "memory": ("64m", {"container.memory": 64 << 20}),
     "cpus": (0.5, {"container.cpus": 0.5}),
     "pids_limit": (77, {"container.pids_limit": 77}),
+    "ulimit": (["nofile=99"], {"container.ulimit": ("nofile=99",)}),
     "entrypoint": ("", {"container.entrypoint": ""}),
     "init": (False, {"container.init": False}),
     "stop_signal": ("int", {"container.stop_signal": "SIGINT"}),
