@@ -105,6 +105,7 @@ class LogCode(StrEnum):
     IMAGES_COPIED = "images_copied"
     IMAGE_CLEANUP_FAILED = "image_cleanup_failed"
     IMAGE_COPY_FAILED = "image_copy_failed"
+    IMAGE_IS_LOCAL = "image_is_local"
     IMAGE_LOADED = "image_loaded"
     IMAGE_CHECK_FAILED = "image_check_failed"
     IMAGE_PULLED = "image_pulled"

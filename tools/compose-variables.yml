@@ -40,6 +40,7 @@ services:
       LB_ENV_FILE: # one value per line
       LB_VOLUME: # one value per line
       LB_TMPFS: # one value per line
+      LB_ULIMIT: # one value per line
       LB_READ_ONLY:
       LB_MEMORY:
       LB_CPUS:

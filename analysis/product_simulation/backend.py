@@ -9,6 +9,7 @@ from collections.abc import Sequence
 
 from analysis.product_simulation.engine import HOST, SimulatedContainer, SimulatedEngine
 from loadbalancer.backends.docker.container_names import FORMER_MARKER, NEXT_MARKER, rank_container
+from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.fleet.health.probe import HeartbeatOutcome
@@ -89,7 +90,7 @@ class SimulatedBackend(Backend, StateStorage):
             instances.append(instance)
         return instances
 
-    async def resolve(self, spec: ServiceSpec) -> str | None:
+    async def resolve(self, spec: ServiceSpec, kept: ImageRecord | None = None) -> ImageRecord | None:
         """Simulate the latency of an image lookup, and return None because the simulation has no images."""
         await self._call()
         return None

@@ -37,6 +37,7 @@ from loadbalancer.artifacts.static_tree import (
     read_directory,
 )
 from loadbalancer.config.admin_paths import is_admin_target
+from loadbalancer.config.image_record import ImageOrigin, ImageRecord
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.log_codes import LogCode
@@ -336,3 +337,11 @@ def _add_tree(
             code=ErrorCode.STATIC_DIRECTORY_EMPTY,
         )
     manifest.update(files)
+
+
+def get_image_record(version: StaticVersion) -> ImageRecord | None:
+    """Return the image from which a version's static files are copied, or None if there is none."""
+    if version.image_id is None:
+        return None
+    origin = ImageOrigin(version.image_origin) if version.image_origin else None
+    return ImageRecord(version.image_id, origin=origin)

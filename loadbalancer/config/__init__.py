@@ -14,6 +14,7 @@ The modules, in reading order:
 - `dependencies`: checks and orders the dependencies between services.
 - `admin_paths`: recognizes the paths of the admin API.
 - `service_spec`: `ServiceSpec` and `ServiceVersion`, which describe what a replica runs.
+- `image_record`: the ID, content digest and origin of a version's image.
 - `replica_options`: the options from which a `ServiceSpec` is built.
 - `version_options`: the options that a `ServiceSpec` stores as they were given.
 - `process_options`: the options of a process type.

@@ -15,6 +15,7 @@ from pydantic import BaseModel, ConfigDict, Field, model_serializer
 
 from loadbalancer.config.container_template import ContainerTemplate
 from loadbalancer.config.defaults import DEFAULT_START_TIMEOUT_SECONDS
+from loadbalancer.config.image_record import ImageOrigin, ImageRecord
 from loadbalancer.config.option_traits import Derived
 from loadbalancer.config.upstream_options import make_origin
 from loadbalancer.config.validators import NameValuePairs as NameValuePairs
@@ -298,9 +299,11 @@ class ServiceVersion(BaseModel):
     """The version number. Versions are numbered from 1 in the order in which they are deployed."""
     spec: ServiceSpec = ServiceSpec()
     image_id: str | None = None
-    """The image ID (`sha256:…`), or None if replicas are processes. It keeps the version on the same image
-    when the tag is reassigned. In a Swarm, this is the registry digest if the image has one.
+    """The ID in `image_record`, or None if replicas are processes. It keeps the version on the same image
+    when the tag is reassigned.
     """
+    image_content_digest: str | None = None
+    image_origin: ImageOrigin | None = None
     cause: str | None = None
     """What created the version: `config` or `deploy`. None if an earlier release did not record it."""
     created_at: datetime | None = None
@@ -328,8 +331,37 @@ class ServiceVersion(BaseModel):
         if name == WEB:
             return self
         spec = self.spec.for_process(name)
-        image_id = spec.container_template.image_id if spec.container_template else self.image_id
-        return self.model_copy(update={"spec": spec, "image_id": image_id})
+        version = self.model_copy(update={"spec": spec})
+        template = spec.container_template
+        if template is not None and template.image_id != self.image_id:
+            return version.with_image(ImageRecord(template.image_id, origin=ImageOrigin.LOCAL))
+        return version
+
+    @property
+    def image_record(self) -> ImageRecord | None:
+        """The resolved image. Its fields are stored separately, because every release reads `image_id`."""
+        if self.image_id is None:
+            return None
+        return ImageRecord(self.image_id, self.image_content_digest, self.image_origin)
+
+    def with_image(self, image: ImageRecord | None) -> "ServiceVersion":
+        return self.model_copy(
+            update={
+                "image_id": image and image.id,
+                "image_content_digest": image and image.content_digest,
+                "image_origin": image and image.origin,
+            }
+        )
+
+    def has_same_image(self, other: "ServiceVersion") -> bool:
+        """Return whether the images of two versions have the same content, or neither version has one."""
+        if self.image_record is None:
+            return other.image_record is None
+        return self.image_record.has_same_content(other.image_record)
+
+    def has_same_build(self, other: "ServiceVersion") -> bool:
+        """Return whether two versions differ neither in their image's content nor in their stored folder."""
+        return self.has_same_image(other) and self.spec.files == other.spec.files
 
     @property
     def image(self) -> str | None:

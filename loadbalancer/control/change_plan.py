@@ -8,6 +8,7 @@ from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from loadbalancer.api.plan import Action, NoteCode, PlanNote, ServiceChange, list_keys
+from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.control import projects
@@ -45,14 +46,14 @@ class ObservedService:
         is_settled: Whether its last change is done or aborted.
         runs_sample: Whether it runs the sample program.
         has_other_code: The result of `VersionHistory.has_other_code`, if the request is forced.
-        image_id: The image to which the requested tag points, if it was looked up.
+        image: The image to which the requested tag points, if it was looked up.
     """
 
     desired: DesiredFleet | None = None
     is_settled: bool = False
     runs_sample: bool = False
     has_other_code: bool = False
-    image_id: str | None = None
+    image: ImageRecord | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +111,7 @@ def plan_change(
             if change["keys"]:
                 changes.append(change)
             if request.project:
-                found = _list_notes(change, spec, previous.get(name), service.desired, service.image_id)
+                found = _list_notes(change, spec, previous.get(name), service.desired, service.image)
                 notes += [PlanNote(service=name, code=code, message=message) for code, message in found]
         yield
     uploads = [name for name, spec in request.specs.items() if spec.awaits_upload]
@@ -166,10 +167,10 @@ def _list_notes(
     spec: ServiceSpec,
     previous: ServiceEntry | None,
     desired: DesiredFleet,
-    image_id: str | None,
+    image: ImageRecord | None,
 ) -> Iterator[tuple[NoteCode, str]]:
     if change["creates_version"]:
-        if number := projects.find_redeployed(desired, spec, image_id):
+        if number := projects.find_redeployed(desired, spec, image):
             yield "redeploys_rollback", f"this deploys again what was rolled back in version {number}"
     elif desired.in_progress is None and projects.has_unversioned_edit(desired, spec, change["keys"]):
         yield "no_version", "this change creates no version, so `rollback` will not undo it"

@@ -22,6 +22,7 @@ from loadbalancer.api.plan import (
     format_changes,
     format_note,
 )
+from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
 from loadbalancer.config.loader.sources import EMPTY_CONFIG_MESSAGE, check_services
 from loadbalancer.config.published_directories import identify_directory, is_in_working_directory
@@ -356,20 +357,20 @@ async def _observe(controller: ServiceController, request: ChangeRequest) -> Obs
     fleet = controller.fleet
     spec = request.specs.get(controller.active.name)
     has_other_code = False
-    image_id = None
+    image = None
     if request.force and spec is not None and controller.has_version:
         has_other_code = await fleet.history.has_other_code(spec, is_project=bool(request.project))
         if spec.container_template is not None:
-            image_id = spec.container_template.image_id
+            image = ImageRecord(spec.container_template.image_id)
         elif spec.image and not spec.code and projects.list_rolled_back(fleet.desired):
-            image_id = await fleet.history.find_image_id(spec)
+            image = await fleet.history.find_image(spec)
     change = controller.change
     return ObservedService(
         desired=fleet.desired if controller.has_version else None,
         is_settled=change is not None and change.stage in (ChangeStage.DONE, ChangeStage.ABORTED),
         runs_sample=controller.runs_sample,
         has_other_code=has_other_code,
-        image_id=image_id,
+        image=image,
     )
 
 

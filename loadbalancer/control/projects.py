@@ -7,6 +7,7 @@ configuration, which `apply`, SIGHUP and a start change. Its project is then the
 from collections.abc import Collection, Sequence
 
 from loadbalancer.api.plan import list_keys
+from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.services import DEFAULT_SERVICE, format_route
 from loadbalancer.config.uploaded_options import UploadedCode
@@ -113,11 +114,11 @@ def list_rolled_back(desired: DesiredFleet) -> list[ServiceVersion]:
     return [version for version in desired.versions if version.number in numbers]
 
 
-def find_redeployed(desired: DesiredFleet, spec: ServiceSpec, image_id: str | None) -> int | None:
+def find_redeployed(desired: DesiredFleet, spec: ServiceSpec, image: ImageRecord | None) -> int | None:
     """Return the number of a rolled-back version whose code or settings `spec` brings back, or None.
 
     Args:
-        image_id: The image to which the tag in `spec` points now, if that is known.
+        image: The image to which the tag in `spec` points now, if that is known.
     """
 
     def has_same_code(version: ServiceVersion | None) -> bool:
@@ -125,7 +126,7 @@ def find_redeployed(desired: DesiredFleet, spec: ServiceSpec, image_id: str | No
             return False
         if spec.code or version.spec.code:
             return version.spec.code == spec.code
-        return version.image_id == image_id if image_id else version.spec.image == spec.image
+        return image.has_same_content(version.image_record) if image else version.spec.image == spec.image
 
     running = desired.baseline[1]
     wanted = config_merge.add_deployed_variables(spec, running, desired.applied) if running else spec

@@ -8,7 +8,7 @@ from typing import IO
 import structlog
 
 from loadbalancer.advice import cli_hint
-from loadbalancer.artifacts.static_manager import StaticCache, StaticFileManager
+from loadbalancer.artifacts.static_manager import StaticCache, StaticFileManager, get_image_record
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.error_codes import ErrorCode
@@ -151,7 +151,9 @@ class StaticFilePublisher:
         build = version.image_id or (spec.image, spec.files, version.number, created_at)
         key = hashlib.sha256(repr((build, spec.static)).encode()).hexdigest()[:32]
         folder = str(self._backend.folders().root / spec.files) if spec.files else ""
-        return StaticVersion(key, spec.static, spec.image, version.image_id, folder)
+        return StaticVersion(
+            key, spec.static, spec.image, version.image_id, folder, image_origin=version.image_origin
+        )
 
     def _describe_retained(self, desired: DesiredFleet, number: int) -> StaticVersion | None:
         """Describe the files of a version that is not serving, as far as its access controls permit."""
@@ -163,5 +165,5 @@ class StaticFilePublisher:
         return replace(files, private=tuple(held["private"])) if held.keys() == {"private"} else None
 
     async def _copy_from_image(self, files: StaticVersion, path: str, archive: IO[bytes]) -> str | None:
-        version = ServiceVersion(spec=ServiceSpec(image=files.image), image_id=files.image_id)
+        version = ServiceVersion(spec=ServiceSpec(image=files.image)).with_image(get_image_record(files))
         return await self._backend.copy_from_image(version, path, archive)

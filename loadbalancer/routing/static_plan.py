@@ -18,6 +18,7 @@ class StaticVersion:
         folder: The version folder that contains the directories. If it and `image` are both empty, the
             directories are relative to the load balancer's working directory.
         private: The path prefixes that were private when a retained version last served, and no longer are.
+        image_origin: The value of the image's `ImageOrigin`, which tells whether a node may pull it.
     """
 
     key: str
@@ -26,6 +27,7 @@ class StaticVersion:
     image_id: str | None = None
     folder: str = ""
     private: tuple[str, ...] = ()
+    image_origin: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

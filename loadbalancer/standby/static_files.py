@@ -4,7 +4,7 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import IO
 
-from loadbalancer.artifacts.static_manager import StaticCache, StaticFileManager
+from loadbalancer.artifacts.static_manager import StaticCache, StaticFileManager, get_image_record
 from loadbalancer.backends.docker import client
 from loadbalancer.backends.docker.image_files import copy_from_image
 from loadbalancer.routing.static_plan import StaticVersion
@@ -44,6 +44,6 @@ class StandbyStaticFiles:
 async def _copy_from_image(version: StaticVersion, path: str, archive: IO[bytes]) -> str | None:
     docker = client.connect()  # Reading an image changes no replica, so it needs no fence.
     try:
-        return await copy_from_image(docker, version.image, version.image_id, path, archive)
+        return await copy_from_image(docker, version.image, get_image_record(version), path, archive)
     finally:
         await docker.close()

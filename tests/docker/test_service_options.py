@@ -1,14 +1,8 @@
 """Options of the service in real containers, refusals of the engine, and exact versions."""
 
-import gzip
-import hashlib
-import io
 import json
 import os
-import tarfile
-import threading
 from collections.abc import AsyncIterator, Callable, Iterator
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +10,7 @@ import pytest
 import pytest_asyncio
 
 from analysis.harness.docker_cli import docker, remove_networks
+from loadbalancer.config.image_record import ImageOrigin
 from loadbalancer.config.loader.sources import load_settings
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
@@ -25,6 +20,7 @@ from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.log_codes import LogCode
 from tests.support.docker.backend import DockerBackendRig, StartTrigger, open_backend, wait_for_exit
 from tests.support.docker.engine import SERVER_IMAGE, new_fleet
+from tests.support.docker.registry import FakeRegistry, build_registry_responses, serve_registry
 from tests.support.error_assertions import assert_mentions, raises_code
 
 pytestmark = [pytest.mark.usefixtures("images"), pytest.mark.asyncio(loop_scope="module")]
@@ -41,8 +37,8 @@ async def backend(images: None) -> AsyncIterator[DockerBackendRig]:
 async def start(
     backend: DockerBackendRig, identity: ReplicaIdentity, service: ServiceSpec, number: int = 3
 ) -> Instance:
-    image_id = await backend.resolve(service)
-    instance = Instance(identity, ServiceVersion(number=number, spec=service, image_id=image_id))
+    image = await backend.resolve(service)
+    instance = Instance(identity, ServiceVersion(number=number, spec=service).with_image(image))
     await backend.start(instance)
     return instance
 
@@ -127,7 +123,8 @@ async def test_options_reach_container(
 @pytest.mark.parametrize(
     ("options", "code", "pattern"),
     [
-        ({"cpus": "640"}, ErrorCode.DOCKER_ERROR, "--cpus.*Range of CPUs is from 0.01"),
+        ({"cpus": "640"}, ErrorCode.DOCKER_ERROR, "--cpus.*[Rr]ange of CPUs is from 0.01"),
+        ({"ulimit": ("nofile=9999999999",)}, ErrorCode.DOCKER_ERROR, "--ulimit.*rlimit"),
         ({"user": "nobody-here"}, ErrorCode.DOCKER_ERROR, "--user.*unable to find user nobody-here"),
         ({"tmpfs": ("/run/here:colour=blue",)}, ErrorCode.DOCKER_ERROR, "--tmpfs.*invalid tmpfs option"),
         ({"network": ("lbtest-none",)}, ErrorCode.NETWORK_NOT_FOUND, "--network.*lbtest-none"),
@@ -143,6 +140,18 @@ async def test_engine_rejection_names_option(
     with pytest.raises(BackendError, match=pattern) as raised:
         await start(backend, backend.next_identity(), make_service_spec(command="sleep 600", **options))
     assert raised.value.code is code
+
+
+async def test_open_files_are_raised_unless_the_option_sets_them(backend: DockerBackendRig) -> None:
+    async def read_limits(*ulimit: str) -> list[int]:
+        instance = await backend.launch(ulimit=ulimit)
+        output = docker("exec", instance.id, "sh", "-c", "ulimit -Sn; ulimit -Hn; ulimit -Hc")
+        await backend.stop(instance, 0)
+        return [*map(int, output.split())]
+
+    soft, hard, core = await read_limits("core=0")
+    assert (soft, core) == (hard, 0)
+    assert await read_limits("nofile=100", "core=0", "nofile=200:300") == [200, 300, 0]
 
 
 async def test_reports_missing_command(backend: DockerBackendRig) -> None:
@@ -172,11 +181,11 @@ async def test_version_pins_image_id(fleet: str, image_with: Callable[[str], str
     spec = ServiceSpec(image=tag)
     async with open_backend(fleet) as backend:
         identity = backend.next_identity()
-        old = ServiceVersion(spec=spec, image_id=await backend.resolve(spec))
+        old = ServiceVersion(spec=spec).with_image(await backend.resolve(spec))
         first = Instance(identity, old)
         await backend.start(first)
         docker("build", "--tag", tag, "-", stdin=f"FROM {SERVER_IMAGE}\nENV NEW=1\n")
-        assert await backend.resolve(spec) != old.image_id
+        assert (await backend.resolve(spec)).id != old.image_id
         docker("kill", identity.hostname)
         await backend.stop(first, 0)
         second = Instance(identity, old)
@@ -191,66 +200,9 @@ async def test_version_pins_image_id(fleet: str, image_with: Callable[[str], str
             await later.start(Instance(identity, old))
 
 
-def build_registry_responses(text: str) -> dict[str, tuple[str, bytes]]:
-    """Make an image with one file, and return the pages of its registry: type and content by path."""
-    raw = io.BytesIO()
-    with tarfile.open(fileobj=raw, mode="w") as archive:
-        entry = tarfile.TarInfo("hello")
-        entry.size = len(text)
-        archive.addfile(entry, io.BytesIO(text.encode()))
-    layer = gzip.compress(raw.getvalue())
-
-    def digest(content: bytes) -> str:
-        return f"sha256:{hashlib.sha256(content).hexdigest()}"
-
-    rootfs = {"type": "layers", "diff_ids": [digest(raw.getvalue())]}
-    config = json.dumps({"architecture": "amd64", "os": "linux", "config": {}, "rootfs": rootfs}).encode()
-    kind = "application/vnd.docker.distribution.manifest.v2+json"
-    parts = [
-        {"mediaType": media, "size": len(content), "digest": digest(content)}
-        for media, content in (
-            ("application/vnd.docker.container.image.v1+json", config),
-            ("application/vnd.docker.image.rootfs.diff.tar.gzip", layer),
-        )
-    ]
-    manifest = json.dumps(
-        {"schemaVersion": 2, "mediaType": kind, "config": parts[0], "layers": parts[1:]}
-    ).encode()
-    blobs = {digest(content): ("application/octet-stream", content) for content in (config, layer)}
-    return {
-        "/v2/": ("application/json", b"{}"),
-        "/v2/hello/manifests/1": (kind, manifest),
-        f"/v2/hello/manifests/{digest(manifest)}": (kind, manifest),
-        **{f"/v2/hello/blobs/{name}": blob for name, blob in blobs.items()},
-    }
-
-
-class FakeRegistry(BaseHTTPRequestHandler):
-    """A registry with one image."""
-
-    pages: dict[str, tuple[str, bytes]]
-
-    def do_GET(self) -> None:
-        kind, content = self.pages.get(self.path, ("application/json", b'{"errors": []}'))
-        self.send_response(200 if self.path in self.pages else 404)
-        self.send_header("Content-Type", kind)
-        self.send_header("Content-Length", str(len(content)))
-        self.send_header("Docker-Content-Digest", f"sha256:{hashlib.sha256(content).hexdigest()}")
-        self.end_headers()
-        if self.command == "GET":
-            self.wfile.write(content)
-
-    do_HEAD = do_GET  # noqa: N815 - the name that http.server calls
-
-    def log_message(self, *args: object) -> None:
-        pass
-
-
 async def test_pull_policy(backend: DockerBackendRig, capsys: pytest.CaptureFixture[str]) -> None:
     FakeRegistry.pages = build_registry_responses("first")
-    with ThreadingHTTPServer(("127.0.0.1", 0), FakeRegistry) as registry:
-        threading.Thread(target=registry.serve_forever, daemon=True).start()
-        name = f"127.0.0.1:{registry.server_port}/hello:1"
+    with serve_registry() as name:
         first = None
         try:
             with raises_code(BackendError, ErrorCode.IMAGE_NOT_FOUND, name):
@@ -260,12 +212,12 @@ async def test_pull_policy(backend: DockerBackendRig, capsys: pytest.CaptureFixt
             assert LogCode.IMAGE_PULLING in output
             assert LogCode.IMAGE_PULLED in output
             FakeRegistry.pages = build_registry_responses("second")
-            assert await backend.resolve(ServiceSpec(image=name)) == first
+            assert (await backend.resolve(ServiceSpec(image=name))).id == first.id
             second = await backend.resolve(ServiceSpec(image=name, pull="always"))
-            assert second != first
+            assert not second.has_same_content(first)
+            assert first.origin is second.origin is ImageOrigin.PULLED
             FakeRegistry.pages = {}
             with raises_code(BackendError, ErrorCode.IMAGE_PULL_FAILED, "--pull missing"):
                 await backend.resolve(ServiceSpec(image=name, pull="always"))
         finally:
-            registry.shutdown()
-            docker("rmi", "--force", name, *([first] if first else []))
+            docker("rmi", "--force", name, *([first.id] if first else []))

@@ -132,7 +132,8 @@ async def test_deploys_pushed_image_by_id(fleet: str) -> None:
     backend = DockerBackend(fleet=fleet, in_container=False)
     await backend.open()
     try:
-        assert await resolve_version(backend, sent) == sent
+        resolved = await resolve_version(backend, sent)
+        assert (resolved.spec, resolved.image_id) == (sent.spec, sent.image_id)
     finally:
         await backend.close()
 

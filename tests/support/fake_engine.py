@@ -332,7 +332,7 @@ class FakeEngine:
             case _, "images", *_ if not self.has_images:
                 return _error_response(404, "No such image")
             case "GET", "images", *_:
-                return web.json_response({"Id": IMAGE})
+                return web.json_response({"Id": IMAGE, "RootFS": {}})
             case "GET", "containers", "json":
                 return self._list(request)
             case "POST", "containers", "create":

@@ -62,12 +62,13 @@ from loadbalancer.backends.docker.healthcheck import HEALTHY, UNHEALTHY, parse_h
 from loadbalancer.backends.docker.image_files import copy_from_image
 from loadbalancer.backends.docker.image_loader import ImageLoader
 from loadbalancer.backends.docker.images import (
+    ImageRetainer,
     describe_removed_image,
+    find_image,
     read_image_config,
     remove_uploaded_images,
     resolve_image,
     resolve_template_images,
-    retain_images,
 )
 from loadbalancer.backends.docker.job_streams import ContainerStreams, configure_attachment
 from loadbalancer.backends.docker.log_feed import EngineLogFeed, get_log_folder
@@ -84,6 +85,7 @@ from loadbalancer.backends.docker.ulimits import raise_open_files
 from loadbalancer.backends.interrupted_jobs import log_interrupted_job
 from loadbalancer.backends.procfs import are_leaves_stopped
 from loadbalancer.backends.replica_env import check_env_size
+from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError
@@ -159,10 +161,7 @@ class DockerBackend(Backend):
         self._network_lock = asyncio.Lock()
         self._defaults: EngineDefaultsDetector
         self._image_loader: ImageLoader
-        self._retained_images: Collection[str] | None = None
-        """The images that are tagged to protect them from pruning, or None until this process first updates
-        those tags.
-        """
+        self._retainer: ImageRetainer
         self._watcher: ContainerWatcher
         self._volumes: ComposeVolumeResolver
         self._anonymous_volumes: AnonymousVolumes
@@ -195,6 +194,7 @@ class DockerBackend(Backend):
         storage = VolumeStorage(self._docker, self._fleet)
         self.storage = storage
         self._closed = asyncio.get_running_loop().create_future()
+        self._retainer = ImageRetainer(self._docker, self._fleet)
         self._image_loader = ImageLoader(self._docker, self._fleet)
         self._defaults = EngineDefaultsDetector(self._docker, self._fleet, self._connectivity)
         self._watcher = ContainerWatcher(
@@ -240,8 +240,8 @@ class DockerBackend(Backend):
                 code=ErrorCode.INVALID_HOSTNAME,
             )
 
-    async def resolve(self, spec: ServiceSpec) -> str | None:
-        """Resolve the networks and volumes, and pull the image according to `--pull`. Return the image ID."""
+    async def resolve(self, spec: ServiceSpec, kept: ImageRecord | None = None) -> ImageRecord:
+        """Resolve the networks and volumes, and pull the image according to `--pull`."""
         check_env_size(dict(spec.env))
         async with engine_call("use Docker"):
             await self._get_network(spec)
@@ -250,8 +250,17 @@ class DockerBackend(Backend):
         self._invalidate_unused_networks()
         await self._volumes.resolve_binds(spec)
         if spec.container_template is not None:
-            return await resolve_template_images(self._docker, spec.templates)
-        return await resolve_image(self._docker, spec)
+            images = await resolve_template_images(self._docker, spec.templates)
+        elif kept is not None:
+            return kept
+        else:
+            images = [await resolve_image(self._docker, spec)]
+        await self._retainer.protect([image.id for image in images])
+        return images[0]
+
+    async def find_image(self, spec: ServiceSpec) -> ImageRecord | None:
+        template = spec.container_template
+        return await find_image(self._docker, template.image_id if template else spec.image)
 
     def image_loader(self) -> ImageLoader:
         return self._image_loader
@@ -312,7 +321,7 @@ class DockerBackend(Backend):
         return await read_container_resources(self._docker, instances)
 
     async def copy_from_image(self, version: ServiceVersion, path: str, archive: IO[bytes]) -> str | None:
-        return await copy_from_image(self._docker, version.spec.image, version.image_id, path, archive)
+        return await copy_from_image(self._docker, version.spec.image, version.image_record, path, archive)
 
     async def start(self, instance: Instance) -> None:
         """Create and start a container, and look up its address."""
@@ -411,12 +420,11 @@ class DockerBackend(Backend):
 
     async def retain_artifacts(self, names: Collection[str]) -> None:
         """Tag the images to protect them from pruning."""
-        if self._retained_images != names:
-            await retain_images(self._docker, self._fleet, names)
-            self._retained_images = names
+        await self._retainer.retain(names)
 
     async def remove_artifacts(self) -> None:
-        await self.retain_artifacts(())
+        await self._retainer.protect(())
+        await self._retainer.retain(())
         await remove_uploaded_images(self._docker, self._fleet)
 
     # Helpers

@@ -15,7 +15,13 @@ from loadbalancer.backends.docker.client import (
     ignore_not_found,
     remove_container,
 )
-from loadbalancer.backends.docker.images import describe_missing_image, get_image_id, resolve_image
+from loadbalancer.backends.docker.images import (
+    describe_missing_image,
+    get_image_id,
+    parse_repository,
+    resolve_image,
+)
+from loadbalancer.config.image_record import ImageOrigin, ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
@@ -29,15 +35,15 @@ ABANDONED_AFTER_SECONDS = 3600.0
 
 
 async def copy_from_image(
-    docker: Docker, image: str, image_id: str | None, path: str, archive: IO[bytes]
+    docker: Docker, image: str, record: ImageRecord | None, path: str, archive: IO[bytes]
 ) -> str | None:
     """Write a file or directory of an image to `archive` in tar format. See `Backend.copy_from_image`.
 
     Args:
         image: The image's name.
-        image_id: The image's ID, or its registry digest in a Swarm.
+        record: What that name was resolved to.
     """
-    reference = await _find_image(docker, image, image_id)
+    reference = await _find_image(docker, image, record)
     async with engine_call(f"read the image '{image}'"):
         for stale in await docker.containers.list(all=True, filters={"label": [LABEL_COPY]}):
             if stale["Created"] < wall_time() - ABANDONED_AFTER_SECONDS:
@@ -60,14 +66,14 @@ async def copy_from_image(
         await asyncio.shield(remove_container(docker, container.id))
 
 
-async def _find_image(docker: Docker, image: str, image_id: str | None) -> str:
+async def _find_image(docker: Docker, image: str, record: ImageRecord | None) -> str:
     """Return the local ID of a version's image. A Swarm node may first have to pull it by digest."""
-    if (found := await get_image_id(docker, image_id or image)) is not None:
+    if (found := await get_image_id(docker, record.id if record else image)) is not None:
         return found
-    if image_id is None:
+    if record is None or record.origin in (ImageOrigin.LOCAL, ImageOrigin.UPLOADED):
         raise BackendError(describe_missing_image(image), code=ErrorCode.IMAGE_NOT_FOUND)
-    head, slash, last = image.partition("@")[0].rpartition("/")
-    return await resolve_image(docker, ServiceSpec(image=f"{head}{slash}{last.partition(':')[0]}@{image_id}"))
+    pulled = await resolve_image(docker, ServiceSpec(image=f"{parse_repository(image)}@{record.id}"))
+    return pulled.id
 
 
 async def _download(docker: Docker, container_id: str, source: str, archive: IO[bytes]) -> str:

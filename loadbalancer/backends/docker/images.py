@@ -1,10 +1,11 @@
-"""Resolves image names to IDs, pulls images, and tags the images of a service's versions to protect them from
+"""Resolves image names, pulls images, and tags the images of a service's versions to protect them from
 pruning.
 """
 
 import asyncio
 import re
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 import structlog
@@ -15,6 +16,7 @@ from loadbalancer.artifacts.image import UNNAMED_IMAGE_REPOSITORY
 from loadbalancer.backends.docker.client import CONFLICT, NOT_FOUND, engine_call, ignore_not_found
 from loadbalancer.backends.docker.registry_auth import load_credentials
 from loadbalancer.config.container_template import ContainerTemplate
+from loadbalancer.config.image_record import ImageOrigin, ImageRecord, compute_content_digest
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
@@ -28,47 +30,108 @@ PROGRESS_LOG_INTERVAL_SECONDS = 2.0
 RETAINED_REPOSITORY = "loadbalancer-kept"
 """The repository name of the tags that protect the images of a service's versions from pruning."""
 
+_UPLOAD_TAG_PATTERN = re.compile(rf"{UNNAMED_IMAGE_REPOSITORY}:.+-[0-9a-f]{{12}}")
+"""Matches the tag with which a load balancer records that it has received an image."""
+
 LAYER_DONE_STATUSES = ("Pull complete", "Already exists")
 
 log = structlog.get_logger(__name__)
 
 
-async def resolve_image(docker: Docker, spec: ServiceSpec) -> str:
-    """Return the id of a service's image, pulling it first as `--pull` specifies.
+class ImageRetainer:
+    """Protects a service's images on one engine: those of its saved versions, and those resolved last.
+
+    The saved state names an image only after the version's commands have run. The containerd image store
+    deletes an image as soon as a build takes its last tag, so the protection cannot wait that long. If the
+    commands fail, the image stays until the next deployment.
+    """
+
+    def __init__(self, docker: Docker, fleet: str) -> None:
+        self._docker = docker
+        self._fleet = fleet
+        self._lock = asyncio.Lock()
+        self.pending: frozenset[str] = frozenset()
+        """The IDs of the images that were resolved last, until a saved version has them."""
+        self._tagged: frozenset[str] | None = None
+        """The IDs of the images that have a tag, or None if the engine must be asked."""
+
+    async def protect(self, image_ids: Collection[str]) -> None:
+        """Tag the images of the version that is being prepared. They replace the pending ones."""
+        async with self._lock:
+            self.pending = frozenset(image_ids)
+            self._tagged = None
+            for image_id in self.pending:
+                name = format_image_name(RETAINED_REPOSITORY, self._fleet, image_id)
+                await tag_image(self._docker, image_id, name)
+
+    async def retain(self, image_ids: Collection[str], *, refresh: bool = False) -> None:
+        """Tag the images of the saved versions, and release all others that are not pending.
+
+        Args:
+            refresh: Whether to check the engine's tags even if the images are those of the previous call.
+        """
+        async with self._lock:
+            self.pending = self.pending.difference(image_ids)
+            wanted = self.pending.union(image_ids)
+            if refresh or wanted != self._tagged:
+                await retain_images(self._docker, self._fleet, wanted)
+                self._tagged = wanted
+
+
+async def resolve_image(docker: Docker, spec: ServiceSpec) -> ImageRecord:
+    """Return a service's image, pulling it first as `--pull` specifies.
 
     Raises:
         BackendError: The image does not exist locally or cannot be pulled.
     """
     name = spec.image
     pull = "never" if name.startswith(f"{UNNAMED_IMAGE_REPOSITORY}:") else spec.pull  # No registry has these.
-    if pull == "always":
+    if pull != "always" and (image := await find_image(docker, name)):
+        return image
+    if pull != "never":
         await _pull(docker, name)
-    if (image_id := await get_image_id(docker, name)) is not None:
-        return image_id
-    if pull == "missing":
-        await _pull(docker, name)
-        if (image_id := await get_image_id(docker, name)) is not None:
-            return image_id
+        if image := await find_image(docker, name):
+            return replace(image, origin=ImageOrigin.PULLED)
     raise BackendError(describe_missing_image(name), code=ErrorCode.IMAGE_NOT_FOUND)
 
 
-async def resolve_template_images(docker: Docker, templates: Sequence[ContainerTemplate]) -> str:
-    """Return the image ID of the first template. Raise `BackendError` if that of any template is missing."""
+async def resolve_template_images(
+    docker: Docker, templates: Sequence[ContainerTemplate]
+) -> list[ImageRecord]:
+    """Return the image of each template, or raise `BackendError` if one is missing."""
+    images = []
     for template in templates:
-        if await get_image_id(docker, template.image_id) is None:
+        image = await find_image(docker, template.image_id)
+        if image is None:
             raise BackendError(
                 f"the image {template.image_id} no longer exists (it was named '{template.image}'); "
                 "to build or pull it again, run loadbalancer up",
                 code=ErrorCode.IMAGE_NOT_FOUND,
             )
-    return templates[0].image_id
+        images.append(image)
+    return images
+
+
+async def find_image(docker: Docker, name: str) -> ImageRecord | None:
+    """Return the image with a name or an ID, or None if the engine has no such image."""
+    details = await inspect_image(docker, name)
+    if details is None:
+        return None
+    is_uploaded = any(_UPLOAD_TAG_PATTERN.fullmatch(tag) for tag in get_tags(details))
+    origin = ImageOrigin.UPLOADED if is_uploaded else ImageOrigin.LOCAL
+    return ImageRecord(details["Id"], compute_content_digest(details), origin)
 
 
 async def get_image_id(docker: Docker, name: str) -> str | None:
     """Return the id for an image name or id, or None if the engine has no such image."""
+    details = await inspect_image(docker, name)
+    return str(details["Id"]) if details else None
+
+
+async def inspect_image(docker: Docker, name: str) -> Mapping[str, Any] | None:
     async with engine_call(f"look up the image '{name}'", explain=lambda message: f"--image: {message}"):
         with ignore_not_found():
-            return str((await docker.images.inspect(name))["Id"])
+            return await docker.images.inspect(name)
     return None
 
 
@@ -113,6 +176,15 @@ async def tag_image(docker: Docker, image_id: str, name: str) -> None:
     repository, *tag = re.split(r":(?=[^/]*$)", name, maxsplit=1)
     async with engine_call(f"tag the image '{name}'"):
         await docker.images.tag(image_id, repository, tag=tag[0] if tag else "latest")
+
+
+def parse_repository(image: str) -> str:
+    """Return an image name without its tag, its digest, and the implicit prefixes `docker.io/` and
+    `library/`.
+    """
+    name = image.partition("@")[0].removeprefix("docker.io/").removeprefix("library/")
+    head, slash, last = name.rpartition("/")
+    return f"{head}{slash}{last.partition(':')[0]}"
 
 
 def format_image_name(repository: str, fleet: str, image_id: str) -> str:

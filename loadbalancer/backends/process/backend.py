@@ -35,6 +35,7 @@ from loadbalancer.backends.process.state_storage import FileStorage
 from loadbalancer.backends.process.supervisor import ProcessGroup, ProcessRecord, ProcessSupervisor
 from loadbalancer.backends.replica_env import build_replica_env, check_env_size, expand_variables
 from loadbalancer.config.command_line import format_assignment_hint, mask_program
+from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError
@@ -193,7 +194,7 @@ class ProcessBackend(Backend):
             )
         return self._folders
 
-    async def resolve(self, spec: ServiceSpec) -> str | None:
+    async def resolve(self, spec: ServiceSpec, kept: ImageRecord | None = None) -> ImageRecord | None:
         """Check that a service can be started: its environment is within the size limit, and its uploaded
         folder or else its program exists. Return None, because a process has no image ID.
         """

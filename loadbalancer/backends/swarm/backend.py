@@ -21,7 +21,7 @@ from loadbalancer.backends.docker.container_config import LABEL_FLEET, LABEL_HOS
 from loadbalancer.backends.docker.container_watcher import LOG_TAIL_TIMEOUT_SECONDS, collect_log_tail
 from loadbalancer.backends.docker.failed_start_cleanup import LABEL_START_ID, FailedStartCleanup
 from loadbalancer.backends.docker.image_files import copy_from_image
-from loadbalancer.backends.docker.images import read_image_config
+from loadbalancer.backends.docker.images import find_image, read_image_config
 from loadbalancer.backends.docker.log_feed import EngineLogFeed, get_log_folder
 from loadbalancer.backends.docker.network import ReplicaNetwork, inspect_own_container
 from loadbalancer.backends.interrupted_jobs import log_interrupted_job
@@ -30,6 +30,7 @@ from loadbalancer.backends.swarm import network, overlaps
 from loadbalancer.backends.swarm.client import swarm_call
 from loadbalancer.backends.swarm.image_and_secret_refs import (
     fetch_platforms,
+    find_registry_digest,
     resolve_digest,
     resolve_image_reference,
     resolve_secrets_and_configs,
@@ -63,6 +64,7 @@ from loadbalancer.backends.swarm.task_watcher import (
     describe_task_exit,
     get_container_id,
 )
+from loadbalancer.config.image_record import ImageOrigin, ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError
@@ -258,17 +260,27 @@ class SwarmBackend(Backend):
                 instances.append(instance)
         return instances
 
-    async def resolve(self, spec: ServiceSpec) -> str | None:
-        """Check the networks, secrets, configs and mounts, and pull the image according to `--pull`. Return
-        the image's registry digest, or its ID if it has no digest.
-        """
+    async def resolve(self, spec: ServiceSpec, kept: ImageRecord | None = None) -> ImageRecord:
+        """Check the networks, secrets, configs and mounts, and pull the image according to `--pull`."""
         check_env_size(dict(spec.env))
         async with swarm_call("use Docker Swarm"):
             await self._find_networks(spec)
             await resolve_secrets_and_configs(self._docker, spec)
         build_mounts(spec)
         await self._images.prepare(spec.image, refresh=True)
-        return await resolve_digest(self._docker, spec)
+        if kept is not None:  # After a failover, this manager may not have it.
+            return kept
+        image = await resolve_digest(self._docker, spec)
+        if image.origin is not ImageOrigin.PULLED:  # The registry keeps the others.
+            await self._images.protect([image.id])
+        return image
+
+    async def find_image(self, spec: ServiceSpec) -> ImageRecord | None:
+        image = await find_image(self._docker, spec.image)
+        if image is None:
+            return None
+        digest = await find_registry_digest(self._docker, image.id, spec.image)
+        return ImageRecord(digest or image.id, image.content_digest)
 
     def image_loader(self) -> ImageDistributor:
         return self._images
@@ -280,7 +292,7 @@ class SwarmBackend(Backend):
 
     async def copy_from_image(self, version: ServiceVersion, path: str, archive: IO[bytes]) -> str | None:
         await self._images.prepare(version.image_id)
-        return await copy_from_image(self._docker, version.spec.image, version.image_id, path, archive)
+        return await copy_from_image(self._docker, version.spec.image, version.image_record, path, archive)
 
     async def start(self, instance: Instance) -> None:
         """Create an instance's Swarm service, and wait until the container of its task exists."""
@@ -386,6 +398,11 @@ class SwarmBackend(Backend):
                 return
         await self._images.retain(names)
         self._retained_images = names
+
+    async def remove_artifacts(self) -> None:
+        await self._images.protect(())
+        self._retained_images = None
+        await self.retain_artifacts(())
 
     # Helpers
 

@@ -4,12 +4,12 @@ An upload is loaded on all of those nodes before the client gets its response. A
 joins later, gets the retained images from any node that has them.
 
 Every uploaded image has a tag in `UNNAMED_IMAGE_REPOSITORY` on each node, even if the user has named it.
-That tag tells a new leader that no registry has the image, so that its replicas need a node that has it.
+That tag tells a new leader which nodes can run the image.
 """
 
 import asyncio
 from collections.abc import AsyncIterator, Collection, Iterable
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from functools import partial
 from urllib.parse import urlencode
 from weakref import WeakSet
@@ -24,6 +24,7 @@ from loadbalancer.backends.docker.client import engine_call
 from loadbalancer.backends.docker.image_loader import ImageLoader
 from loadbalancer.backends.docker.images import (
     RETAINED_REPOSITORY,
+    ImageRetainer,
     format_image_name,
     get_image_id,
     list_image_names,
@@ -33,6 +34,7 @@ from loadbalancer.backends.docker.images import (
 from loadbalancer.backends.swarm.peer_engines import NodeEngines, explain_unreachable
 from loadbalancer.backends.swarm.poller import SwarmPoller
 from loadbalancer.backends.swarm.task_watcher import get_container_id
+from loadbalancer.config.image_record import ImageOrigin
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, LoadBalancerError
@@ -86,7 +88,7 @@ class ImageDistributor:
         self._retained: frozenset[str] | None = None
         self._synced: frozenset[str] | None = None
         """The value of `_retained` that all nodes were last known to match."""
-        self._own_tags_lock = asyncio.Lock()
+        self._own_retainer = ImageRetainer(engines.own_docker, fleet)
         self._changed = WakeupEvent()
         self._task: SupervisedTask | None = None
 
@@ -164,6 +166,9 @@ class ImageDistributor:
             self._record_problem(self._engines.own_node_id, error)
 
     def is_uploaded(self, version: ServiceVersion) -> bool:
+        if version.image_origin is not None:
+            return version.image_origin is ImageOrigin.UPLOADED
+        # Releases before 1.2 did not record the origin.
         return version.image_id is not None and (
             version.spec.image.startswith(f"{UNNAMED_IMAGE_REPOSITORY}:")
             or any(version.image_id in images for images in self._images.values())
@@ -204,6 +209,10 @@ class ImageDistributor:
         return reasons
 
     # Retention
+
+    async def protect(self, image_ids: Collection[str]) -> None:
+        """Keep the images of the version that is being prepared on this node. See `ImageRetainer`."""
+        await self._own_retainer.protect(image_ids)
 
     async def retain(self, image_ids: Collection[str]) -> None:
         """Keep these images on every node, and remove those that were retained before. This waits only for
@@ -256,12 +265,14 @@ class ImageDistributor:
             self._record_problem(node_id, error)
             return False
         self._problems.pop(node_id, None)
+        expected = retained | self._own_retainer.pending
         # An image stays for as long as a container uses it, and Swarm removes containers late.
-        return kept <= {format_image_name(RETAINED_REPOSITORY, self._fleet, id) for id in retained}
+        return kept <= {format_image_name(RETAINED_REPOSITORY, self._fleet, id) for id in expected}
 
     async def _update_tags(self, docker: Docker) -> None:
-        # `retain` and `_sync` both tag this node's images, and an outdated set would remove a new one.
-        async with self._own_tags_lock if docker is self._engines.own_docker else nullcontext():
+        if docker is self._engines.own_docker:
+            await self._own_retainer.retain(self._retained or (), refresh=True)
+        else:
             await retain_images(docker, self._fleet, self._retained or ())
 
     # Copying

@@ -127,12 +127,12 @@ class InteractiveJobs:
         template = service_config["TaskTemplate"]
         reference = template["ContainerSpec"]["Image"]
         pull = "missing" if "@" in reference else "never"
-        image_id = await resolve_image(
+        image = await resolve_image(
             docker, version.spec.model_copy(update={"image": reference, "pull": pull})
         )
         config = build_container_config(identity, version, self._fleet, networks[0], token, self._service)
         config.pop("Volumes", None)
-        config["Image"] = image_id
+        config["Image"] = image.id
         config["Healthcheck"] = {"Test": ["NONE"]}
         config["HostConfig"].update(
             Init=template["ContainerSpec"]["Init"], Mounts=get_mounts(template), Tmpfs={}

@@ -36,6 +36,7 @@ from loadbalancer.cli.client.resumable_transfer import (
 from loadbalancer.cli.errors import CommandError, EndpointNotFoundError, UploadRejectedError
 from loadbalancer.cli.shared_options import ArtifactOptions as ArtifactOptions
 from loadbalancer.cli.shared_options import ImageBuild
+from loadbalancer.config.image_record import compute_content_digest
 from loadbalancer.config.validators import check_image
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
@@ -200,13 +201,9 @@ def _read_image(image_id: str, platform: str, name: str | None) -> tuple[ImageUp
 
 
 def compute_image_digest(image_id: str) -> str:
-    """Return a hash of what a local image runs. Its ID will not do, because an attestation makes that differ
-    even between builds that come wholly from the cache.
-    """
+    """Return the content digest of a local image."""
     (image,) = json.loads(_run_docker("image", "inspect", "--", image_id))
-    # The legacy builder records the ID of the parent image, which has no effect on a container.
-    config = {name: value for name, value in image["Config"].items() if value and name != "Image"}
-    return hashlib.sha256(json.dumps([image["RootFS"], config], sort_keys=True).encode()).hexdigest()
+    return compute_content_digest(image)
 
 
 def build_image(url: str, build: ImageBuild, platform: str) -> str:

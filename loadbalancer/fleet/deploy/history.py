@@ -8,6 +8,7 @@ from itertools import zip_longest
 from pathlib import Path
 
 from loadbalancer.advice import EDITED_FOLDER, MOVED_TAG
+from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.api_views import KnownVersion, format_timestamp
@@ -141,14 +142,14 @@ class VersionHistory:
         fields = config_merge.diff_fields(version.spec, options)
         (looked_up, at, has_moved), now = self._last_lookup, asyncio.get_running_loop().time()
         if looked_up != version or now - at >= max_age:
-            image_id = await self.find_image_id(version.spec) if version.image_id else None
-            has_moved = image_id not in (None, version.image_id)
+            image = await self.find_image(version.spec) if version.image_id else None
+            has_moved = image is not None and not image.has_same_content(version.image_record)
             self._last_lookup = version, now, has_moved
         return [*fields, MOVED_TAG] if has_moved else fields
 
-    async def find_image_id(self, spec: ServiceSpec) -> str | None:
-        """Return the ID of the image that `spec` names, or None if it is unknown. Nothing is pulled."""
+    async def find_image(self, spec: ServiceSpec) -> ImageRecord | None:
+        """Return the image that `spec` names, or None if it is unknown. Nothing is pulled."""
         with suppress(BackendError, TimeoutError):
             async with asyncio.timeout(LOOKUP_TIMEOUT_SECONDS):
-                return await self._backend.resolve(spec.model_copy(update={"pull": "never"}))
+                return await self._backend.find_image(spec)
         return None

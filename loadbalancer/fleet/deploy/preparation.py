@@ -13,7 +13,6 @@ from collections.abc import Callable, Collection, Sequence
 
 import structlog
 
-from loadbalancer.artifacts.procfile_reader import resolve_procfile
 from loadbalancer.config.procfile import describe_postdeploy
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
@@ -160,16 +159,12 @@ class VersionPreparation:
         return inherit_replicas(config_merge.inherit_commit(new, base), base)
 
     async def _resolve(self, new: ServiceVersion, base: ServiceVersion | None) -> None:
-        is_image_kept = base is not None and new.image_id is not None and new.image_id == base.image_id
-        try:
-            resolved = await resolve_version(self._backend, new)
-        except BackendError as error:
-            # In a Swarm, a kept image is a registry digest, which is not the id of a local image.
-            if not (is_image_kept and error.code is ErrorCode.IMAGE_NOT_FOUND):
-                raise
-            resolved = await resolve_procfile(self._backend, new)
+        kept = None
+        if base is not None and (new.image, new.image_id) == (base.image, base.image_id):
+            kept = base.image_record
+        resolved = await resolve_version(self._backend, new, kept)
         self._check_hostnames(resolved.spec)
-        self.resolved = resolved.model_copy(update={"image_id": new.image_id}) if is_image_kept else resolved
+        self.resolved = resolved
 
     async def _store_static_files(self, version: ServiceVersion) -> None:
         if version.spec.static and not self.cancelled.done():

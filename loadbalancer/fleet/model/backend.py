@@ -8,6 +8,7 @@ from typing import IO, NamedTuple, Protocol
 from loadbalancer.artifacts.folder_manager import FolderManager
 from loadbalancer.artifacts.image import ImageImporter
 from loadbalancer.artifacts.procfile_reader import resolve_procfile
+from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.procfile import strip_procfile
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
@@ -105,17 +106,27 @@ class Backend(Protocol):
         """
         return
 
-    async def resolve(self, spec: ServiceSpec) -> str | None:
+    async def resolve(self, spec: ServiceSpec, kept: ImageRecord | None = None) -> ImageRecord | None:
         """Check that the image and networks, or the program, of `spec` are available, and pull the image if
         necessary.
 
         The fleet calls this once per new version, so that all replicas of the version use the same image.
+        From then on, neither a build that takes the image's tag nor a prune deletes it.
+
+        Args:
+            kept: The image of the preceding version, if the new one keeps it. It is not looked up again.
 
         Returns:
-            The immutable image ID, or None if the backend does not use images.
+            The image, or None if the backend does not use images.
 
         Raises:
             BackendError: No replica of this service can be started. The message names the option to fix.
+        """
+        return None
+
+    async def find_image(self, spec: ServiceSpec) -> ImageRecord | None:
+        """Return the image that `spec` names now, or None if there is none. This changes nothing and asks no
+        registry. It may raise `BackendError`.
         """
         return None
 
@@ -230,9 +241,11 @@ def check_uploaded(spec: ServiceSpec) -> None:
         raise BackendError("its code has not been uploaded", code=ErrorCode.CODE_NOT_UPLOADED)
 
 
-async def resolve_version(backend: Backend, version: ServiceVersion) -> ServiceVersion:
-    """Return a copy of `version` whose code can no longer change: the image tag is resolved to an image ID,
-    a `--folder` is copied, and the Procfile is read. Errors are raised as in `Backend.resolve`.
+async def resolve_version(
+    backend: Backend, version: ServiceVersion, kept: ImageRecord | None = None
+) -> ServiceVersion:
+    """Return a copy of `version` whose code can no longer change: the image tag is resolved to a record,
+    a `--folder` is copied, and the Procfile is read. See `Backend.resolve` for `kept` and the errors.
     """
     check_uploaded(version.spec)
     if version.spec.upstream:
@@ -242,5 +255,5 @@ async def resolve_version(backend: Backend, version: ServiceVersion) -> ServiceV
         files = await backend.folders().copy(Path(spec.folder), is_idle=spec.is_static_only)
         spec = spec.model_copy(update={"files": files})
     image_override = {"image": version.image_id, "pull": "never"} if version.image_id else {}
-    image_id = await backend.resolve(spec.model_copy(update=image_override))
-    return await resolve_procfile(backend, version.model_copy(update={"spec": spec, "image_id": image_id}))
+    image = await backend.resolve(spec.model_copy(update=image_override), kept)
+    return await resolve_procfile(backend, version.model_copy(update={"spec": spec}).with_image(image))

@@ -16,7 +16,7 @@ def drop_own_replicas(version: ServiceVersion) -> ServiceVersion:
     """
     names = [trait.field for name, trait in VERSION_OPTIONS.items() if name not in OWN_REPLICA_OPTIONS]
     spec = ServiceSpec(**{name: getattr(version.spec, name) for name in names})
-    return version.model_copy(update={"spec": spec, "image_id": None})
+    return version.model_copy(update={"spec": spec}).with_image(None)
 
 
 def check_own_replicas(version: ServiceVersion | None, command: str) -> None:

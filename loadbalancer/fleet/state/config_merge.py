@@ -81,9 +81,10 @@ def _get_entries(spec: ServiceSpec, field: str) -> dict[str, Any]:
 
 def includes_changes(base: ServiceVersion | None, first: ServiceVersion, second: ServiceVersion) -> bool:
     """Return whether the version `second` keeps every change that the version `first` made to `base`. A
-    different image ID or folder counts as a change too.
+    different image or folder counts as a change too.
     """
-    if _get_build(first) not in (_get_build(base) if base else "", _get_build(second)):
+    has_new_build = not first.has_same_build(base) if base else bool(first.image_id or first.spec.files)
+    if has_new_build and not first.has_same_build(second):
         return False
     return {*diff_fields(get_spec(base), first.spec)}.isdisjoint(diff_fields(first.spec, second.spec))
 
@@ -99,15 +100,10 @@ def completes_change(applied: ServiceSpec | None, configured: ServiceSpec, spec:
 
 def inherit_commit(new: ServiceVersion, base: ServiceVersion) -> ServiceVersion:
     """Return `new` with the Git commit of `base`, if `new` has no commit of its own and both versions run the
-    same image ID or stored folder.
+    same image or stored folder.
     """
-    is_same_build = bool(_get_build(new)) and _get_build(new) == _get_build(base)
+    is_same_build = bool(new.image_id or new.spec.files) and new.has_same_build(base)
     return new.model_copy(update={"commit": new.commit or base.commit}) if is_same_build else new
-
-
-def _get_build(version: ServiceVersion) -> str:
-    """Return the image id or the stored folder that a version runs, or "" if it has neither."""
-    return version.image_id or version.spec.files
 
 
 def describe_version_changes(older: ServiceVersion, newer: ServiceVersion) -> list[str]:
@@ -125,7 +121,7 @@ def describe_version_changes(older: ServiceVersion, newer: ServiceVersion) -> li
             changes.append(f"process {name} changed")
     keys = diff_fields(older.spec, newer.spec)
     changes += [f"cron job {key.removeprefix('cron.')} changed" for key in keys if key.startswith("cron.")]
-    if older.image == newer.image and older.image_id != newer.image_id:
+    if older.image == newer.image and not older.has_same_image(newer):
         changes.append("another build of the image")
     if older.spec.files != newer.spec.files:
         changes.append("another folder")

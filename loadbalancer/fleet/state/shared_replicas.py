@@ -23,14 +23,14 @@ def inherit_replicas(new: ServiceVersion, base: ServiceVersion) -> ServiceVersio
     """
     changed = {*config_merge.diff_options(base.spec, new.spec)}
     needs_restart = new.cause == "deploy" or not changed or not changed <= _RESTART_FREE_OPTIONS
-    if needs_restart or _identify_code(new) != _identify_code(base):
+    if needs_restart or not _has_same_code(new, base):
         return new
     return new.model_copy(update={"replicas_of": base.replicas_of or base.number})
 
 
-def _identify_code(version: ServiceVersion) -> object:
-    """Return what decides how replicas run, apart from the options. Each version reads its own Procfile."""
-    return version.image_id, version.spec.files, dict(version.spec.procfile_commands)
+def _has_same_code(new: ServiceVersion, base: ServiceVersion) -> bool:
+    """Compare what decides how replicas run, apart from the options. Each version reads its own Procfile."""
+    return new.has_same_build(base) and dict(new.spec.procfile_commands) == dict(base.spec.procfile_commands)
 
 
 def restore_inherited_version(instance: Instance, desired: DesiredFleet) -> ServiceVersion:

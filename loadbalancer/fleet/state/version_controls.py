@@ -44,7 +44,7 @@ class VersionControls(BaseModel):
         """Return a copy in which `new` has the controls of the first of `bases` that runs the same code, so
         that changing a variable releases nothing. Other code starts with the applied controls.
         """
-        base = next((base for base in bases if _identify_code(base) == _identify_code(new)), None)
+        base = next((base for base in bases if _has_same_code(base, new)), None)
         if base is None or base.number not in self.by_version:
             return self
         by_version = {**self.by_version, new.number: self.by_version[base.number]}
@@ -83,5 +83,7 @@ def get_code_field(version: ServiceVersion) -> str:
     return next((name for name in names if getattr(version.spec, name)), "command")
 
 
-def _identify_code(version: ServiceVersion) -> object:
-    return version.image_id or getattr(version.spec, get_code_field(version))
+def _has_same_code(base: ServiceVersion, new: ServiceVersion) -> bool:
+    if base.image_id or new.image_id:
+        return base.has_same_image(new)
+    return bool(getattr(base.spec, get_code_field(base)) == getattr(new.spec, get_code_field(new)))

@@ -24,6 +24,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
 from analysis.product_simulation.engine import SimulatedContainer
 from loadbalancer.cli.output.deploy_progress import FINAL_STATES
+from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion
 from loadbalancer.control import service_settings
 from loadbalancer.error_codes import ErrorCode
@@ -116,9 +117,8 @@ class HostBackend(rig.ServiceBackend):
         super().__init__(world, service)
         self._host = host
 
-    async def resolve(self, spec: ServiceSpec) -> str | None:
-        await super().resolve(spec)
-        return self._host.tags.get(spec.image, spec.image)
+    async def find_image(self, spec: ServiceSpec) -> ImageRecord | None:
+        return ImageRecord(self._host.tags.get(spec.image, spec.image))
 
     async def start(self, instance: Instance) -> None:
         await super().start(instance)

@@ -41,7 +41,7 @@ class DockerBackendRig(DockerBackend):
         """
         service = ServiceSpec.model_validate({"image": SERVER_IMAGE, "command": "sleep 600", **options})
         if service not in self._versions:
-            self._versions[service] = ServiceVersion(spec=service, image_id=await self.resolve(service))
+            self._versions[service] = ServiceVersion(spec=service).with_image(await self.resolve(service))
         instance = Instance(identity or self.next_identity(), self._versions[service])
         await self.start(instance)
         return instance

@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 from analysis.product_simulation.backend import SimulatedBackend
 from analysis.product_simulation.engine import SimulatedContainer, SimulatedEngine
 from analysis.simulation.loop import VirtualTimeLoop
+from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
@@ -61,10 +62,10 @@ class FakeBackend(SimulatedBackend):
         self.max_concurrent_starts = 0
         self._starting = 0
 
-    async def resolve(self, spec: ServiceSpec) -> str | None:
+    async def resolve(self, spec: ServiceSpec, kept: ImageRecord | None = None) -> ImageRecord | None:
         if spec.image == MISSING_IMAGE:
             raise BackendError(f"there is no image {MISSING_IMAGE}", code=ErrorCode.IMAGE_NOT_FOUND)
-        return await super().resolve(spec)
+        return kept or await self.find_image(spec)
 
     async def start(self, instance: Instance) -> None:
         self.started.append((now(), instance.identity.hostname))

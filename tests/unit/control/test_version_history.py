@@ -7,6 +7,7 @@ from unittest import mock
 
 import pytest
 
+from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
@@ -39,10 +40,10 @@ async def test_bad_options_do_not_survive_cold_start(world: ControlPlaneRig, has
 async def test_unrelated_change_keeps_image_id(world: ControlPlaneRig) -> None:
     tags = {"shop:1": "sha256:" + "1" * 64}
 
-    async def resolve(_: ServiceBackend, spec: ServiceSpec) -> str:
-        return tags.get(spec.image, spec.image)
+    async def find_image(_: ServiceBackend, spec: ServiceSpec) -> ImageRecord:
+        return ImageRecord(tags.get(spec.image, spec.image))
 
-    with mock.patch.object(ServiceBackend, "resolve", resolve):
+    with mock.patch.object(ServiceBackend, "find_image", find_image):
         await world.start(SHOP)
         good, tags["shop:1"] = tags["shop:1"], "sha256:" + "2" * 64
         await deploy(world)

@@ -6,6 +6,7 @@ from unittest import mock
 
 import pytest
 
+from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.error_codes import ERROR_CODE_HEADER, ErrorCode
 from loadbalancer.errors import BackendError
@@ -24,10 +25,10 @@ def tags() -> Iterator[dict[str, str]]:
     """The image id of each tag."""
     ids = {"shop:1": image_id(1), "shop:2": image_id(2)}
 
-    async def resolve(_: ServiceBackend, spec: ServiceSpec) -> str:
-        return ids.get(spec.image, spec.image)
+    async def find_image(_: ServiceBackend, spec: ServiceSpec) -> ImageRecord:
+        return ImageRecord(ids.get(spec.image, spec.image))
 
-    with mock.patch.object(ServiceBackend, "resolve", resolve):
+    with mock.patch.object(ServiceBackend, "find_image", find_image):
         yield ids
 
 
