@@ -10,6 +10,8 @@ The modules, in reading order:
 - `selection`: which services are web services, and which are workers.
 - `settings`: reads `x-loadbalancer`.
 - `limits`: refuses the keys that cannot work with replicas.
+- `networks`: refuses an edit of a network that is in use.
+- `builds`: builds the project's images, and keeps the IDs of unchanged ones.
 - `plan`: the order of the steps, and the options of each process.
 - `description`: puts a plan into words.
 - `definitions`: the Compose services that `up` adds.

@@ -5,8 +5,8 @@ the web service, and would make some releases of Compose recreate a database.
 """
 
 import json
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 
 from loadbalancer.backends.docker.images import RETAINED_REPOSITORY
 from loadbalancer.cli.client.admin_client import CommandError
@@ -32,10 +32,15 @@ def build_images(project: ComposeProject, webs: Iterable[str], failure: str) -> 
     found = project.inspect_services(services)
     of_containers = _find_images(container["Image"] for name in services for container in found[name])
     of_versions = _find_images(image_id for web in webs for image_id in _list_retained(project, web))
-    with _protect(project, of_containers):
+    try:
+        # A build deletes the image whose last tag it takes.
+        for number, image in enumerate(of_containers):
+            run_docker("tag", image.id, f"{_format_prefix(project)}{number}")
         project.run("build", failure=failure)
         for name in {queries.get_image(project.model, service) for service in services}:
             _restore_name(name, [*of_versions, *of_containers])
+    finally:
+        remove_previous_tags(project)
 
 
 def _restore_name(name: str, in_use: Sequence[ImageRecord]) -> None:
@@ -60,22 +65,16 @@ def _find_images(names: Iterable[str]) -> list[ImageRecord]:
     return images
 
 
-@contextmanager
-def _protect(project: ComposeProject, images: Sequence[ImageRecord]) -> Iterator[None]:
-    """Tag the images for the duration of the block, because a build deletes one whose last tag it takes.
-
-    The tags are numbered, so that the next run reuses any that are left.
-    """
-    with ExitStack() as stack:
-        for number, image in enumerate(images):
-            tag = f"{_PREVIOUS_REPOSITORY}:{project.name[:100]}-{number}"
-            run_docker("tag", image.id, tag)
-            stack.callback(_untag, tag)
-        yield
+def remove_previous_tags(project: ComposeProject) -> None:
+    """Remove the tags with which builds have protected images."""
+    prefix = _format_prefix(project)
+    listing = run_docker("images", "--format={{.Repository}}:{{.Tag}}", f"--filter=reference={prefix}*")
+    for name in listing.split():
+        if prefix in name:  # An engine may also list the other names of a matching image.
+            # The last tag of an image in use stays. With --force, Podman would remove its containers.
+            with suppress(CommandError):
+                run_docker("rmi", "--no-prune", name)
 
 
-def _untag(tag: str) -> None:
-    # The engine refuses to remove the last tag of an image in use. With --force, Podman would remove the
-    # containers too, so such a tag stays.
-    with suppress(CommandError):
-        run_docker("rmi", "--no-prune", tag)
+def _format_prefix(project: ComposeProject) -> str:
+    return f"{_PREVIOUS_REPOSITORY}:{project.name[:100]}."

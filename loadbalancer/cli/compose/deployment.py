@@ -10,11 +10,13 @@ from loadbalancer.backends.docker.anonymous_volumes import build_handover_marker
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.compose import connection, definitions, description, removal, tables
 from loadbalancer.cli.compose import model as queries
+from loadbalancer.cli.compose.builds import build_images
 from loadbalancer.cli.compose.choices import Choices, ComposeOptions, write_choices
 from loadbalancer.cli.compose.connection import SERVICE_LABEL, run_docker
 from loadbalancer.cli.compose.description import ContainerChange
 from loadbalancer.cli.compose.image import choose_image, ensure_image, has_image
 from loadbalancer.cli.compose.model import Model
+from loadbalancer.cli.compose.networks import check_networks
 from loadbalancer.cli.compose.plan import ImageDefaults, Plan, WebPlan, build_plan
 from loadbalancer.cli.compose.project import Container, load_project
 from loadbalancer.cli.compose.selection import select_webs
@@ -56,6 +58,7 @@ class ComposeDeployment:
 
     def print_plan(self) -> None:
         """Print what `run` would do with the images that are there. Nothing is built, pulled or changed."""
+        check_networks(self._project)
         plan, service_tables = self._make_plan(self._deployed)
         self._print(plan, service_tables)
         if not has_image(self._image):
@@ -70,6 +73,7 @@ class ComposeDeployment:
             CommandError: A step has failed. A web service that has served keeps its version.
         """
         self._make_plan(())  # A refusal should not have to wait for the build.
+        check_networks(self._project)
         self._prepare_images()
         plan, service_tables = self._make_plan(self._deployed)
         self._print(plan, service_tables)
@@ -133,8 +137,7 @@ class ComposeDeployment:
 
     def _prepare_images(self) -> None:
         services = self._model["services"]
-        if any("build" in service for service in services.values()):
-            self._project.run("build", failure=f"the build has failed, and {_UNCHANGED}")
+        build_images(self._project, self._choices.webs, f"the build has failed, and {_UNCHANGED}")
         built = {queries.get_image(self._model, name) for name in services if "build" in services[name]}
         missing = [
             name

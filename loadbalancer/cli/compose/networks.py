@@ -1,7 +1,7 @@
 """Refuses a deployment for which Compose would recreate a network that is in use.
 
-Since version 2.31, Compose applies an edit of a network by stopping its services and removing it. The replicas
-keep the network in use, so the removal fails, and the services stay stopped and disconnected.
+Since version 2.31, Compose applies an edit of a network by stopping its services and removing it. The
+replicas keep the network in use, so the removal fails, and the services stay stopped and disconnected.
 """
 
 from loadbalancer.backends.docker import compose_labels

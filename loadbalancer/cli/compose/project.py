@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -23,8 +24,6 @@ _ENVIRONMENT = {
     # The templates are orphans while they exist, and so are the services of inactive profiles.
     "COMPOSE_IGNORE_ORPHANS": "1",
     "COMPOSE_REMOVE_ORPHANS": "0",
-    # An attestation has a timestamp, so even a cached build would give a new image and a new version.
-    "BUILDX_NO_DEFAULT_ATTESTATIONS": "1",
 }
 
 
@@ -52,6 +51,19 @@ class ComposeProject:
 
     def run_model(self, model: Model, *arguments: str, failure: str) -> None:
         """Run a command of Compose on a changed model. The model has secrets, so it goes through a pipe."""
+        _run_compose([*self._get_model_options(model), *arguments], failure, json.dumps(model))
+
+    def dry_run_model(self, model: Model, *arguments: str) -> set[str]:
+        """Return the objects that `run_model` would change, such as `Network shop_default`."""
+        argv = [*self._get_model_options(model), "--dry-run", "--progress=json", *arguments]
+        result = _call_compose(argv, json.dumps(model), subprocess.PIPE, subprocess.STDOUT)
+        affected = set()
+        for line in result.stdout.splitlines():
+            with suppress(ValueError, KeyError):  # The real run reports warnings and errors.
+                affected.add(json.loads(line)["id"])
+        return affected
+
+    def _get_model_options(self, model: Model) -> list[str]:
         profiles = {name for service in model["services"].values() for name in service.get("profiles", ())}
         options = ComposeOptions(
             project_name=self.name,
@@ -59,8 +71,7 @@ class ComposeProject:
             env_files=self.options.env_files,
             profiles=tuple(sorted(profiles)),
         )
-        argv = [*options.to_arguments(), f"--project-directory={self.directory}", *arguments]
-        _run_compose(argv, failure, json.dumps(model))
+        return [*options.to_arguments(), f"--project-directory={self.directory}"]
 
     def inspect_services(self, names: Sequence[str]) -> dict[str, list[Container]]:
         """Return the containers that Compose has for each of the services, including stopped ones."""
@@ -126,12 +137,12 @@ def _run_compose(arguments: Sequence[str], failure: str, text: str | None = None
 
 
 def _call_compose(
-    arguments: Sequence[str], text: str | None, stdout: int
+    arguments: Sequence[str], text: str | None, stdout: int, stderr: int | None = None
 ) -> subprocess.CompletedProcess[str]:
     argv = ["docker", "compose", *arguments]
     try:
         return subprocess.run(
-            argv, input=text, stdout=stdout, encoding="utf-8", env=os.environ | _ENVIRONMENT
+            argv, input=text, stdout=stdout, stderr=stderr, encoding="utf-8", env=os.environ | _ENVIRONMENT
         )
     except OSError as error:
         raise CommandError(

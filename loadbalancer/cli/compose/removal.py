@@ -6,6 +6,7 @@ from loadbalancer.backends.docker import compose_labels
 from loadbalancer.backends.docker.container_config import LABEL_FLEET
 from loadbalancer.backends.docker.state_store import LABEL_DOCUMENT
 from loadbalancer.cli.compose import connection, definitions
+from loadbalancer.cli.compose.builds import remove_previous_tags
 from loadbalancer.cli.compose.choices import ComposeOptions, write_choices
 from loadbalancer.cli.compose.connection import list_load_balancers, run_docker
 from loadbalancer.cli.compose.image import ensure_image
@@ -48,6 +49,7 @@ def take_down(given: ComposeOptions, names: Sequence[str], prebuilt: str | None)
             connection.forget_project(project.name)
     else:
         project.run("down", failure="Compose could not remove the other services; see its message above")
+    remove_previous_tags(project)
 
 
 def list_replicas(fleet: str) -> list[str]:
