@@ -102,6 +102,11 @@ class FakeEngine:
         """Whether the image has one."""
         self.immediate_exit_code: int | None = None
         """The exit code with which new containers end at once; None: they run."""
+        self.name_conflict_status = 409
+        """The status for a container name that is taken. Podman's is 500."""
+        self.max_open_files = 524_288
+        """A container that asks for more does not start."""
+        self.gateway = "127.77.255.254"
         self.is_hung = False
         """Whether requests to the engine hang."""
         self.requests: list[str] = []
@@ -231,6 +236,7 @@ class FakeEngine:
             networks[mode] = {
                 "NetworkID": self.networks[mode]["Id"],
                 "IPAddress": f"127.77.{number // 250}.{number % 250 + 1}",
+                "Gateway": self.gateway,
                 "GlobalIPv6Address": "",
                 **endpoints.get(mode, {}),
             }
@@ -380,7 +386,7 @@ class FakeEngine:
         name = request.query["name"]
         if (holder := self._find(name)) is not None:
             message = f'Conflict. The container name "/{name}" is already in use by container "{holder.id}".'
-            return _error_response(409, message)
+            return _error_response(self.name_conflict_status, message)
         created = self._make_container(name, await request.json())
         for source in (bind.partition(":")[0] for bind in created.host.get("Binds", ()) if bind[0] != "/"):
             self.volumes.setdefault(source, {"Id": new_id(), "Name": source, "Labels": None})
@@ -395,6 +401,8 @@ class FakeEngine:
             case "logs":
                 return await self._log(request, container)
             case "start":
+                if any(limit["Hard"] > self.max_open_files for limit in container.host.get("Ulimits", ())):
+                    return _error_response(500, "error setting rlimit type 7: operation not permitted")
                 await self._start(container)
             case "stop":
                 await self._exit_container(container, 0, signal=15)

@@ -9,11 +9,11 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
 from loadbalancer.backends.docker.images import RETAINED_REPOSITORY
-from loadbalancer.cli.client.admin_client import CommandError
 from loadbalancer.cli.compose import model as queries
 from loadbalancer.cli.compose.connection import run_docker
 from loadbalancer.cli.compose.plan import get_fleet
 from loadbalancer.cli.compose.project import ComposeProject
+from loadbalancer.cli.errors import CommandError
 from loadbalancer.config.image_record import ImageRecord, compute_content_digest
 
 _PREVIOUS_REPOSITORY = "loadbalancer-previous"

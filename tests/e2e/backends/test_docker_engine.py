@@ -7,12 +7,15 @@ import socket
 from collections.abc import Iterator
 from pathlib import Path
 
+import aiohttp
 import pytest
 
+from loadbalancer.backends.docker.client import NEWEST_TESTED_API_VERSION, EngineClient, EngineConnectivity
+from loadbalancer.backends.docker.engine_defaults import EngineDefaultsDetector
 from loadbalancer.fleet.model.reason_codes import ReasonCode
 from loadbalancer.log_codes import LogCode
 from tests.support.fake_engine import FakeEngine
-from tests.support.harness import eventually
+from tests.support.harness import eventually, free_port
 
 
 @pytest.fixture
@@ -35,6 +38,42 @@ def test_log_readers_need_no_engine_connections(engine: FakeEngine) -> None:
         lb.wait_for(LogCode.REPLICA_UP, 2, replica="S4")
         assert lb.call("DELETE", "/rm", {"n": 1, "hostnames": ["S4"]}).status == 200
     assert engine.names() == []
+
+
+@pytest.mark.parametrize(("oldest", "expected"), [("1.44", NEWEST_TESTED_API_VERSION), ("1.99", "1.99")])
+async def test_avoids_untested_api_versions(engine: FakeEngine, oldest: str, expected: str) -> None:
+    engine.versions = (oldest, "1.100")
+    async with EngineClient(f"unix://{engine.path}", aiohttp.ClientTimeout()) as docker:
+        await docker.images.list()
+    assert engine.requests[-1] == f"GET /v{expected}/images/json"
+
+
+@pytest.mark.parametrize(("permitted", "expected"), [(2**30, 2**20), (524_288, 524_288), (4096, None)])
+async def test_asks_for_as_many_open_files_as_permitted(
+    engine: FakeEngine, permitted: int, expected: int | None
+) -> None:
+    engine.versions = ("1.44", "1.52")
+    engine.max_open_files = permitted
+    async with EngineClient(f"unix://{engine.path}", aiohttp.ClientTimeout()) as docker:
+        defaults = await EngineDefaultsDetector(docker, "shop", EngineConnectivity()).detect("shop", "1")
+    assert (defaults.open_files, engine.names()) == (expected, [])
+
+
+def test_avoids_a_taken_name_on_podman(engine: FakeEngine) -> None:
+    engine.name_conflict_status = 500
+    engine.add("Server-1", {})
+    with engine.load_balancer("--fleet", "shop", replicas=1):
+        assert engine.names("shop") == ["shop-Server-1"]
+
+
+@pytest.mark.parametrize(("gateway", "is_remote"), [("127.77.255.254", False), ("198.51.100.1", True)])
+def test_explains_an_unreachable_container_network(engine: FakeEngine, gateway: str, is_remote: bool) -> None:
+    engine.gateway = gateway  # The load balancer only checks whether this machine has the address.
+    with engine.load_balancer("--start-timeout", "3", replicas=0) as lb:
+        engine.replica_port = free_port()
+        message = lb.call("POST", "/add", {"n": 1}).json["message"]
+    assert ("--start-timeout" not in message) is is_remote, message
+    assert ("Docker Desktop" in message) is is_remote, message
 
 
 def test_renegotiates_api_version(engine: FakeEngine) -> None:

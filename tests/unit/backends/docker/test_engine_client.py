@@ -1,10 +1,12 @@
 """The client of the Docker Engine."""
 
 from pathlib import Path
+from unittest import mock
 
 import aiohttp
 
 from loadbalancer.backends.docker.client import EngineClient
+from loadbalancer.backends.docker.images import retain_images
 
 
 async def test_has_no_connection_limit(tmp_path: Path) -> None:
@@ -14,3 +16,11 @@ async def test_has_no_connection_limit(tmp_path: Path) -> None:
         assert client.connector.limit == 0
     finally:
         await client.close()
+
+
+async def test_finds_its_tags_under_the_names_that_podman_gives_them() -> None:
+    name = "loadbalancer-kept:shop-0123456789ab"
+    docker = mock.AsyncMock()
+    docker.images.list.return_value = [{"RepoTags": [f"docker.io/library/{name}"]}]
+    await retain_images(docker, "shop", ())
+    docker.images.delete.assert_called_with(name)

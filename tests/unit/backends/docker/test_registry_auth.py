@@ -85,7 +85,7 @@ async def test_sends_credentials_for_pulls_and_swarm_services(
             return web.json_response(service)
         if request.path.endswith("/logs"):
             return web.Response(body=b"\1\0\0\0\0\0\0\3hi\n")
-        return web.json_response({"ID": "s1", "Id": "sha256:1", "ApiVersion": "1.41"})
+        return web.json_response({"ID": "s1", "Id": "sha256:1", "RootFS": {}, "ApiVersion": "1.41"})
 
     app = web.Application()
     app.router.add_route("*", "/{path:.*}", answer)

@@ -207,3 +207,8 @@ def test_config_names_fit_length_limit() -> None:
     assert shorten_fleet_name("shop.api") == "shop.api"
     assert len(f"loadbalancer-{shorten_fleet_name(long)}-document-99999") <= 63
     assert shorten_fleet_name(long) != shorten_fleet_name(long + "b")
+
+
+def test_passes_ulimits() -> None:
+    container = build_service_config(ServiceSpec(ulimit=("memlock=5:-1",)))["TaskTemplate"]["ContainerSpec"]
+    assert container["Ulimits"] == [{"Name": "memlock", "Soft": 5, "Hard": -1}]
