@@ -1,35 +1,42 @@
 """Collects the commands for managing a load balancer, such as `deploy`, `scale` and `logs`, in one group.
 
-`--help` imports every module named here, so a command imports rich, pydantic and the modules that use them
-when it runs.
+A command imports only its own module. `--help` imports them all, so a command imports rich, pydantic and the
+modules that use them when it runs.
 """
+
+from importlib import import_module
 
 import click
 
-from loadbalancer.cli.commands.config import apply, forget
-from loadbalancer.cli.commands.cron import cron
-from loadbalancer.cli.commands.deploy import deploy, rollback, versions
-from loadbalancer.cli.commands.destroy import destroy
-from loadbalancer.cli.commands.hot_restart import hot_restart
-from loadbalancer.cli.commands.inspect import certificates, logs, services, status
-from loadbalancer.cli.commands.jobs import jobs, run_command
-from loadbalancer.cli.commands.project import down, env, up
-from loadbalancer.cli.commands.replicas import add, rep, restart, rm, scale
-from loadbalancer.cli.commands.ring import ring
-from loadbalancer.cli.commands.traffic import client, get, pause, resume
+_COMMANDS_BY_MODULE = {
+    "config": ("apply", "forget"),
+    "cron": ("cron",),
+    "deploy": ("deploy", "rollback", "versions"),
+    "destroy": ("destroy",),
+    "hot_restart": ("hot-restart",),
+    "inspect": ("certificates", "logs", "services", "status"),
+    "jobs": ("jobs", "run"),
+    "project": ("down", "env", "up"),
+    "replicas": ("add", "rep", "restart", "rm", "scale"),
+    "ring": ("ring",),
+    "traffic": ("client", "get", "pause", "resume"),
+}
+
+_FUNCTION_NAMES = {"hot-restart": "hot_restart", "run": "run_command"}
 
 
-@click.group(
-    commands=[
-        *(rep, add, rm, scale, restart),
-        *(up, down, env),
-        *(deploy, rollback, versions),
-        *(apply, forget, hot_restart, destroy),
-        *(status, services, certificates, logs),
-        *(get, client, pause, resume),
-        *(run_command, jobs, cron),
-        ring,
-    ]
-)
-def operator_commands() -> None:
-    """Group of the operator commands, which `root.commands` lists together with `serve`."""
+class _OperatorGroup(click.Group):
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        return sorted(name for names in _COMMANDS_BY_MODULE.values() for name in names)
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        for module, names in _COMMANDS_BY_MODULE.items():
+            if cmd_name in names:
+                members = vars(import_module(f"loadbalancer.cli.commands.{module}"))
+                command: click.Command = members[_FUNCTION_NAMES.get(cmd_name, cmd_name)]
+                return command
+        return None
+
+
+operator_commands = _OperatorGroup()
+"""The commands that `root.commands` lists together with `serve`."""

@@ -21,6 +21,7 @@ from click.shell_completion import get_completion_class
 
 from loadbalancer import __version__
 from loadbalancer.cli.commands import aliases
+from loadbalancer.cli.commands.operator import operator_commands
 from loadbalancer.cli.commands.repeated_options import check_repeated_options
 from loadbalancer.cli.commands.serve_options import HELP_TOPICS, ServeOptionsCommand
 
@@ -89,15 +90,15 @@ def _handle_version_flag(ctx: click.Context, _option: click.Parameter, is_set: b
 
 
 class _LazyGroup(click.Group):
-    """A Click command group that imports `operator` only when one of them is needed.
+    """A Click command group that imports an operator command only when it is needed.
 
-    `serve` does not need that module, and clients wait while `serve` starts.
+    `serve` needs none of them, and clients wait while `serve` starts.
     """
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Return the command with the given name or alias, or None."""
         name = aliases.COMMAND_ALIASES.get(cmd_name, cmd_name)
-        return super().get_command(ctx, name) or self._load_operator_commands().get_command(ctx, name)
+        return super().get_command(ctx, name) or operator_commands.get_command(ctx, name)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parse the command line, allowing options before the command name. An unknown command raises a usage
@@ -136,13 +137,7 @@ class _LazyGroup(click.Group):
         formatter.write(click.wrap_text(", ".join(by_name), formatter.width, "Others  ", " " * 8) + "\n")
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        return sorted([*super().list_commands(ctx), *self._load_operator_commands().list_commands(ctx)])
-
-    @staticmethod
-    def _load_operator_commands() -> click.Group:
-        from loadbalancer.cli.commands.operator import operator_commands
-
-        return operator_commands
+        return sorted([*super().list_commands(ctx), *operator_commands.list_commands(ctx)])
 
 
 @click.group(

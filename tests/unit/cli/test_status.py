@@ -25,7 +25,7 @@ def test_rates_need_two_samples_of_same_instance() -> None:
 
 
 def test_cells_show_the_load_and_the_rate() -> None:
-    (cells,) = build_replica_rows([{**make_row("one", 7), "load": "overloaded"}], {"one": 2.5})
+    (cells,) = build_replica_rows([make_row("one", 7) | {"load": "overloaded"}], {"one": 2.5})
     assert cells == ("one", "up (overloaded)", "2", "shop:2", "3", "7", "2.5", "1", "0", "")
 
 
