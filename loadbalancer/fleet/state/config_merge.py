@@ -29,6 +29,9 @@ OPTION_BY_FIELD = {
 KEY_VALUE_FIELDS = tuple(trait.field for trait in VERSION_OPTIONS.values() if trait.has_pairs)
 """Fields that hold name-value pairs, which are merged pair by pair."""
 
+_SOURCE_FIELDS = ("image", "folder", "code")
+"""Fields that together say where the code comes from."""
+
 _COLLECTION_FIELDS = (*KEY_VALUE_FIELDS, "processes", "cron")
 """Fields that hold named entries. The order of the entries has no effect on a replica."""
 
@@ -176,10 +179,12 @@ def merge_spec(previous: ServiceSpec, current: ServiceSpec, running: ServiceSpec
         for field in OPTION_BY_FIELD
         if getattr(previous, field) != getattr(current, field)
     }
-    if "folder" in changes:
-        changes["files"] = ""
-    # `deploy --folder` names an uploaded folder without a digest.
-    if "code" in changes or (current.files and not current.code):
+    if not changes.keys().isdisjoint(_SOURCE_FIELDS):
+        # After a rollback, the running code may have been named by another of these fields.
+        changes.update({field: getattr(current, field) for field in _SOURCE_FIELDS})
+        if any(changes[field] != getattr(running, field) for field in _SOURCE_FIELDS):
+            changes["files"] = current.files
+    if current.files and not current.code:  # `deploy --folder` names an uploaded folder without a digest.
         changes["files"] = current.files
     for trait in VERSION_OPTIONS.values():
         if not trait.needs_deployment:

@@ -337,6 +337,8 @@ class VersionHistoryMachine(RuleBasedStateMachine):
 
     def _perform(self, action: Action) -> None:
         releases = len(self.host.releases)
+        desired = self.world.controllers[SERVICE].fleet.desired
+        plan = self._run(self._check_edit(action)) if isinstance(action, Edit) else None
         request = self._run(self._send(action))
         expected = self._predict_releases(request.command, releases)
         outcome = self._run(self._follow(request))
@@ -345,6 +347,14 @@ class VersionHistoryMachine(RuleBasedStateMachine):
             assert self._run(self._follow(self._run(self._send(action, request.key))))
         self._expect((history for history, ok in results if ok == outcome), outcome)
         assert len(self.host.releases) in expected
+        if plan is not None and outcome:
+            is_deployed = self.world.controllers[SERVICE].fleet.desired.current != desired.current
+            assert any(change["creates_version"] for change in plan["changes"]) == is_deployed
+
+    async def _check_edit(self, edit: Edit) -> Any:
+        """Edit the file, and return the plan of a dry run."""
+        self._edit(edit.changes)
+        return (await self.world.apply(self._format_file(), f"?check=true&force={edit.force}"))["plan"]
 
     def _predict_releases(self, command: Command, before: int | None = None) -> set[int]:
         """Return the permitted totals of release commands after `command`."""
