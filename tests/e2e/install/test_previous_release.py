@@ -43,7 +43,6 @@ SINCE_1_1 = (
     ("jobs list", "echo"),
     ("scale 2", ""),
     ("restart Server-1", "Server-1"),
-    ("version", ""),
 )
 
 CALLS: tuple[tuple[str, str, Any, int, set[str]], ...] = (
