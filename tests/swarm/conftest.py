@@ -1,9 +1,6 @@
 """Fixtures for tests with a Swarm of several engines. The tests are skipped where no such engines can be had.
 
-`TEST_SWARM` names a script that makes them on this machine. Its commands: `sockets` prints a line for each
-node (name, role, address, socket), the first a manager; `crash NAME` ends a node like a power cut; `boot
-NAME` starts it again; `cut NAME` disconnects it from the others, and `plug NAME` reconnects it. A node
-pulls images only if it was started with `SWARM_OFFLINE=0`.
+`TEST_SWARM` names the script that controls the nodes, which is usually `tools/ci/swarm`.
 """
 
 import os

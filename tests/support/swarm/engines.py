@@ -42,7 +42,7 @@ class SwarmCluster:
     """The engines.
 
     Args:
-        script: Makes and breaks nodes; `tests/swarm/conftest.py` lists its commands.
+        script: Makes and breaks nodes; `tools/ci/swarm` lists its commands.
         nodes: The socket of each node by its name. The first is a manager.
     """
 
