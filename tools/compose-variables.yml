@@ -139,3 +139,5 @@ services:
       LB_TRACE_SAMPLE:
       LB_LOG_LEVEL:
       LB_LOG_FORMAT:
+      LB_BUFFERING:
+      LB_CONNECTION_REUSE:

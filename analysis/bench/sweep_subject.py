@@ -101,6 +101,7 @@ class Case:
         coding: The value of `Accept-Encoding`.
         media_type: The content type of the responses.
         tls: Whether clients connect with TLS.
+        body: The request body, which makes the request a POST.
     """
 
     options: Mapping[str, object] = field(default_factory=dict)
@@ -110,6 +111,7 @@ class Case:
     coding: str = "gzip, deflate, br, zstd"
     media_type: str = "text/html; charset=utf-8"
     tls: bool = False
+    body: str = ""
 
 
 _PROXIES = {"trusted_proxies": ["10.0.0.0/8", "172.16.0.0/12", "2001:db8:ffff::/48", "127.0.0.1"]}
@@ -122,6 +124,7 @@ _OTLP = {"otlp": "http://127.0.0.1:{port}"}
 PLAIN = "plain"
 CASES = {
     PLAIN: Case(),
+    "POST with a small body": Case(headers="Content-Length: 200\n", body="x" * 200),
     "host": Case(service={"hosts": (HOST,)}),
     "path": Case(service={"paths": ("/items",)}),
     "strip-path": Case(service={"paths": ("/items",), "strip_path": True}),
@@ -256,6 +259,8 @@ class Driver:
             number = next(self._numbers)
             headers = case.headers.format(number=number, octet=octet)
             request = REQUEST.format(number=number, coding=case.coding, cookie=case.cookie, headers=headers)
+            if case.body:
+                request = request.replace("GET", "POST", 1) + case.body
             client.socket.sendall(_encode(request))
         for _ in range(MAX_ITERATIONS):
             self.step()

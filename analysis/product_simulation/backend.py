@@ -17,6 +17,7 @@ from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.exit_reasons import describe_exit
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.storage import StateStorage
+from loadbalancer.routing.server_kind import ServerKind
 from loadbalancer.util.fifo_lock import FifoReadWriteLock
 
 MAX_HOSTNAME = 63
@@ -155,6 +156,9 @@ class SimulatedBackend(Backend, StateStorage):
         """Simulate SIGKILL of the load balancer: all further calls have no effect."""
         self.killed = True
         self._disconnect()
+
+    async def identify(self, host: str, port: int, spec: ServiceSpec) -> ServerKind:
+        return ServerKind.KEEP_ALIVE
 
     async def probe(self, host: str, port: int, spec: ServiceSpec) -> HeartbeatOutcome:
         """Send a heartbeat to a simulated container. The health check options in `spec` are ignored."""

@@ -86,6 +86,13 @@ class StatusProblem(TypedDict):
     services: list[str]
 
 
+class BufferingSummary(TypedDict):
+    """The value of the option `buffering`, and whether bodies are buffered for any replica."""
+
+    option: str
+    is_active: bool
+
+
 class MiddlewareSummary(TypedDict):
     """A middleware. `refused` counts its rejections since startup, or is null if it never rejects."""
 
@@ -114,6 +121,8 @@ class ServiceSummary(TypedDict):
     workers: list[ProcessTypeState]
     """The process types other than `web`."""
     served_by: ServedBy
+    buffering: BufferingSummary | None
+    """Null if the service has no replica that takes requests."""
     cron: list[CronJobView]
     commit: str | None
     """The Git commit of `version`, if it is known."""

@@ -217,6 +217,14 @@ class ServiceOptions(
     tunnel_idle_timeout: SecondsOrZero = Field(
         0.0, description="seconds without data after which a tunnel or event stream is closed; 0 means never"
     )
+    buffering: Literal["auto", "on", "off"] = Field(
+        "auto",
+        description="whether to store bodies, so that slow clients do not occupy a replica; auto does so for "
+        "gunicorn and for servers without keep-alive",
+    )
+    connection_reuse: Literal["on", "off"] = Field(
+        "on", description="whether an HTTP/1.1 connection to a replica may carry more than one request"
+    )
     max_concurrency: int = Field(
         0,
         ge=0,

@@ -7,7 +7,7 @@ The modules, in reading order:
 - `hostnames`: hostname normalization and certificate name matching.
 - `client_identity`: groups the IP addresses that count as one client.
 - `poller`: waits for the sockets of clients and upstreams.
-- `tcp_transport`: reads and writes such a socket for an asyncio protocol.
+- `tcp_transport`: reads and writes such a socket for an asyncio protocol, and finishes or fails it.
 - `tls_transport`: TLS on top of a TCP transport, for clients and upstreams.
 - `upstream_tls`: opens connections to upstreams, and verifies their certificates.
 - `loop_detection`: recognizes requests that return to the load balancer.

@@ -92,6 +92,14 @@ class FdBudget:
             return fd < self.traffic_limit
         return fd < self.traffic_limit - self.side_reserve
 
+    def allows_spool_file(self, fd: int) -> bool:
+        """Return whether the file of a buffered body may take the descriptor `fd`."""
+        return fd < self.traffic_limit - self.side_reserve
+
+    def allows_optional(self, fd: int) -> bool:
+        """Return whether the descriptor `fd` may be used for something that only saves CPU time."""
+        return fd < self.traffic_limit // 2
+
     def get_max_clients(self, replicas: int) -> int:
         """Return how many clients can be connected at once, given the number of replicas."""
         other_fds = BASELINE_FDS + FDS_PER_REPLICA * replicas + self.side_reserve

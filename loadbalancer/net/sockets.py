@@ -1,13 +1,17 @@
-"""Sets TCP options, and connects sockets without blocking.
+"""Sets TCP options, connects sockets without blocking, and reads the size of their send queues.
 
 Whether `socket` defines an option depends on the system on which Python was built, and not on the running
 kernel. This module therefore has its own numbers, and lets the kernel decide.
 """
 
 import errno
+import fcntl
 import os
 import socket
+import struct
 import sys
+import termios
+from contextlib import suppress
 from typing import Any, Final, Literal
 
 TcpOption = Literal["TCP_KEEPIDLE", "TCP_KEEPINTVL", "TCP_KEEPCNT", "TCP_NOTSENT_LOWAT"]
@@ -69,3 +73,17 @@ def start_connecting(sock: socket.SocketType, address: Any) -> bool:
     if code and code not in (errno.EINPROGRESS, errno.EALREADY):
         raise OSError(code, os.strerror(code))
     return not code
+
+
+def set_reset_on_close(sock: socket.SocketType, is_enabled: bool) -> None:
+    """Choose whether closing a socket resets its connection and drops its send queue."""
+    with suppress(OSError):  # Some systems refuse options once the connection has ended.
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", is_enabled, 0))
+
+
+def get_send_queue_size(fd: int) -> int:
+    """Return the number of written bytes that the peer has not acknowledged (tcp(7), SIOCOUTQ)."""
+    try:
+        return int.from_bytes(fcntl.ioctl(fd, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+    except (OSError, ValueError):  # The socket has just closed, or the system lacks this ioctl.
+        return 0

@@ -2,13 +2,21 @@
 
 A transport of the event loop takes a coroutine and two iterations to open, which costs more than a request.
 This one opens at once.
+
+A connection ends in one of two ways:
+
+- `close` *finishes* it. The socket stays open until the peer has acknowledged all data. If it closed sooner,
+  any further packet from the peer would make the kernel drop the rest (RFC 9112, section 9.6).
+- `abort` *fails* it with a reset, which the peer cannot mistake for the end of the data.
 """
 
+import asyncio
 import os
 import socket
 from typing import Any, Final
 
 from loadbalancer.net.poller import READABLE, WRITABLE, Poller, Watcher
+from loadbalancer.net.sockets import get_send_queue_size, set_reset_on_close
 from loadbalancer.net.speedups import SPEEDUPS
 
 MAX_READ_BYTES: Final = 256 * 1024
@@ -19,6 +27,15 @@ HIGH_WATER_BYTES: Final = 64 * 1024
 
 MAX_FINAL_READS: Final = 32
 """The most reads that follow a failed write. They are enough to empty the kernel's receive buffer."""
+
+FINISH_TIMEOUT_SECONDS: Final = 75.0
+"""The default of `TcpTransport.finish_timeout`."""
+
+LINGER_SECONDS: Final = 2.0
+"""How long a peer must be silent before it is assumed to have stopped sending."""
+
+FINISH_POLL_SECONDS: Final = 0.1
+"""How often a finishing connection checks its send queue. The kernel has no event for an empty queue."""
 
 _MSG_MORE: Final = int(getattr(socket, "MSG_MORE", 0))
 _read: Final[Any] = SPEEDUPS.read_socket if SPEEDUPS else os.read
@@ -42,17 +59,22 @@ class TcpTransport(Watcher):
         "_error",
         "_events",
         "_fd",
+        "_finish_timer",
         "_has_received_eof",
         "_has_written_eof",
+        "_input_at",
         "_is_lost",
         "_is_read_paused",
+        "_is_reset_armed",
         "_is_write_paused",
         "_poller",
         "_protocol",
         "_socket",
         "_unsent",
         "connected_immediately",
+        "finish_timeout",
         "has_begun_closing",
+        "lingers",
     )
 
     def __init__(
@@ -75,6 +97,16 @@ class TcpTransport(Watcher):
         self._has_written_eof = False
         self.has_begun_closing = False
         self._is_lost = False
+        self.finish_timeout = FINISH_TIMEOUT_SECONDS
+        """The seconds after which a finishing connection fails if its peer has received nothing more."""
+        self.lingers = False
+        """Whether `close` also waits until the peer closes or falls silent. A TLS or HTTP/2 client sends
+        while it reads, and would meet a reset before it has read everything.
+        """
+        self._finish_timer: asyncio.TimerHandle | None = None
+        self._input_at = 0.0
+        """The time at which a finishing connection last discarded input."""
+        self._is_reset_armed = False
 
     def start(self) -> None:
         """Call the protocol's `connection_made`, and start to read."""
@@ -94,10 +126,12 @@ class TcpTransport(Watcher):
                     if not isinstance(read_error, BlockingIOError):
                         self._force_close(read_error.with_traceback(None))
                 else:
-                    if data:
-                        self._protocol.data_received(data)
-                    else:
+                    if not data:
                         self._on_eof()
+                    elif self.has_begun_closing:
+                        self._input_at = self._poller.loop.time()
+                    else:
+                        self._protocol.data_received(data)
             if events != READABLE and self._unsent is not None:
                 self._send_unsent()
         except Exception as error:
@@ -154,16 +188,41 @@ class TcpTransport(Watcher):
         return True
 
     def close(self) -> None:
-        """Stop reading, and close the connection after all data has been sent."""
-        if self._unsent is None:
+        """Finish the connection: deliver everything that was written, and discard further input."""
+        if self.has_begun_closing:
+            return
+        undelivered = self.get_undelivered_size()
+        if not undelivered and (self._has_received_eof or not self.lingers):
+            self._set_reset_armed(False)
             self._force_close(None)
-        else:
-            self.has_begun_closing = True
-            self._update_events()
+            return
+        self.write_eof()
+        self.has_begun_closing = True
+        self._input_at = self._poller.loop.time()
+        self._schedule_finish_check(undelivered, self._input_at)
+        self._update_events()
 
     def abort(self) -> None:
-        """Close the connection, and drop the unsent data."""
+        """Fail the connection with a reset.
+
+        If the kernel already has all data and its end, this direction is complete. The kernel then goes on
+        to deliver it, and resets the connection only if the peer sends more.
+        """
+        self._set_reset_armed(not self._has_written_eof or self._unsent is not None)
         self._force_close(None)
+
+    def fail_unless_finished(self) -> None:
+        """Make the kernel reset the connection if this process is killed before it has sent all data."""
+        self._set_reset_armed(True)
+
+    def get_undelivered_size(self) -> int:
+        """Return the number of written bytes that the peer has yet to receive."""
+        if self._is_lost or self._error is not None:
+            return 0
+        queued = get_send_queue_size(self._fd)
+        if self._unsent is not None:
+            return queued + len(self._unsent)
+        return queued - 1 if queued and self._has_written_eof else queued  # The FIN counts as one byte.
 
     def is_closing(self) -> bool:
         return self.has_begun_closing
@@ -188,6 +247,8 @@ class TcpTransport(Watcher):
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         if name == "socket" and self._fd >= 0:
             return self._socket
+        if name == "tcp_transport":
+            return self
         try:
             if name == "peername":
                 return self._socket.getpeername()
@@ -200,7 +261,8 @@ class TcpTransport(Watcher):
     # Internals
 
     def _update_events(self) -> None:
-        events = 0 if self._is_read_paused or self._has_received_eof or self.has_begun_closing else READABLE
+        is_paused = self._is_read_paused and not self.has_begun_closing
+        events = 0 if is_paused or self._has_received_eof or self._is_lost else READABLE
         if self._unsent is not None:
             events |= WRITABLE
         if events != self._events:
@@ -212,11 +274,39 @@ class TcpTransport(Watcher):
 
     def _on_eof(self) -> None:
         self._has_received_eof = True
+        if self.has_begun_closing:
+            if not self.get_undelivered_size():
+                self._force_close(None)
         # A failed write consumes the error of a reset, which then looks like EOF.
-        if self._error is None and self._protocol.eof_received():
-            self._update_events()
-        else:
+        elif self._error is not None or not self._protocol.eof_received():
             self.close()
+        self._update_events()
+
+    def _schedule_finish_check(self, undelivered: int, progress_at: float) -> None:
+        self._finish_timer = self._poller.loop.call_later(
+            FINISH_POLL_SECONDS, self._check_finish, undelivered, progress_at
+        )
+
+    def _check_finish(self, previously_undelivered: int, progress_at: float) -> None:
+        """Close a finishing connection if its data has been delivered, or fail it if the peer has stalled."""
+        now = self._poller.loop.time()
+        undelivered = self.get_undelivered_size()
+        if undelivered < previously_undelivered:
+            progress_at = now
+        is_silent = self._has_received_eof or now - max(self._input_at, progress_at) >= LINGER_SECONDS
+        is_finished = not undelivered and (is_silent or not self.lingers)
+        # After EOF, the poller no longer reports a reset.
+        is_reset = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) != 0
+        if is_finished or is_reset or now - progress_at >= self.finish_timeout:
+            self._set_reset_armed(undelivered > 0)
+            self._force_close(None)
+        else:
+            self._schedule_finish_check(undelivered, progress_at)
+
+    def _set_reset_armed(self, is_armed: bool) -> None:
+        if is_armed != self._is_reset_armed and not self._is_lost:
+            self._is_reset_armed = is_armed
+            set_reset_on_close(self._socket, is_armed)
 
     def _send_unsent(self) -> None:
         try:
@@ -228,16 +318,15 @@ class TcpTransport(Watcher):
             del self._unsent[:sent]
             return
         self._unsent = None
-        if self.has_begun_closing:
-            self._force_close(None)
-        elif self._has_written_eof:
+        if self._has_written_eof:
             self._shut_down()
-        if self._is_write_paused and not self._is_lost:
+        if self._is_write_paused and not self.has_begun_closing:
             self._is_write_paused = False
             self._protocol.resume_writing()
         self._update_events()
 
     def _shut_down(self) -> None:
+        self._set_reset_armed(False)
         try:
             self._socket.shutdown(socket.SHUT_WR)
         except OSError as error:
@@ -259,6 +348,7 @@ class TcpTransport(Watcher):
 
     def _fail(self, error: Exception) -> None:
         self._poller.report_error(error)
+        self._set_reset_armed(True)
         self._force_close(error)
 
     def _force_close(self, error: Exception | None) -> None:
@@ -268,6 +358,9 @@ class TcpTransport(Watcher):
         self.has_begun_closing = True
         self._unsent = None
         self._error = self._error or error
+        if self._finish_timer is not None:
+            self._finish_timer.cancel()
+            self._finish_timer = None
         self._update_events()
         self._poller.defer(self._release)
 
@@ -280,3 +373,22 @@ class TcpTransport(Watcher):
             self._error = None
             self._fd = -1
             self._socket.close()
+
+
+def get_tcp_transport(transport: Any) -> TcpTransport | None:
+    """Return the `TcpTransport` below any TLS or other wrapper, or None if there is none anymore."""
+    tcp: TcpTransport | None = transport.get_extra_info("tcp_transport")
+    return tcp
+
+
+def get_undelivered_size(transport: Any) -> int:
+    """Like `TcpTransport.get_undelivered_size`, for a transport that may be wrapped."""
+    tcp = get_tcp_transport(transport)
+    return 0 if tcp is None else tcp.get_undelivered_size()
+
+
+def fail_unless_finished(transport: Any) -> None:
+    """Like `TcpTransport.fail_unless_finished`, for a transport that may be wrapped."""
+    tcp = get_tcp_transport(transport)
+    if tcp is not None:
+        tcp.fail_unless_finished()

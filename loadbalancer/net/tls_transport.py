@@ -12,6 +12,8 @@ import ssl
 from contextlib import suppress
 from typing import Any, Final
 
+from loadbalancer.net.tcp_transport import get_tcp_transport
+
 RECORD_BYTES: Final = 16 * 1024
 """The maximum plaintext size of a TLS record (RFC 8446, section 5.1)."""
 
@@ -24,14 +26,14 @@ Backpressure does not apply to these messages, so a peer that never reads could 
 class TlsTransport:
     """One side of a TLS connection: the protocol of a TCP transport, and the transport of `protocol`.
 
-    Only a close_notify alert counts as EOF, and it closes the connection. A TCP FIN without that alert could
-    have come from anyone, so the client side reports it to `connection_lost` as a `ConnectionAbortedError`.
-    Only the client side can half-close the connection.
+    A close_notify alert counts as EOF. A TCP FIN without that alert could have come from anyone, so the
+    client side reports it to `connection_lost` as a `ConnectionAbortedError`. The server side takes it for
+    EOF too, because many clients omit the alert, and a request has framing that shows a truncation.
 
     Args:
         context: The TLS context of this side.
         protocol: Receives the connection after the handshake.
-        shutdown_timeout: Maximum seconds from `close` until the peer has confirmed the shutdown.
+        shutdown_timeout: The `finish_timeout` of the TCP transport.
         server_name: On the client side, the name for SNI and verification. It is empty on the server side.
         session: On the client side, a session of the same context to resume.
     """
@@ -41,15 +43,16 @@ class TlsTransport:
         "_encrypt",
         "_error",
         "_has_close_notify",
+        "_has_reported_eof",
         "_incoming",
         "_is_client",
         "_is_closing",
         "_is_established",
         "_is_lost",
+        "_is_read_paused",
         "_outgoing",
         "_protocol",
         "_shutdown_timeout",
-        "_shutdown_timer",
         "_tcp",
         "_tls",
         "_unsolicited_bytes",
@@ -89,12 +92,17 @@ class TlsTransport:
         self._is_lost = False
         self._unsolicited_bytes = 0
         self._error: Exception | None = None
-        self._shutdown_timer: asyncio.TimerHandle | None = None
+        self._is_read_paused = False
+        self._has_reported_eof = False
 
     # asyncio.Protocol
 
     def connection_made(self, transport: Any) -> None:
         self._tcp = transport
+        tcp = get_tcp_transport(transport)
+        if tcp is not None:
+            tcp.finish_timeout = self._shutdown_timeout
+            tcp.lingers = not self._is_client
         if self._is_closing:
             transport.abort()
         elif self._is_client:
@@ -127,25 +135,22 @@ class TlsTransport:
         if parts and not self._is_closing:
             self._protocol.data_received(parts[0] if len(parts) == 1 else b"".join(parts))
         if self._has_close_notify:
-            if not self._is_closing:
-                self._protocol.eof_received()
-            self.close()
-            self._tcp.close()
+            self._report_eof()
 
     def eof_received(self) -> bool:
-        """Let the TCP transport close. It first sends its buffer, which the peer may never read."""
-        if not self._is_closing:
-            if self._is_client and self._is_established:
-                self._error = ConnectionAbortedError(
-                    errno.ECONNABORTED, "end of stream without a TLS close_notify"
-                )
-            self._start_shutdown()
+        if self._is_established and (self._has_close_notify or not self._is_client):
+            self._report_eof()
+            return True
+        self._is_closing = True
+        if self._is_established:
+            self._error = ConnectionAbortedError(
+                errno.ECONNABORTED, "end of stream without a TLS close_notify"
+            )
+            self.abort()
         return False
 
     def connection_lost(self, error: Exception | None) -> None:
         self._is_closing = self._is_lost = True
-        if self._shutdown_timer is not None:
-            self._shutdown_timer.cancel()
         protocol = self._protocol
         # After close_notify, all data has arrived. Our confirmation may fail, because the peer need not wait.
         cause = None if self._has_close_notify else self._error or error
@@ -188,16 +193,11 @@ class TlsTransport:
             self._fail(error)
 
     def close(self) -> None:
-        """Send close_notify after the data that has been written, and wait for the peer's confirmation.
-
-        Further data is read and discarded. If it stayed unread, the kernel would reset the connection, and
-        the peer could lose the last data.
-        """
-        if self._is_closing:
-            return
-        self._start_shutdown()
-        self.write_eof()
-        self.resume_reading()
+        """Finish the connection, with close_notify after the data that has been written."""
+        if not self._is_closing:
+            self._is_closing = True
+            self.write_eof()
+            self._tcp.close()
 
     def write_eof(self) -> None:
         """Send close_notify after the data that has been written. The peer's data is still delivered."""
@@ -206,7 +206,7 @@ class TlsTransport:
         self._flush()
 
     def abort(self) -> None:
-        """Close the connection immediately, without close_notify."""
+        """Fail the connection, without close_notify."""
         self._is_closing = True
         if self._tcp is not None:
             self._tcp.abort()
@@ -215,13 +215,18 @@ class TlsTransport:
         return self._is_closing
 
     def can_write_eof(self) -> bool:
+        """Return False on the server side, because many clients close when they get close_notify."""
         return self._is_client
 
     def pause_reading(self) -> None:
+        self._is_read_paused = True
         if not self._is_closing and not self._tcp.is_closing():
             self._tcp.pause_reading()
 
     def resume_reading(self) -> None:
+        self._is_read_paused = False
+        if self._has_close_notify:
+            asyncio.get_running_loop().call_soon(self._report_eof)
         if not self._tcp.is_closing():
             self._tcp.resume_reading()
 
@@ -279,9 +284,13 @@ class TlsTransport:
                 raise
             self._has_close_notify = True
 
-    def _start_shutdown(self) -> None:
-        self._is_closing = True
-        self._shutdown_timer = asyncio.get_running_loop().call_later(self._shutdown_timeout, self.abort)
+    def _report_eof(self) -> None:
+        # A protocol that has paused may have put off a part of the last packet, which EOF must not overtake.
+        if self._is_closing or self._has_reported_eof or self._is_read_paused:
+            return
+        self._has_reported_eof = True
+        if not self._protocol.eof_received():
+            self.close()
 
     def _flush(self) -> None:
         data = self._outgoing.read()

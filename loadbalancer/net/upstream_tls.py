@@ -18,7 +18,7 @@ from loadbalancer.net.tls_transport import TlsTransport
 from loadbalancer.routing.origin import Origin
 
 SHUTDOWN_TIMEOUT_SECONDS = 30.0
-"""How long a server has to read the remaining data and to confirm that a TLS connection is closed."""
+"""How long a server may stall while it reads the remaining data of a closed TLS connection."""
 
 
 class NoRouteToServerError(ConnectionRefusedError):
@@ -56,9 +56,12 @@ async def connect(
     except asyncio.CancelledError:
         tls.abort()
         raise
-    if error is not None:
+    if error is None:
+        return tls
+    if session is None:
         raise error
-    return tls
+    # Some servers fail the handshake instead of declining the session.
+    return await connect(protocol, host, port, origin, http2=http2)
 
 
 async def connect_address(protocol: Any, family: int, address: Any) -> TcpTransport:

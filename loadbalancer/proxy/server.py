@@ -70,6 +70,7 @@ class ProxyServer(ProxyContext):
             settings.idle_timeout, settings.response_timeout, self.limits.head_timeout, LINGER_SECONDS
         )
         self._sweep_interval = min(max(shortest / 10, 0.02), 1.0)
+        self._delivery_checked_at = 0.0
 
     async def __aenter__(self) -> Self:
         self.now = self.time()
@@ -218,6 +219,10 @@ class ProxyServer(ProxyContext):
                 self._sweep(now)
 
     def _sweep(self, now: float) -> None:
+        if now - self._delivery_checked_at >= self.limits.idle_timeout / 10:
+            self._delivery_checked_at = now
+            for connection in self._connections:
+                connection.check_delivery()
         for connections in (self._connections, self.rejected):
             for connection in [
                 connection for connection in connections if connection.deadline < self.previous_tick

@@ -6,6 +6,7 @@ The modules, in reading order:
 - `static_plan`: which versions' static files a service serves.
 - `upstream`: a replica as the data path sees it.
 - `origin`: how to reach a server that runs elsewhere.
+- `server_kind`: recognizes the servers whose bodies are buffered.
 - `work`: tracks the requests that a replica may be processing.
 - `keys`: extracts the hash key from a request.
 - `hashing`: hash functions for keys and virtual servers.

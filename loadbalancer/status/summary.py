@@ -76,6 +76,14 @@ class MiddlewareSummary:
 
 
 @dataclass(frozen=True, slots=True)
+class BufferingSummary:
+    """The value of the option `buffering`, and whether bodies are buffered for any replica."""
+
+    option: str
+    is_active: bool
+
+
+@dataclass(frozen=True, slots=True)
 class ServiceSummary:
     """A service summary. `traffic` covers the last minute, and `certificate` is the least healthy one."""
 
@@ -103,6 +111,7 @@ class ServiceSummary:
     """The project whose `up` has configured the service."""
     drift_advice: tuple[str, ...] = ()
     """Sentences that explain `drift` and say what to do, with commands in backticks."""
+    buffering: BufferingSummary | None = None
 
 
 def summarize_middleware(

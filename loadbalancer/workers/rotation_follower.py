@@ -230,6 +230,7 @@ class RotationFollower:
             changed |= upstream.weight != member.weight
             upstream.share, upstream.weight, upstream.version = member.share, member.weight, member.version
             upstream.request_headers = member.request_headers
+            upstream.record_server_kind(member.server_kind)
         self._blocked = rotation.blocked
         if changed:
             self._in_rotation, self._fallbacks = in_rotation, fallbacks
@@ -378,6 +379,7 @@ class RotationFollower:
             oldest=None if since is None else now - since,
             abandoned=work.abandoned,
             timeouts=work.timeouts,
+            server_kind=upstream.server_kind,
         )
         is_unchanged = upstream.in_flight == lease.in_flight and since == lease.oldest_sent_at
         if is_unchanged and not (member.successes or member.failures or member.refusals or member.abandoned):

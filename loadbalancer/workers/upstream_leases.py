@@ -198,6 +198,7 @@ class ServiceLeases:
             version=upstream.version,
             origin=upstream.origin,
             request_headers=upstream.request_headers,
+            server_kind=upstream.server_kind,
         )
 
     def apply_report(self, report: WorkerReport) -> None:
@@ -250,6 +251,7 @@ class ServiceLeases:
         upstream = lease.upstream
         upstream.add_in_flight(member.in_flight - lease.in_flight)
         lease.in_flight = member.in_flight
+        upstream.record_server_kind(member.server_kind)
         work = upstream.work
         work.abandoned += member.abandoned
         work.timeouts += member.timeouts

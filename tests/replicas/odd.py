@@ -5,6 +5,7 @@ how earlier requests ended.
 """
 
 import asyncio
+import contextlib
 import gzip
 import hashlib
 import json
@@ -148,7 +149,7 @@ async def exchange(request: Request, reader: asyncio.StreamReader, writer: async
         LOG.append(f"{path} begun")
     try:
         length, digest = await read_body(reader, request.headers)
-    except EOFError:
+    except ConnectionResetError:
         LOG.append(f"{path} broke off")
         raise
     if path in CLOSING_HANDLERS:
@@ -236,8 +237,10 @@ async def never_end(request: Request, reader: asyncio.StreamReader, writer: asyn
         writer.write(b"%x\r\n%s\r\n" % (len(event), event))
     await writer.drain()
     LOG.append(f"{path} begun")
-    if await reader.read(1) == b"":
-        LOG.append(f"{path} left alone {request.query.get('id', '')}".rstrip())
+    with contextlib.suppress(ConnectionResetError):
+        if await reader.read(1):
+            return
+    LOG.append(f"{path} left alone {request.query.get('id', '')}".rstrip())
 
 
 async def upgrade(request: Request, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -18,7 +18,7 @@ from loadbalancer.fleet.cron import CronJobView, CronRunView
 from loadbalancer.fleet.jobs import JobState
 from loadbalancer.fleet.resource_usage import ResourceUsage
 from loadbalancer.fleet.state.variables import Variable
-from loadbalancer.status.summary import MiddlewareSummary, ServiceSummary, StatusProblem
+from loadbalancer.status.summary import BufferingSummary, MiddlewareSummary, ServiceSummary, StatusProblem
 from loadbalancer.telemetry.rates import TrafficStats
 from loadbalancer.tls.status import CertificateState
 
@@ -187,6 +187,10 @@ def serialize_problem(problem: StatusProblem) -> status.StatusProblem:
     }
 
 
+def serialize_buffering(buffering: BufferingSummary) -> status.BufferingSummary:
+    return {"option": buffering.option, "is_active": buffering.is_active}
+
+
 def serialize_middleware(middleware: MiddlewareSummary) -> status.MiddlewareSummary:
     return {"rule": middleware.rule, "value": middleware.value, "refused": middleware.refused}
 
@@ -207,6 +211,7 @@ def serialize_service(service: ServiceSummary) -> status.ServiceSummary:
         "has_web": service.has_web,
         "workers": [*map(serialize_process_type, service.workers)],
         "served_by": service.served_by.value,
+        "buffering": serialize_buffering(service.buffering) if service.buffering else None,
         "cron": [*map(serialize_cron_job, service.cron)],
         "commit": service.commit,
         "project": service.project,

@@ -30,6 +30,7 @@ from loadbalancer.api.status import StatusReport, TrafficStats
 from loadbalancer.config.service_spec import WEB
 from loadbalancer.config.services import ConfigWarning, ServiceSettings
 from loadbalancer.fleet.view import FleetView
+from loadbalancer.routing.server_kind import is_buffered
 from loadbalancer.status import summary
 from loadbalancer.status.cron_problems import list_cron_problems
 from loadbalancer.status.diagnosis import Diagnosis
@@ -200,6 +201,16 @@ def _classify_web(service: ServiceSettings, fleet: FleetView) -> ServedBy:
     return ServedBy.STATIC if version.spec.static else ServedBy.NOTHING
 
 
+def _summarize_buffering(option: str, fleet: FleetView) -> summary.BufferingSummary | None:
+    decisions = [
+        is_buffered(option, instance.upstream.server_kind)
+        for replica in fleet.web_replicas
+        for instance in replica.instances
+        if instance.upstream is not None
+    ]
+    return summary.BufferingSummary(option, any(decisions)) if decisions else None
+
+
 def _summarize_service(
     service: ServiceSettings,
     sampler: TrafficSampler,
@@ -222,6 +233,7 @@ def _summarize_service(
         certificate=certificate,
         has_web=served_by is not ServedBy.NOTHING,
         served_by=served_by,
+        buffering=_summarize_buffering(service.settings.buffering, fleet),
         cron=tuple(fleet.describe_cron()),
         commit=fleet.version.commit if fleet.version else None,
         project=fleet.options.project or None,

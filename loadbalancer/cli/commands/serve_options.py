@@ -38,7 +38,7 @@ HELP_TOPICS = {
     "access": "host port admin-* private trusted-* proxy-* via",
     "front": "",
     "docker": "fleet standby",
-    "limits": "*-timeout max-* queue-* half-close",
+    "limits": "*-timeout max-* queue-* half-close buffering connection-reuse",
     "logging": "log-* access-log* webhook otlp trace-*",
     "other": "*",
 }

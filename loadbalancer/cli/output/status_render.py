@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, NotRequired, TypedDict
 
 from rich.console import Group, RenderableType
 
+from loadbalancer.api.status import BufferingSummary
 from loadbalancer.cli.output import deploy_progress
 from loadbalancer.cli.output.terminal import LEVEL_STYLES, Cell, make_labeled_grid, make_table, make_text
 
@@ -94,6 +95,9 @@ def render_status(
         for service in selected
         if (commit := service.get("commit"))
     ]
+    lines += [
+        _describe_buffering(buffering) for service in selected if (buffering := service.get("buffering"))
+    ]
     lines += list_drift(selected)
     cron_jobs = [job for service in selected for job in service.get("cron", ())]
     return Group(
@@ -101,6 +105,11 @@ def render_status(
         *_render_service(state, status["replicas"], rates, _list_worker_types(status), cron_jobs),
         *map(make_text, lines),
     )
+
+
+def _describe_buffering(buffering: BufferingSummary) -> str:
+    line = f"buffering: {'on' if buffering['is_active'] else 'off'}"
+    return f"{line} (auto)" if buffering["option"] == "auto" else line
 
 
 def shorten_commit(commit: str) -> str:

@@ -40,6 +40,7 @@ from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.model.timing import FleetTiming
 from loadbalancer.log_codes import LogCode
+from loadbalancer.routing.server_kind import ServerKind
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.util.backoff import backoff_delay
 from loadbalancer.util.tasks import run_with_helpers
@@ -61,6 +62,9 @@ class HealthProbe(Protocol):
 
     async def probe(self, host: str, port: int, spec: ServiceSpec) -> HeartbeatOutcome:
         """Send the heartbeat configured for `spec` and return its outcome."""
+
+    async def identify(self, host: str, port: int, spec: ServiceSpec) -> ServerKind:
+        """Find out what kind of server a replica is that has just passed a heartbeat."""
 
 
 class HealthMonitor:

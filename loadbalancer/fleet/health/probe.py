@@ -11,6 +11,7 @@ Each replica has its own loop, so a slow replica does not delay the heartbeats o
 import asyncio
 import math
 import ssl
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from functools import lru_cache
 
@@ -27,6 +28,7 @@ from loadbalancer.log_codes import LogCode
 from loadbalancer.net.loop_detection import LOOP_HEADER, format_heartbeat_markers
 from loadbalancer.net.upstream_tls import NoRouteToServerError, connect, describe_tls_error
 from loadbalancer.routing.origin import Origin
+from loadbalancer.routing.server_kind import ServerKind
 from loadbalancer.routing.upstream import authority
 
 USER_AGENT = "loadbalancer-heartbeat"
@@ -83,6 +85,9 @@ _LOAD_BY_HEADER_VALUE = {"overloaded": ReportedLoad.OVERLOADED, "draining": Repo
 """Recognized values of the `X-Load` header. Other values are ignored."""
 
 NOT_READY_STATUS = 503
+
+IDENTIFY_TIMEOUT_SECONDS = 5.0
+"""How long a replica that has just passed a heartbeat gets to show what kind of server it is."""
 
 SLOTS_PER_INTERVAL = 20
 """Each heartbeat interval is divided into this many time slots. Heartbeats that are due in the same slot are
@@ -149,11 +154,7 @@ class HeartbeatProber:
         config = self._config.for_spec(spec)
         if spec is not None and spec.has_connect_heartbeat:
             return await self._probe_connection(host, port, config)
-        extra = "".join(f"{name}: {value}\r\n" for name, value in config.extra_headers)
-        exchange = HeartbeatProtocol(
-            f"GET {config.path} HTTP/1.1\r\nHost: {config.host or authority(host, port)}\r\n"
-            f"User-Agent: {USER_AGENT}\r\nAccept: */*\r\nConnection: close\r\n{extra}\r\n".encode()
-        )
+        exchange = HeartbeatProtocol(_format_request(config, host, port, connection="close"))
         try:
             async with self.make_timeout():
                 await connect(exchange, host, port, config.origin)
@@ -174,6 +175,18 @@ class HeartbeatProber:
             return HeartbeatMiss(Reason(f"heartbeat broken: {response}", ReasonCode.HEALTH_CHECK_BROKEN))
         return classify_response(config, response.status, response.load, response.error_code)
 
+    async def identify(self, host: str, port: int, spec: ServiceSpec) -> ServerKind:
+        """Find out what kind of server a replica is. A heartbeat cannot, because it asks for a close."""
+        if spec.is_http2:
+            return ServerKind.UNKNOWN
+        config = self._config.for_spec(spec)
+        exchange = HeartbeatProtocol(_format_request(config, host, port, connection="keep-alive"))
+        with closing(exchange), suppress(OSError):  # The first response to a client then decides.
+            async with asyncio.timeout(IDENTIFY_TIMEOUT_SECONDS):
+                await connect(exchange, host, port, config.origin)
+                await exchange.closed
+        return exchange.get_server_kind()
+
     async def _probe_connection(self, host: str, port: int, config: HeartbeatConfig) -> HeartbeatOutcome:
         try:
             async with self.make_timeout():
@@ -186,6 +199,14 @@ class HeartbeatProber:
             return make_refused_miss(host, port, error)
         transport.close()
         return None
+
+
+def _format_request(config: HeartbeatConfig, host: str, port: int, *, connection: str) -> bytes:
+    extra = "".join(f"{name}: {value}\r\n" for name, value in config.extra_headers)
+    return (
+        f"GET {config.path} HTTP/1.1\r\nHost: {config.host or authority(host, port)}\r\n"
+        f"User-Agent: {USER_AGENT}\r\nAccept: */*\r\nConnection: {connection}\r\n{extra}\r\n"
+    ).encode()
 
 
 def report_unsent(error: OSError) -> HeartbeatUnsent:

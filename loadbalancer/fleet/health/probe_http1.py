@@ -9,6 +9,8 @@ import asyncio
 import re
 from typing import NamedTuple, cast
 
+from loadbalancer.routing.server_kind import ServerKind, classify_server
+
 MAX_RESPONSE_BYTES = 1 << 18
 
 BODY_TIMEOUT_SECONDS = 0.02
@@ -21,6 +23,7 @@ _STATUS_LINE = re.compile(rb"HTTP/\d\.\d +(\d{3})\s")
 _MALFORMED_HEADER = re.compile(rb"\n[^\s:][^:\n]*\n")
 _LOAD_HEADER = re.compile(rb"\nx-load:([^\n]*)", re.IGNORECASE)
 _ERROR_CODE_HEADER = re.compile(rb"\nx-lb-error-code: *(\w+)", re.IGNORECASE)
+_CONNECTION_HEADER = re.compile(rb"\nconnection:([^\n]*)")
 _CONTENT_LENGTH = re.compile(rb"\ncontent-length: *(\d{1,18})", re.IGNORECASE)
 
 _HTTP2_SETTINGS_FRAME = b"\x04\x00\x00\x00\x00\x00"
@@ -119,11 +122,20 @@ class HeartbeatProtocol(asyncio.Protocol):
             self.response = self.response or str(error)
         self.close()
 
+    def get_server_kind(self) -> ServerKind:
+        """Classify the server by its response. The request must have allowed keep-alive."""
+        if not isinstance(self.response, HeartbeatResponse):
+            return ServerKind.UNKNOWN
+        head = _HEAD_END.split(self._buffer.lstrip(b"\r\n"), maxsplit=1)[0].lower()
+        options = b",".join(_CONNECTION_HEADER.findall(head))
+        keeps_alive = b"keep-alive" in options if head.startswith(b"http/1.0") else b"close" not in options
+        return classify_server(head, keeps_alive)
+
     def close(self) -> None:
         if self._close_timer is not None:
             self._close_timer.cancel()
         if self._transport is not None:
-            self._transport.abort()
+            self._transport.close()
         self._transport = self._close_timer = None
         if not self.closed.done():
             self.closed.set_result(None)

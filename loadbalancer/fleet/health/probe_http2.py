@@ -152,10 +152,7 @@ async def _send_request(host: str, port: int, config: HeartbeatConfig, service: 
                 writer.write(connection.data_to_send())
                 return response
     finally:
-        if config.origin and config.origin.tls_name:
-            writer.abort()  # An orderly TLS shutdown would wait for the server.
-        else:
-            writer.close()
+        writer.close()
 
 
 async def _read_frame(reader: asyncio.StreamReader, max_payload_bytes: int) -> bytes:

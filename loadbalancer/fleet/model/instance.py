@@ -24,6 +24,7 @@ from loadbalancer.fleet.model.output_feed import OutputFeed
 from loadbalancer.fleet.model.reason_codes import Reason
 from loadbalancer.log_codes import LogCode
 from loadbalancer.routing.origin import Origin
+from loadbalancer.routing.server_kind import ServerKind
 from loadbalancer.routing.upstream import Upstream, authority
 from loadbalancer.util.waiting import WakeupEvent
 
@@ -215,6 +216,8 @@ class Instance:
     """
     handle: InstanceInspector | None = field(default=None, repr=False)
     """The backend's functions for inspecting the instance, or None before the instance has started."""
+    server_kind: ServerKind = ServerKind.UNKNOWN
+    """The kind of server that the instance showed itself to be before it served."""
     exposed_addresses: Sequence[str] = ()
     """The non-loopback addresses on which the instance listened at its first successful heartbeat."""
 
@@ -484,6 +487,9 @@ class Instance:
         """Record why the instance is stuck in its phase."""
         self.problem = problem
 
+    def record_server_kind(self, kind: ServerKind) -> None:
+        self.server_kind = kind
+
     def mark_ready(self) -> None:
         """Record the first successful heartbeat."""
         self._set_phase(InstancePhase.READY)
@@ -503,6 +509,7 @@ class Instance:
                 origin=self.origin,
                 request_headers=self.version.spec.upstream_headers,
             )
+            self.upstream.record_server_kind(self.server_kind)
         self._set_phase(InstancePhase.SERVING)
         self.serving_since, self.last_heartbeat_at = now, self.last_heartbeat_at or now
 

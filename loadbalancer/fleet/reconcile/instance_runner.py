@@ -72,7 +72,7 @@ MAX_UNEXPECTED_ERRORS = 5
 """Number of unexpected exceptions after which a start counts as failed."""
 
 TUNNEL_CLOSE_SECONDS = 1.0
-"""Time allowed for sending close frames to WebSocket clients when a replica stops."""
+"""Time allowed for ending tunnels and streams in all proxy processes when a replica stops."""
 
 DOCKER_RESTART_SECONDS = 3.0
 """How long to wait before removing a container that was stopped from outside. The stop may be the first half
@@ -257,7 +257,8 @@ class InstanceRunner:
         self._replica_set.request_reconcile()  # A start slot has become free.
 
     async def _wait_until_ready(self, instance: Instance, timeout: float) -> None:
-        """Send heartbeats until one succeeds. A heartbeat that cannot be sent restarts the timeout.
+        """Send heartbeats until one succeeds, and then identify the server. A heartbeat that cannot be sent
+        restarts the timeout.
 
         Raises:
             BackendError: No heartbeat succeeded in time.
@@ -297,6 +298,9 @@ class InstanceRunner:
                 reason.wrap(f"{instance.identity.hostname} did not pass a heartbeat within {timeout:g} s: "),
                 code=ErrorCode.START_TIMEOUT,
             ) from None
+        instance.record_server_kind(
+            await self._probe.identify(instance.host, instance.port, instance.probe_spec)
+        )
 
     async def _probe_with_ipv6_fallback(self, instance: Instance) -> HeartbeatOutcome:
         """Send a heartbeat and return its outcome.
@@ -389,7 +393,9 @@ class InstanceRunner:
             await self._report_log_tail(replica, instance)
         if instance.upstream is not None:
             if instance.can_drain:
-                await self._drain(instance.upstream)
+                await self._drain(instance.upstream, self._timing.drain)
+            elif self._is_running(instance):
+                await self._drain(instance.upstream, 0.0)
             else:
                 instance.upstream.retire()
         # Kill a hung instance immediately: it would not handle SIGTERM, and it holds resources.
@@ -444,6 +450,10 @@ class InstanceRunner:
         """
         return not instance.can_drain and instance.missed_heartbeats >= self._timing.max_fail_count
 
+    def _is_running(self, instance: Instance) -> bool:
+        """Return whether a stopping instance would go on running without a signal from the load balancer."""
+        return not instance.terminating.done() and (not instance.exited.done() or self._can_respond(instance))
+
     def _can_respond(self, instance: Instance) -> bool:
         """Return whether a stopping instance may still complete its in-flight requests."""
         return (
@@ -461,18 +471,22 @@ class InstanceRunner:
             replica.explain(exit_reason)
             self._replica_set.emit_event("explained", replica, exit_reason)
 
-    async def _drain(self, upstream: Upstream) -> None:
-        """Wait up to the drain timeout for the upstream's requests to finish, and then close its tunnels and
-        idle connections.
+    async def _drain(self, upstream: Upstream, timeout: float) -> None:
+        """Wait up to `timeout` seconds for the upstream's requests to finish. Then end its tunnels, streams
+        and idle connections. This must precede the stop signal, or a cut response could look complete.
         """
-        if upstream.busy and not self.forced_shutdown.done():
-            idle = asyncio.Event()
+        idle = asyncio.Event()
+        if upstream.busy:
             upstream.on_idle = idle.set
-            if not await wait_for_first(self.forced_shutdown, work=idle.wait(), timeout=self._timing.drain):
-                tunnels = upstream.on_overdue or upstream.leases  # Workers track their own tunnels.
-                upstream.expire()
-                if tunnels:
-                    await wait_for_first(self.forced_shutdown, work=idle.wait(), timeout=TUNNEL_CLOSE_SECONDS)
+            if timeout:
+                await wait_for_first(self.forced_shutdown, work=idle.wait(), timeout=timeout)
+        if upstream.busy:
+            may_have_streams = bool(
+                upstream.on_overdue or upstream.leases
+            )  # Proxy processes track their own.
+            upstream.expire()
+            if may_have_streams:
+                await wait_for_first(self.forced_shutdown, work=idle.wait(), timeout=TUNNEL_CLOSE_SECONDS)
         upstream.retire()
 
     async def _stop(self, replica: Replica, instance: Instance, grace: float) -> None:

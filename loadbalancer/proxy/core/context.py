@@ -15,6 +15,7 @@ from typing import Any, Protocol
 import structlog
 from mypy_extensions import mypyc_attr
 
+from loadbalancer.config.defaults import get_state_folder
 from loadbalancer.config.settings import Settings
 from loadbalancer.errors import TooManyConnectionsError
 from loadbalancer.log_codes import LogCode
@@ -30,6 +31,7 @@ from loadbalancer.proxy.middleware.auth_client import ForwardAuthClient
 from loadbalancer.proxy.services.accounting import RequestAccounting
 from loadbalancer.proxy.services.route_table import ProxiedService, RouteTable
 from loadbalancer.proxy.transport.batching import IoBatch
+from loadbalancer.proxy.transport.spool import MAX_TOTAL_BYTES, SpoolStorage
 from loadbalancer.proxy.upstream.channel import HandlerRunner
 from loadbalancer.proxy.upstream.http1_pool import Http1Pool
 from loadbalancer.proxy.upstream.http2_pool import Http2Pool
@@ -60,8 +62,11 @@ class DownstreamConnection(Protocol):
     def handle_timeout(self) -> None:
         """Handle a timeout. The proxy server calls this when `deadline` has passed."""
 
+    def check_delivery(self) -> None:
+        """Restart the timeout of a client that is slowly reading what the kernel has queued for it."""
+
     def abort(self) -> None:
-        """Close the connection immediately."""
+        """Fail the connection."""
 
     def handle_internal_error(self, error: Exception) -> None:
         """Handle an unexpected exception in the load balancer's own code."""
@@ -144,6 +149,9 @@ class ProxyContext(CoarseClock):
         `admission`), mapped to the time at which the server starts closing each.
         """
         self.fd_budget = FdBudget.from_rlimit()
+        self.spool_storage = SpoolStorage(
+            get_state_folder(), MAX_TOTAL_BYTES // max(settings.workers, 1), self.fd_budget
+        )
         self.max_clients = self.fd_budget.get_max_clients(replicas=0)
         """The maximum number of client connections that fit within the file descriptor limit."""
         self.is_short_of_fds = False

@@ -9,6 +9,7 @@ event loop itself reads those parts of a large file that are in the page cache.
 """
 
 import asyncio
+import errno
 import os
 from collections.abc import Callable
 from contextlib import suppress
@@ -16,6 +17,7 @@ from typing import Any
 
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import LoadBalancerError
+from loadbalancer.net.fd_limit import peek_next_fd
 from loadbalancer.net.listeners import MAX_UNSENT_BYTES
 from loadbalancer.proxy.core.session import DownstreamSession
 from loadbalancer.proxy.message.raw_head import Header
@@ -53,6 +55,9 @@ TAIL_BYTES = 16 * 1024
 not count as complete while megabytes of it are still queued.
 """
 
+_SENDFILE_UNSUPPORTED = frozenset({errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP})
+"""The errors of a file system that cannot use `sendfile`, but can still be read."""
+
 _open_files = OpenFiles()
 
 
@@ -73,6 +78,7 @@ class FileChannel(UpstreamChannel):
         """A duplicate of the client's socket for `sendfile`, or -1. The original may be closed, and its
         number reused, while a thread is sending.
         """
+        self._supports_sendfile = True
         self._unsent_limit: UnsentLimit
         """Exists while `_socket` is open."""
         self._may_read_on_loop = length > BLOCK_BYTES
@@ -106,12 +112,8 @@ class FileChannel(UpstreamChannel):
 
     def abort(self) -> None:
         self._is_closed = True
-        if self._socket >= 0 and not self._is_busy:
-            self._loop.remove_writer(self._socket)
-            self._unsent_limit.close()
-            del self._unsent_limit  # Its callback forms a reference cycle with this object.
-            os.close(self._socket)
-            self._socket = -1
+        if not self._is_busy:
+            self._close_socket()
 
     def release(self) -> None:
         self.abort()
@@ -125,11 +127,8 @@ class FileChannel(UpstreamChannel):
     def _continue(self) -> None:
         if self._is_busy or self._is_paused or self._is_closed:
             return
-        if self._socket < 0 and self.may_bypass_handler and (socket := self._session.get_raw_socket()) >= 0:
-            with suppress(OSError):  # Without a spare file descriptor, the file is read in blocks.
-                self._socket = os.dup(socket)
-                interval = self._session.limits.idle_timeout / 10
-                self._unsent_limit = UnsentLimit(self._socket, interval, self._on_client_progress)
+        if self._socket < 0 and self.may_bypass_handler and self._supports_sendfile:
+            self._duplicate_socket()
         if self._socket < 0:
             self._read(min(self._remaining, BLOCK_BYTES))
         elif self._find_cached(1) >= 0:
@@ -137,6 +136,21 @@ class FileChannel(UpstreamChannel):
         else:
             self._unsent_limit.set_raised(False)
             self._run(self._on_sent, _send_block, min(self._remaining, MAX_SENDFILE_BYTES), self._socket)
+
+    def _duplicate_socket(self) -> None:
+        """Prepare for `sendfile`. Without a spare file descriptor, the file is read in blocks."""
+        socket = self._session.get_raw_socket()
+        if socket >= 0 and self._session.context.fd_budget.allows_optional(peek_next_fd()):
+            with suppress(OSError):
+                self._socket = os.dup(socket)
+                self._unsent_limit = UnsentLimit(self._socket)
+
+    def _close_socket(self) -> None:
+        if self._socket >= 0:
+            self._loop.remove_writer(self._socket)
+            self._unsent_limit.set_raised(False)
+            os.close(self._socket)
+            self._socket = -1
 
     def _find_cached(self, size: int) -> int:
         """Return the file's descriptor if at least the next `size` bytes are in the page cache, or else -1.
@@ -206,6 +220,10 @@ class FileChannel(UpstreamChannel):
         elif isinstance(result, ConnectionError | TimeoutError) and self._socket >= 0:
             self.abort()
             self._session.abort_request()
+        elif isinstance(result, OSError) and result.errno in _SENDFILE_UNSUPPORTED and self._socket >= 0:
+            self._supports_sendfile = False
+            self._close_socket()
+            self._continue()
         elif isinstance(result, OSError):
             message = f"cannot read the static file: {result.strerror}"
             self._session.fail(LoadBalancerError(message, code=ErrorCode.STORAGE_ERROR))
@@ -228,10 +246,6 @@ class FileChannel(UpstreamChannel):
         self.bypassed_bytes += count
         self._session.context.counters.bytes_sent += count
         self._advance(count, b"")
-
-    def _on_client_progress(self) -> None:
-        if not self._is_closed:
-            self._session.set_deadline()
 
     def _wait_for_socket(self, on_writable: Callable[[], None]) -> None:
         self._session.set_write_paused(True)
@@ -267,6 +281,9 @@ def _send_block(path: str, offset: int, size: int, socket: int) -> int:
                 if not (count := os.sendfile(socket, descriptor, offset + total, size - total)):
                     raise _make_truncation_error()
                 total += count
+    except OSError:
+        if not total:  # Otherwise the caller must learn what was sent. Its next call meets the error.
+            raise
     finally:
         os.close(descriptor)
     return total

@@ -22,19 +22,25 @@ from loadbalancer.proxy.core.responses import (
     handle_error,
     send_local_response,
     send_rejection,
+    send_spooled_response,
     stream_response,
 )
 from loadbalancer.proxy.core.session import (
-    BUFFERING,
     QUEUED,
     ClientDisconnectedError,
     DownstreamSession,
 )
 from loadbalancer.proxy.core.static_handler import serve_not_found, serve_static, wait_for_static_files
+from loadbalancer.proxy.core.uploads import (
+    buffers_for,
+    buffers_for_rotation,
+    collect_body,
+    wait_for_short_body,
+)
 from loadbalancer.proxy.dispatch.retry_state import RetryState
 from loadbalancer.proxy.message.grpc import GrpcCall
 from loadbalancer.proxy.message.request import ProxyRequest
-from loadbalancer.proxy.message.request_body import MAX_REPLAY_BYTES, RequestBody
+from loadbalancer.proxy.message.request_body import RequestBody
 from loadbalancer.proxy.message.response import ResponseChunk
 from loadbalancer.proxy.services.request_recorder import RequestStats
 from loadbalancer.proxy.services.route_table import ProxiedService, RouteTable
@@ -61,8 +67,7 @@ def handle_request(session: DownstreamSession, request: ProxyRequest) -> Handler
     route_table = context.route_table
     service = route_table.only_service or route_table.find(request.info.host, request.target)
     accounting = context.accounting if service is None else service.accounting
-    stats = RequestStats(accounting.clock())
-    accounting.requests.in_flight += 1
+    stats = accounting.start_request()
     context.batch.in_flight += 1
     try:
         if service is None:
@@ -98,8 +103,13 @@ def handle_request(session: DownstreamSession, request: ProxyRequest) -> Handler
 
         _prepare_forwarding(session, service, retry_state, stats)
         # The body comes before the upstream, so that a slow client does not occupy a replica.
+        streamed_body: RequestBody | None = None
         if request.body is not None and (request.body.trailers is None or request.chunked):
-            yield from _buffer_request_body(session, request, request.body)
+            if buffers_for_rotation(session):
+                yield from collect_body(session, request, request.body)
+            else:
+                streamed_body = request.body
+                yield from wait_for_short_body(session, request, request.body)
 
         # Each round takes one step. Any step may wait, so the next round looks at the request afresh.
         upstream = service.dispatcher.pick_first(retry_state)
@@ -129,8 +139,19 @@ def handle_request(session: DownstreamSession, request: ProxyRequest) -> Handler
                     upstream = None  # It may have left the rotation while the new middleware ran.
                 service = checked
                 route_table = context.route_table
+            elif streamed_body is not None and buffers_for(session, upstream):
+                # This replica was starting or busy when the request arrived, or runs another version.
+                retry_state.reset_waits()
+                yield from collect_body(session, request, streamed_body)
+                streamed_body = None
+                upstream = service.dispatcher.pick(retry_state)
             else:
                 upstream = yield from try_upstream(session, service, retry_state, upstream, stats)
+
+        # The replica is free, but a slow client has yet to get what was read ahead.
+        if session.response_spool is not None:
+            accounting.end_in_flight(stats)
+            yield from send_spooled_response(session, session.response_spool, stats)
     except ClientDisconnectedError:
         session.stop_buffering()
         raise
@@ -142,6 +163,7 @@ def handle_request(session: DownstreamSession, request: ProxyRequest) -> Handler
     except Exception as error:
         handle_error(session, stats, error)
     finally:
+        session.close_spools()
         context.batch.in_flight -= 1
         # Encoders are limited, and a traceback may keep `stats` alive.
         if stats.middleware_context is not None:
@@ -189,42 +211,6 @@ def _prepare_forwarding(
     recorder = service.accounting.recorder
     if recorder is not None and recorder.spans is not None:
         ensure_timeline(service, retry_state, stats)
-
-
-def _buffer_request_body(
-    session: DownstreamSession, request: ProxyRequest, body: RequestBody
-) -> HandlerSteps[None]:
-    """Wait briefly for the rest of a request body, unless the body is known to exceed `MAX_REPLAY_BYTES`.
-
-    If the body ends in time, the replica receives the request in one piece and with a Content-Length, as it
-    would from a buffering proxy. gRPC calls may be bidirectional streams, so they are not buffered.
-
-    If the request probably has no body (`may_lack_body`), wait up to the head timeout for the first body byte
-    or the end of the request. Many servers would reject such a request, a GET for example, if it were
-    forwarded as chunked.
-    """
-    if request.chunked and GrpcCall.from_request(request) is not None:
-        return
-    # Testing `body.trailers` in the condition would narrow its type to None across the `yield` below, and the
-    # compiled module would then reject the trailers that arrive meanwhile.
-    is_complete = body.trailers is not None
-    if not is_complete and request.length <= MAX_REPLAY_BYTES and not session.expects_continue:
-        session.stage = BUFFERING
-        deadline = session.context.now + session.limits.head_timeout
-        while True:
-            session.start_buffering()
-            session.apply_backpressure()
-            yield
-            session.stop_buffering()
-            if (
-                body.received_bytes
-                or body.trailers is not None
-                or not request.may_lack_body
-                or session.context.now >= deadline
-            ):
-                break
-    if request.chunked and body.trailers == []:
-        request.set_content_length(body.received_bytes)
 
 
 def _wait_for_upstream(

@@ -1,5 +1,6 @@
 """Sends responses to the client: those of an upstream, and those that the load balancer generates itself."""
 
+from functools import partial
 from typing import Final
 
 import structlog
@@ -8,6 +9,7 @@ from loadbalancer.errors import (
     BadRequestError,
     LoadBalancerError,
     NoRouteError,
+    UpstreamError,
 )
 from loadbalancer.local_response import LocalResponse, response_for_error
 from loadbalancer.log_codes import LogCode
@@ -16,15 +18,18 @@ from loadbalancer.proxy.core.session import (
     DownstreamSession,
 )
 from loadbalancer.proxy.core.tunnel import run_tunnel
+from loadbalancer.proxy.core.uploads import buffers_for, finish_upload, wants_rest_of_body
 from loadbalancer.proxy.dispatch.skew import (
     MAX_HELD_BYTES,
 )
 from loadbalancer.proxy.message.error_pages import negotiate_error_response
 from loadbalancer.proxy.message.grpc import make_grpc_trailers, to_grpc_response
 from loadbalancer.proxy.message.private_paths import PrivatePathError
-from loadbalancer.proxy.message.response import ResponseChunk, ResponseHead
+from loadbalancer.proxy.message.response import UNKNOWN_LENGTH, ResponseChunk, ResponseHead
 from loadbalancer.proxy.services.request_recorder import RequestStats
+from loadbalancer.proxy.transport.spool import Spool
 from loadbalancer.proxy.upstream.channel import HandlerSteps, UpstreamChannel
+from loadbalancer.routing.upstream import Upstream
 
 MAX_BUFFERED_RESPONSE_BYTES: Final = 64 * 1024
 """The largest response body that the proxy briefly holds back in order to send it in one piece."""
@@ -56,9 +61,44 @@ def stream_response(
             stats.middleware_context.process_response(chunk)
         yield from run_tunnel(session, channel, chunk, stats)
         return
+    if upstream is None or head.length != UNKNOWN_LENGTH or chunk.trailers is not None:
+        yield from _relay_body(session, channel, head, chunk, stats)
+        return
+    # A replica that is stopped may end such a body as if it were complete, so the response must fail first.
+    # One with a length shows a truncation by itself, and can use the stop timeout to finish.
+    if upstream.is_stopping:
+        raise _make_stopped_error(upstream)
+    on_overdue = partial(_fail_if_stopping, session, upstream)
+    upstream.on_overdue.add(on_overdue)
+    try:
+        yield from _relay_body(session, channel, head, chunk, stats)
+    finally:
+        upstream.on_overdue.discard(on_overdue)
+
+
+def _make_stopped_error(upstream: Upstream) -> UpstreamError:
+    return UpstreamError(f"{upstream.hostname} had to stop before it finished its response (--drain-timeout)")
+
+
+def _fail_if_stopping(session: DownstreamSession, upstream: Upstream) -> None:
+    if upstream.is_stopping:
+        session.fail(_make_stopped_error(upstream))
+
+
+def _relay_body(
+    session: DownstreamSession,
+    channel: UpstreamChannel,
+    head: ResponseHead,
+    chunk: ResponseChunk,
+    stats: RequestStats,
+) -> HandlerSteps[None]:
+    upstream = session.upstream
     is_buffering = 0 < head.length <= MAX_BUFFERED_RESPONSE_BYTES
     if is_buffering:
         session.start_buffering()
+    elif not chunk.is_complete and upstream is not None and buffers_for(session, upstream):
+        yield from _read_ahead(session, channel, head, chunk, stats)
+        return
     while chunk.trailers is None:
         if not is_buffering:
             send_chunk(session, channel, chunk, stats)
@@ -79,7 +119,86 @@ def stream_response(
         chunk.body += next_chunk.body
         chunk.trailers = next_chunk.trailers
     session.stop_buffering()
-    send_chunk(session, channel, chunk, stats)
+    if wants_rest_of_body(session, channel, head):
+        yield from _end_after_upload(session, channel, chunk, stats)
+    else:
+        send_chunk(session, channel, chunk, stats)
+
+
+def _end_after_upload(
+    session: DownstreamSession, channel: UpstreamChannel, chunk: ResponseChunk, stats: RequestStats
+) -> HandlerSteps[None]:
+    """Send the last chunk of an early response in such a way that the replica still gets the whole upload."""
+    if session.is_request_complete:
+        # The body is in the spool, where it would be dropped if the client left with its response.
+        yield from finish_upload(session, channel)
+        send_chunk(session, channel, chunk, stats)
+    elif session.can_receive_after_response:
+        send_chunk(session, None, chunk, stats)
+        yield from finish_upload(session, channel)
+        _release_channel(session, channel)
+    else:
+        send_chunk(session, None, ResponseChunk(chunk.head, chunk.body), stats)
+        yield from finish_upload(session, channel)
+        send_chunk(session, channel, ResponseChunk(trailers=chunk.trailers), stats)
+
+
+def _read_ahead(
+    session: DownstreamSession,
+    channel: UpstreamChannel,
+    head: ResponseHead,
+    chunk: ResponseChunk,
+    stats: RequestStats,
+) -> HandlerSteps[None]:
+    """Read a response as fast as the replica sends it, and spool what the client cannot take at once.
+    `send_spooled_response` must follow.
+    """
+    spool = session.spool_response()
+    spool.append(chunk.body)
+    send_chunk(session, None, ResponseChunk(head, spool.take()), stats)
+    session.set_deadline()
+    while not chunk.is_complete:
+        _send_from_spool(session, spool, stats)
+        channel.set_read_paused(spool.is_full)
+        next_chunk: ResponseChunk | None = yield
+        if next_chunk is not None:
+            chunk = next_chunk
+            spool.append(chunk.body)
+            if chunk.error is not None:
+                _send_from_spool(session, spool, stats)
+                raise chunk.error
+    if wants_rest_of_body(session, channel, head):
+        yield from finish_upload(session, channel)
+    session.spooled_trailers = chunk.trailers
+    _release_channel(session, channel)
+
+
+def send_spooled_response(
+    session: DownstreamSession, spool: Spool, stats: RequestStats
+) -> HandlerSteps[None]:
+    """Send the rest of a response that has been read ahead, as fast as the client reads it."""
+    _send_from_spool(session, spool, stats)
+    while not stats.is_complete:
+        yield
+        _send_from_spool(session, spool, stats)
+
+
+def _send_from_spool(session: DownstreamSession, spool: Spool, stats: RequestStats) -> None:
+    """Send what is in memory, until the client falls behind. Reading ahead never restarts its timeout."""
+    while not stats.is_complete:
+        if session.is_write_paused and spool.size:
+            return
+        data = spool.take()
+        trailers = None if spool.size else session.spooled_trailers
+        if not data and trailers is None:
+            return
+        send_chunk(session, None, ResponseChunk(None, data, trailers), stats)
+        session.set_deadline()
+
+
+def _release_channel(session: DownstreamSession, channel: UpstreamChannel) -> None:
+    session.channel = None
+    channel.finish(session.body is None or session.is_request_complete)
 
 
 def hold_response(
@@ -111,8 +230,7 @@ def send_chunk(
     """Send a response chunk to the client. After the last chunk, release the upstream connection, if any."""
     is_complete = chunk.trailers is not None
     if is_complete and channel is not None:
-        session.channel = None
-        channel.finish(session.body is None or session.is_request_complete)
+        _release_channel(session, channel)
     if stats.middleware_context is not None:
         stats.middleware_context.process_response(chunk)
     session.send_response(chunk)

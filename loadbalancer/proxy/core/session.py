@@ -9,6 +9,7 @@ import math
 from abc import abstractmethod
 from collections.abc import Callable, Coroutine
 from enum import Enum, auto
+from functools import partial
 from typing import Any, Final, TypeVar
 
 import structlog
@@ -25,6 +26,7 @@ from loadbalancer.proxy.message.raw_head import Header
 from loadbalancer.proxy.message.request import ProxyRequest
 from loadbalancer.proxy.message.request_body import MAX_REPLAY_BYTES, RequestBody
 from loadbalancer.proxy.message.response import ResponseChunk, ResponseHead, format_status_line
+from loadbalancer.proxy.transport.spool import Spool
 from loadbalancer.proxy.upstream.channel import HandlerRunner, HandlerSteps, UpstreamChannel
 from loadbalancer.routing.upstream import Upstream
 
@@ -35,6 +37,11 @@ Many servers never respond to this header.
 
 HALF_CLOSE_GRACE_SECONDS: Final = 1.0
 """How long a client that has half-closed its connection is assumed to be waiting for its response."""
+
+DUPLEX_GRACE_SECONDS: Final = 5.0
+"""How long an upload of unknown length may be silent while the end of its response is held back. The client
+may be waiting for that end before it ends the upload.
+"""
 
 T = TypeVar("T")
 
@@ -54,12 +61,18 @@ class ClientDisconnectedError(Exception):
     """The client has disconnected or timed out, so no response is needed."""
 
 
+class UploadStalledError(Exception):
+    """The rest of a request body made no progress after the replica had sent its whole response."""
+
+
 class RequestStage(Enum):
     """The stage that a session's current request has reached."""
 
     NO_REQUEST = auto()
     BUFFERING = auto()
     """A short request body is being buffered."""
+    COLLECTING = auto()
+    """The whole request body is being stored before a replica is chosen."""
     QUEUED = auto()
     """The request is waiting for a replica."""
     CONNECTING = auto()
@@ -75,6 +88,7 @@ class RequestStage(Enum):
 # Enum member lookups are slow, so the hot path uses these constants.
 NO_REQUEST: Final = RequestStage.NO_REQUEST
 BUFFERING: Final = RequestStage.BUFFERING
+COLLECTING: Final = RequestStage.COLLECTING
 QUEUED: Final = RequestStage.QUEUED
 CONNECTING: Final = RequestStage.CONNECTING
 AWAITING_RESPONSE: Final = RequestStage.AWAITING_RESPONSE
@@ -101,13 +115,17 @@ class DownstreamSession(HandlerRunner):
         "expects_continue",
         "grpc_call",
         "has_moved",
+        "is_finishing_upload",
         "is_half_closed",
         "is_streaming",
         "is_write_paused",
         "limits",
         "pinned_upstream",
         "request",
+        "request_spool",
+        "response_spool",
         "skew_retry",
+        "spooled_trailers",
         "stage",
         "upstream",
     )
@@ -135,6 +153,14 @@ class DownstreamSession(HandlerRunner):
         """The in-flight request."""
         self.body: RequestBody | None = None
         """The request body, or None if there is no request or it has no body."""
+        self.request_spool: Spool | None = None
+        """The unsent part of a long request body that was collected, or None."""
+        self.response_spool: Spool | None = None
+        """The part of the response that has been read ahead, or None if the response is not buffered."""
+        self.spooled_trailers: list[Header] | None = None
+        """The trailers that follow `response_spool`, or None until the replica's response is complete."""
+        self.is_finishing_upload = False
+        """Whether the replica has sent its whole response, and the request body is still being forwarded."""
         self.channel: UpstreamChannel | None = None
         """The upstream connection or stream on which the request was sent."""
         self.upstream: Upstream | None = None
@@ -228,6 +254,27 @@ class DownstreamSession(HandlerRunner):
         """Cancel the wakeup that `start_buffering` scheduled."""
         self.context.buffering.pop(self, None)
 
+    def spool_request(self, body: RequestBody) -> None:
+        """Move the request body to a spool, through which the rest of it passes too."""
+        self.request_spool = Spool(self.context.spool_storage, self._on_request_spool_change, self.fail)
+        self.request_spool.append(body.detach())
+
+    def spool_response(self) -> Spool:
+        """Return a spool for the response. From now on, the request handler controls the reading of the
+        response, and is resumed with None whenever it may be able to send more.
+        """
+        self.response_spool = Spool(self.context.spool_storage, partial(self.resume, None), self.fail)
+        return self.response_spool
+
+    def close_spools(self) -> None:
+        if self.request_spool is not None:
+            self.request_spool.close()
+            self.request_spool = None
+        if self.response_spool is not None:
+            self.response_spool.close()
+            self.response_spool = None
+            self.spooled_trailers = None
+
     def send_upstream(self, channel: UpstreamChannel, upstream: Upstream | None) -> None:
         """Send the request head and the body received so far to the upstream. `on_request_body` forwards the
         rest of the body.
@@ -239,8 +286,11 @@ class DownstreamSession(HandlerRunner):
             upstream.work.held[self] = now
         if body is None:
             channel.send_request(self, self.request, b"", [])
-        else:
+        elif self.request_spool is None:
             channel.send_request(self, self.request, body.start_sending(), body.trailers)
+        else:
+            channel.send_request(self, self.request, body.start_sending(), None)
+            self.request_spool.notify_soon()
         if self.is_write_paused or self.grpc_call is not None or (body is not None and body.trailers is None):
             channel.set_read_paused(self.is_write_paused)
             self.set_deadline()
@@ -293,13 +343,51 @@ class DownstreamSession(HandlerRunner):
         if data:
             self.expects_continue = False
         body.add(data, trailers)
-        if self.stage is BUFFERING:
+        if self.request_spool is not None:
+            self.request_spool.append(data)
+            self._on_request_spool_change()
+        elif self.stage is COLLECTING:
+            self.resume(None)
+        elif self.stage is BUFFERING:
             if trailers is not None or body.received_bytes > MAX_REPLAY_BYTES:
                 self.resume(None)
         else:
             if self.channel is not None:
                 self.channel.send_body(data, body.trailers)
             self.set_deadline()  # Restart the client's timeout, even if no upstream has the request yet.
+            if self.is_finishing_upload:
+                self.resume(None)
+
+    def _on_request_spool_change(self) -> None:
+        if self.request_spool is not None and self.channel is not None and self.body is not None:
+            self._forward_spooled(self.request_spool, self.channel, self.body)
+        self.set_deadline()
+        self.apply_backpressure()
+        if self.stage is COLLECTING or self.is_finishing_upload:
+            self.resume(None)
+
+    def _forward_spooled(self, spool: Spool, channel: UpstreamChannel, body: RequestBody) -> None:
+        """Send as much of a spooled request body as is in memory and the upstream accepts."""
+        while channel.is_uploading and not channel.is_write_paused:
+            data = spool.take()
+            if not spool.size:
+                # The replica has caught up, so whatever the client has yet to send can stream.
+                spool.close()
+                self.request_spool = None
+                channel.send_body(data, body.trailers)
+                return
+            if not data:
+                return
+            channel.send_body(data, None)
+
+    def send_continue(self) -> None:
+        """Ask a client that has sent `Expect: 100-continue` for its body (RFC 9110, section 10.1.1)."""
+        self.expects_continue = False
+        self.send_informational(format_status_line(100))
+
+    @property
+    def allows_connection_reuse(self) -> bool:
+        return self.limits.reuses_connections
 
     @property
     def is_responding(self) -> bool:
@@ -323,14 +411,16 @@ class DownstreamSession(HandlerRunner):
         """
         body = self.body
         return self.request.is_idempotent and (
-            body is None or (body.is_replayable and body.trailers is not None)
+            body is None or (body.is_replayable and body.trailers is not None and self.request_spool is None)
         )
 
     @property
     def is_upload_blocked(self) -> bool:
         """Whether the rest of the request body has to wait, because there is no upstream connection yet or
-        the upstream is not reading.
+        the upstream or the spool takes no more.
         """
+        if self.request_spool is not None and self.request_spool.is_full:
+            return not self.is_request_complete
         if self.stage is CONNECTING or self.stage is QUEUED:
             return not self.is_request_complete
         return self.channel is not None and self.channel.is_write_paused
@@ -408,6 +498,8 @@ class DownstreamSession(HandlerRunner):
             return CONTINUE_TIMEOUT_SECONDS
         if self.is_upload_blocked or self.is_request_complete:
             return math.inf  # The dispatcher and the pool have their own timeouts.
+        if self.is_finishing_upload and self.request.chunked and not self.can_receive_after_response:
+            return min(DUPLEX_GRACE_SECONDS, limits.idle_timeout)
         return limits.idle_timeout
 
     def _grpc_timeout(self, call: GrpcCall) -> float:
@@ -437,7 +529,9 @@ class DownstreamSession(HandlerRunner):
         Otherwise the client is too slow, so abort the request.
         """
         channel = self.channel
-        if (
+        if self.is_finishing_upload:
+            self.fail(UploadStalledError())
+        elif (
             channel is not None
             and self.is_waiting_on_upstream
             and not self.is_write_paused
@@ -450,9 +544,7 @@ class DownstreamSession(HandlerRunner):
                 self.upstream.work.timeouts += 1
             self.fail(UpstreamTimeoutError(f"{channel.name} did not respond within {limit}"))
         elif self.is_awaiting_continue:
-            # See RFC 9110, section 10.1.1.
-            self.expects_continue = False
-            self.send_informational(format_status_line(100))
+            self.send_continue()
             self.set_deadline()
         else:
             if self.is_write_paused and self.stage is not TUNNEL:
@@ -481,13 +573,23 @@ class DownstreamSession(HandlerRunner):
         """Restart the tunnel's idle timeout after data has passed through."""
         self.deadline = self.context.now + (self.limits.tunnel_idle_timeout or math.inf)
 
+    def on_client_progress(self) -> None:
+        """Restart the timeout of a client that is behind with reading, because it has received more data."""
+        if self.stage is TUNNEL:
+            self.extend_tunnel_deadline()
+        elif self.is_write_paused and self.stage is not NO_REQUEST:
+            self.set_deadline()
+
     def set_write_paused(self, paused: bool) -> None:
         """Pause reading the upstream's response while the client is not reading, and resume when the client
         reads again.
         """
         self.is_write_paused = paused
         if self.stage is not NO_REQUEST:
-            if self.channel is not None:
+            if self.response_spool is not None:
+                if not paused:
+                    self.response_spool.notify_soon()
+            elif self.channel is not None:
                 self.channel.set_read_paused(paused)
             self.set_deadline()
 
@@ -497,8 +599,19 @@ class DownstreamSession(HandlerRunner):
         """
         self.apply_backpressure()
         self.set_deadline()
+        if self.request_spool is not None:
+            self.request_spool.notify_soon()
+        elif self.is_finishing_upload:
+            self.resume(None)
 
     # Hooks for each HTTP version
+
+    @property
+    def can_receive_after_response(self) -> bool:
+        """Whether the request body keeps arriving after the end of the response. Many clients stop sending on
+        an HTTP/2 or HTTP/3 stream that the server has ended.
+        """
+        return False
 
     @property
     @abstractmethod

@@ -341,8 +341,8 @@ def _send_from_disk(
 ) -> HandlerSteps[None]:
     length, is_small = head.length, file.size <= MAX_CACHED_FILE_BYTES
     channel = FileChannel(session, file.path, 0 if is_small else offset, file.size if is_small else length)
-    session.limits, metrics = service.limits, service.accounting.metrics
-    metrics.in_flight -= 1  # The autoscaler reads this gauge, and a download needs no replica.
+    session.limits = service.limits
+    service.accounting.end_in_flight(stats)
     try:
         session.send_upstream(channel, None)
         chunk: ResponseChunk = yield
@@ -359,6 +359,5 @@ def _send_from_disk(
             chunk = yield
         _send(session, service, stats, chunk)
     finally:
-        metrics.in_flight += 1
         stats.sent_bytes += channel.bypassed_bytes
         session.abort_channel()

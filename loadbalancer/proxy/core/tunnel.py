@@ -15,7 +15,8 @@ def run_tunnel(
     """Relay bytes in both directions until both sides have half-closed or one has disconnected.
 
     The client's bytes bypass this generator, because the session forwards them directly. When the replica of
-    a WebSocket has to stop, the client is sent a "going away" close frame (RFC 6455, section 7.4.1).
+    a WebSocket has to stop, the client is sent a "going away" close frame (RFC 6455, section 7.4.1). Any
+    other tunnel then fails, because the end of the replica would look like the end of its data.
 
     Args:
         response: The 101 response and any bytes that followed it.
@@ -35,20 +36,24 @@ def run_tunnel(
     if session.is_half_closed:
         channel.half_close()
     wake = partial(session.resume, ResponseChunk())
-    if upstream is not None and frames is not None:
+    if upstream is not None:
         upstream.on_overdue.add(wake)
     try:
         upstream_closed = False
         chunk = ResponseChunk(body=response.body, trailers=response.trailers)
         while True:
+            client_closed = session.is_half_closed
             if chunk.body:
                 stats.sent_bytes += len(chunk.body)
                 session.send_tunnel_data(chunk.body)
                 session.extend_tunnel_deadline()
                 if frames is not None:
                     frames.feed(chunk.body)
-            if chunk.error is not None:
-                session.close_tunnel(graceful=False)
+            if chunk.error is not None or (
+                upstream is not None and upstream.is_stopping and not is_websocket
+            ):
+                # If the replica has ended its direction, the client still gets all of it.
+                session.close_tunnel(graceful=upstream_closed)
                 return
             if chunk.is_complete:
                 if channel.is_closing:
@@ -66,6 +71,7 @@ def run_tunnel(
         if upstream is not None:
             upstream.on_overdue.discard(wake)
     session.channel = None
-    channel.finish(is_request_complete=True)
+    # A WebSocket has close frames, which show the replica whether the client had finished.
+    channel.finish(is_request_complete=client_closed or is_websocket)
     stats.is_complete = True
     session.close_tunnel(graceful=True)

@@ -66,6 +66,12 @@ class RetryState:
         self.reserved: Upstream | None = None
         """The upstream on which `reserve` has taken a concurrency slot for the next attempt, or None."""
 
+    def reset_waits(self) -> None:
+        """Give up the reserved slot and the queue deadlines, because the request now waits for its client."""
+        self.release_reserved()
+        self.queue_deadline = None
+        self.pause_deadline = None
+
     def reserve(self, upstream: Upstream) -> None:
         """Count the request as in flight on `upstream` before the attempt starts, so that no other request
         takes the free concurrency slot.

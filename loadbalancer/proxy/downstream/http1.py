@@ -8,9 +8,10 @@ from typing import Any
 
 from loadbalancer.errors import HeadTimeoutError, LoadBalancerError
 from loadbalancer.local_response import LocalResponse
+from loadbalancer.net.tcp_transport import fail_unless_finished
 from loadbalancer.proxy.core.context import ProxyContext
 from loadbalancer.proxy.core.handler import handle_request
-from loadbalancer.proxy.core.session import NO_REQUEST, ClientDisconnectedError, DownstreamSession
+from loadbalancer.proxy.core.session import NO_REQUEST, QUEUED, ClientDisconnectedError, DownstreamSession
 from loadbalancer.proxy.downstream.http2 import Http2DownstreamConnection
 from loadbalancer.proxy.http1.response_writer import ResponseWriter
 from loadbalancer.proxy.http1.server import (
@@ -36,9 +37,10 @@ from loadbalancer.proxy.transport.batching import (
 from loadbalancer.proxy.transport.lingering_close import (
     LINGER_SECONDS,
     MAX_LINGER_SECONDS,
+    DeliveryProgress,
     LingeringClose,
-    abort_transport,
     has_peer_closed,
+    has_peer_reset,
 )
 from loadbalancer.proxy.upstream.channel import HandlerSteps, UpstreamChannel
 from loadbalancer.proxy.upstream.http1 import Http1UpstreamConnection
@@ -70,6 +72,7 @@ class Http1DownstreamConnection(DownstreamSession, BatchReceiver):
     """
 
     __slots__ = (
+        "_delivery",
         "_has_served",
         "_lingering_close",
         "_pinned",
@@ -91,6 +94,7 @@ class Http1DownstreamConnection(DownstreamSession, BatchReceiver):
         self._pinned = PinnedConnection()
         self._writer = ResponseWriter()
         self._lingering_close = LingeringClose()
+        self._delivery = DeliveryProgress()
 
     # asyncio.Protocol
 
@@ -156,23 +160,31 @@ class Http1DownstreamConnection(DownstreamSession, BatchReceiver):
         self.context.batch.process_pending(self)
         if isinstance(self.channel, Http1UpstreamConnection):  # EOF must not overtake response data.
             self.context.batch.process_pending(self.channel)
-        can_half_close = self.transport.can_write_eof()  # asyncio cannot half-close a TLS connection.
         state = self.parser.state
-        if can_half_close and state is Http1ServerPhase.TUNNEL and self.channel is not None:
+        if state is Http1ServerPhase.TUNNEL and self.channel is not None:
             self.is_half_closed = True
             self.channel.half_close()
             self.resume(ResponseChunk())
             return True
+        if state is RESPONSE_PENDING and self._may_half_close and not self.is_presumed_gone():
+            self.is_half_closed = True
+            self.context.read_paused.add(self)
+            return True
         if state is RESPONSE_PENDING or state is BODY:
-            self.is_half_closed = can_half_close and state is RESPONSE_PENDING and not self.is_presumed_gone()
-            if self.is_half_closed:
-                self.context.read_paused.add(self)
-            else:
-                self.fail(ClientDisconnectedError())
+            is_response_sent = state is BODY and self.is_finishing_upload and self.response_spool is None
+            is_response_cut = self.is_responding and not is_response_sent
+            self.fail(ClientDisconnectedError())
+            if is_response_cut:
                 self.transport.abort()
-        elif can_half_close:
-            self._close_after_flush()
-        return self.is_half_closed
+        self.transport.close()
+        return False
+
+    @property
+    def _may_half_close(self) -> bool:
+        """Whether the request outlives EOF. A TLS client never waits for a response after it has closed, but
+        its upload must still reach the replica.
+        """
+        return self.body is not None or self.transport.can_write_eof()
 
     def connection_lost(self, error: Exception | None) -> None:
         """Abort the in-flight request and release the connection's resources."""
@@ -328,9 +340,16 @@ class Http1DownstreamConnection(DownstreamSession, BatchReceiver):
         transport = self.transport
         if self.context.limits.half_close or transport.is_closing():
             return False
+        state = self.parser.state
+        if state is Http1ServerPhase.TUNNEL or (state is BODY and self.stage is not QUEUED):
+            return has_peer_reset(transport)  # Only reading shows whether all data has preceded a FIN.
         return (self.is_half_closed or has_peer_closed(transport)) and (
-            not transport.can_write_eof() or self.is_presumed_gone()
+            not self._may_half_close or self.is_presumed_gone()
         )
+
+    @property
+    def can_receive_after_response(self) -> bool:
+        return True
 
     @property
     def is_last_response(self) -> bool:
@@ -365,6 +384,8 @@ class Http1DownstreamConnection(DownstreamSession, BatchReceiver):
             # A client that is waiting for a 100 may now omit the body, so its next bytes are ambiguous.
             self._writer.keep_alive &= not self.expects_continue and not self.is_last_response
         data = self._writer.write(self.request, chunk)
+        if self._writer.is_close_delimited and chunk.head is not None:
+            fail_unless_finished(self.transport)
         if chunk.trailers is not None:
             self.context.byte_counters.bytes_sent += len(data)
             self.transport.write_batched(data)
@@ -376,8 +397,7 @@ class Http1DownstreamConnection(DownstreamSession, BatchReceiver):
         self.send_response(to_response_chunk(response, self.request.method == b"HEAD"))
 
     def abort_response(self) -> None:
-        # An orderly close could look like the end of a close-delimited response.
-        abort_transport(self.transport, reset=self._writer.is_close_delimited)
+        self.transport.abort()
 
     def abort_request(self) -> None:
         self.transport.abort()
@@ -385,6 +405,7 @@ class Http1DownstreamConnection(DownstreamSession, BatchReceiver):
     def start_tunnel(self) -> bytes:
         early_data = self.parser.stop_parsing(Http1ServerPhase.TUNNEL)
         self.context.set_connection_kind(self, "tunnel")
+        fail_unless_finished(self.transport)
         self.extend_tunnel_deadline()
         self.apply_backpressure()
         return early_data
@@ -393,14 +414,12 @@ class Http1DownstreamConnection(DownstreamSession, BatchReceiver):
         self._write(data)
 
     def half_close(self) -> None:
-        if not self.transport.can_write_eof():
-            self._close_after_flush()
-        elif not self.transport.is_closing():
+        if not self.transport.is_closing():
             self.transport.write_eof()
 
     def close_tunnel(self, *, graceful: bool) -> None:
         if graceful:
-            self._close_after_flush()
+            self.transport.close()
         else:
             self.transport.abort()
 
@@ -462,7 +481,7 @@ class Http1DownstreamConnection(DownstreamSession, BatchReceiver):
             return
         parser.stop_parsing(CLOSING)
         if not has_unread:
-            self._close_after_flush()
+            self.transport.close()
             return
         if self.transport.can_write_eof():
             self.transport.write_eof()
@@ -479,12 +498,15 @@ class Http1DownstreamConnection(DownstreamSession, BatchReceiver):
         if self.parser.state is not IDLE or self.parser.unread:
             return
         if self._has_served and not self.context.is_replaced:
-            self._close_after_flush()
+            self.transport.close()
         else:
             self.deadline = min(self.deadline, self.context.now + LINGER_SECONDS)
 
+    def check_delivery(self) -> None:
+        if self.is_write_paused and self._delivery.has_advanced(self.transport):
+            self.on_client_progress()
+
     def abort(self) -> None:
-        """Close the connection immediately."""
         self.transport.abort()
 
     def handle_timeout(self) -> None:
@@ -494,25 +516,14 @@ class Http1DownstreamConnection(DownstreamSession, BatchReceiver):
         self.deadline = math.inf
         state = self.parser.state
         if self.transport.is_closing():
-            if self._lingering_close.should_abort(self.context.previous_tick, self.transport):
-                self.transport.abort()
-            else:
-                self._linger()
-        elif state is HEAD:
+            return  # The transport has its own timeout.
+        if state is HEAD:
             seconds = self.context.limits.head_timeout
             self._reject(HeadTimeoutError(f"the request head was not received within {seconds:g} s"))
         elif state is IDLE or state is DISCARDING or state is CLOSING:
-            self._close_after_flush()  # A reset could drop response data still in the kernel.
+            self.transport.close()  # A reset could drop response data still in the kernel.
         else:
             self.handle_request_timeout()
-
-    def _close_after_flush(self) -> None:
-        """Close the connection once the client has received all written data, or after the idle timeout.
-
-        A TLS client also has to confirm the TLS shutdown, and gets a short extra time to do so.
-        """
-        self._linger(self.context.limits.idle_timeout)
-        self.transport.close()
 
     def _linger(self, max_seconds: float | None = None) -> None:
         self.deadline = self._lingering_close.extend(self.context.now, max_seconds)

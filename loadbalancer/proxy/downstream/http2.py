@@ -8,6 +8,7 @@ import math
 from enum import Enum, auto
 from typing import Any, Final
 
+from loadbalancer.net.tcp_transport import get_tcp_transport
 from loadbalancer.proxy.core.context import ProxyContext
 from loadbalancer.proxy.core.session import log_stalled_client
 from loadbalancer.proxy.downstream.stream import DownstreamStream
@@ -19,7 +20,7 @@ from loadbalancer.proxy.message.peer import DownstreamPeer
 from loadbalancer.proxy.message.raw_head import Header
 from loadbalancer.proxy.transport.batching import FAIR_SHARE_BYTES, BatchedTransport, BatchReceiver
 from loadbalancer.proxy.transport.http2_transport import Http2FrameWriter
-from loadbalancer.proxy.transport.lingering_close import LingeringClose, has_peer_closed
+from loadbalancer.proxy.transport.lingering_close import DeliveryProgress, has_peer_closed
 
 
 class _WaitReason(Enum):
@@ -66,12 +67,15 @@ class Http2DownstreamConnection(Http2FrameWriter, BatchReceiver):
         """
         self._wait_reason = _HEAD
         self._wait_deadline = context.now + context.limits.head_timeout
-        self._lingering_close = LingeringClose()
+        self._delivery = DeliveryProgress()
         self._is_drain_announced = False
 
     def start(self, early_data: bytes) -> None:
         """Take over the socket and process `early_data`, the bytes that the client has already sent."""
         self._transport.set_protocol(self)
+        tcp = get_tcp_transport(self._transport)
+        if tcp is not None:
+            tcp.lingers = True  # This also lets the client read a GOAWAY (RFC 9113, section 5.4.1).
         self.flush_soon()
         if early_data:
             self.data_received(early_data)
@@ -153,14 +157,17 @@ class Http2DownstreamConnection(Http2FrameWriter, BatchReceiver):
             self.flush_soon()
         elif reason is _REQUEST:
             self.drain()
-        elif reason is _CLOSE and not self._lingering_close.should_abort(
-            self.context.previous_tick, self._transport
-        ):
-            self._wait_deadline = self._lingering_close.extend(self.context.now)
         else:
             if reason is _WRITABLE:
                 log_stalled_client(self.context.limits.idle_timeout)
             self.abort()
+
+    def check_delivery(self) -> None:
+        if (self._sessions or self._is_write_paused) and self._delivery.has_advanced(self._transport):
+            if self._wait_reason is _WRITABLE:
+                self._wait_deadline = self.context.now + self.context.limits.idle_timeout
+            for session in self._sessions.values():
+                session.on_client_progress()
 
     def drain(self) -> None:
         """Stop accepting requests, and close the connection when its in-flight requests have finished."""
@@ -178,7 +185,6 @@ class Http2DownstreamConnection(Http2FrameWriter, BatchReceiver):
         self.flush_soon()
 
     def abort(self) -> None:
-        """Close the connection immediately."""
         self._transport.abort()
 
     def handle_internal_error(self, error: BaseException) -> None:
@@ -230,6 +236,7 @@ class Http2DownstreamConnection(Http2FrameWriter, BatchReceiver):
 
     def _count_sent(self, size: int) -> None:
         self.context.byte_counters.bytes_sent += size
+        self._delivery.reset()  # The traffic of other streams must not keep a stalled one open.
 
     def _on_stream_progress(self, stream: Http2Stream) -> None:
         session = self._sessions.get(stream)
@@ -255,17 +262,10 @@ class Http2DownstreamConnection(Http2FrameWriter, BatchReceiver):
         machine, transport = self.machine, self._transport
         if self._wait_reason is _CLOSE or transport.is_closing() or machine.output.has_data:
             return
-        if machine.state is CLOSED and transport.can_write_eof():
-            # Half-close and discard input, so that the client can read the GOAWAY (RFC 9113, section 5.4.1).
-            self._start_closing()
-            transport.write_eof()
-        elif machine.state is CLOSED or (machine.state is DRAINING and not self._sessions):
-            self._start_closing()
+        if machine.state is CLOSED or (machine.state is DRAINING and not self._sessions):
+            self._wait_reason = _CLOSE
+            self.deadline = self._wait_deadline = math.inf  # The transport has its own timeout.
             transport.close()
-
-    def _start_closing(self) -> None:
-        self._wait_reason, self.deadline = _CLOSE, -math.inf
-        self._wait_deadline = self._lingering_close.extend(self.context.now, self.context.limits.idle_timeout)
 
     def _update_deadline(self) -> None:
         """Work out what the connection is waiting for (`_WaitReason`), and restart its timeout if that has

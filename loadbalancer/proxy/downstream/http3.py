@@ -246,6 +246,9 @@ class Http3DownstreamConnection:
             self.quic.send_ping(0)  # A replica may take longer than QUIC's idle timeout.
         return self._flush_soon()
 
+    def check_delivery(self) -> None:
+        """Do nothing, because the kernel has no send queue for QUIC. `_check_progress` sees every packet."""
+
     def drain(self) -> None:
         if self._control is None:
             self.abort()

@@ -144,6 +144,12 @@ class DownstreamStream(DownstreamSession):
 
     # `DownstreamSession` implementation
 
+    def on_client_progress(self) -> None:
+        if self.stage is NO_REQUEST:
+            self.on_data_sent(self.is_write_paused)
+        else:
+            super().on_client_progress()
+
     def send_informational(self, head: bytes) -> None:
         self._write(head, b"", None)
 

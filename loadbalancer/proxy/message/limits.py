@@ -44,6 +44,8 @@ class ProxyLimits:
         half_close: Whether a client that half-closes its connection still gets its response.
         max_connections: Maximum number of open client connections, or 0 for no limit.
         max_client_connections: Maximum number of open connections per client address, or 0 for no limit.
+        buffering: The value of `--buffering`.
+        reuses_connections: Whether an HTTP/1.1 connection to a replica may carry more than one request.
     """
 
     max_head: int
@@ -61,6 +63,8 @@ class ProxyLimits:
     half_close: bool
     max_connections: int
     max_client_connections: int
+    buffering: str = "auto"
+    reuses_connections: bool = True
 
     @classmethod
     def from_settings(cls, settings: Settings) -> Self:
@@ -80,4 +84,6 @@ class ProxyLimits:
             half_close=settings.half_close,
             max_connections=settings.max_connections,
             max_client_connections=settings.max_client_connections,
+            buffering=settings.buffering,
+            reuses_connections=settings.connection_reuse == "on",
         )

@@ -16,7 +16,15 @@ class RequestBody:
     the request can be retried.
     """
 
-    __slots__ = ("_buffer", "_is_sending", "_stripped", "is_replayable", "received_bytes", "trailers")
+    __slots__ = (
+        "_buffer",
+        "_is_detached",
+        "_is_sending",
+        "_stripped",
+        "is_replayable",
+        "received_bytes",
+        "trailers",
+    )
 
     def __init__(self) -> None:
         self.received_bytes = 0
@@ -26,6 +34,7 @@ class RequestBody:
         """Whether the body can be resent from the start."""
         self._is_sending = False
         """Whether incoming data is being streamed to a replica."""
+        self._is_detached = False
         self._buffer: list[bytes] = []
         self._stripped: tuple[Container[bytes], ...] = ()
 
@@ -50,11 +59,18 @@ class RequestBody:
         self.trailers = trailers
         if self._is_sending and self.received_bytes > MAX_REPLAY_BYTES:
             self.is_replayable, self._buffer = False, []
-        elif data:
+        elif data and not self._is_detached:
             self._buffer.append(data)
 
     def _is_stripped(self, name: bytes) -> bool:
         return any(name in names for names in self._stripped)
+
+    def detach(self) -> bytes:
+        """Return the data of a body that exceeds `MAX_REPLAY_BYTES`. The caller stores all further data."""
+        data = b"".join(self._buffer)
+        self._buffer = []
+        self._is_detached = True
+        return data
 
     def start_sending(self) -> bytes:
         """Start streaming to a replica, and return the data buffered so far."""

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from yarl import URL
 
+from loadbalancer.net.fd_limit import FdBudget, peek_next_fd
 from loadbalancer.net.upstream_tls import connect
 from loadbalancer.proxy.dispatch.dispatcher import UPSTREAM_IDLE_SECONDS
 from loadbalancer.proxy.http1.chunked import PADDED_GRAMMAR, BodyFramingError, ChunkedReader
@@ -237,7 +238,7 @@ class _Connection(asyncio.Protocol):
 
     def close(self) -> None:
         self._cancel_timer()
-        self._transport.abort()
+        self._transport.close()
 
     def send(self, request: bytes, deadline: float) -> asyncio.Future[AuthResponse]:
         """Send a request, and return a future for its response. The connection stays open after the response
@@ -347,6 +348,10 @@ class AuthConnectionPool:
         server = self._server
         if self._origin.scheme == "https":
             server = Origin(str(self._origin), host, port, self._origin.raw_authority, tls_name=host)
+        if peek_next_fd() >= FdBudget.from_rlimit().traffic_limit:
+            raise AuthServiceError(
+                f"Cannot connect to {host}:{port}: the open file limit is almost reached (ulimit -n)"
+            )
         connection = _Connection()
         try:
             await connect(connection, host, port, server)

@@ -33,12 +33,25 @@ class RequestAccounting:
         """Count a request that was rejected with `status` during parsing."""
         self.metrics.record_request("", status, 0.0)
 
+    def start_request(self) -> RequestStats:
+        """Count a new request as in flight. `finish_request` must follow."""
+        self.requests.in_flight += 1
+        return RequestStats(self.clock())
+
+    def end_in_flight(self, stats: RequestStats) -> None:
+        """Stop counting a request as in flight. The autoscaler reads that gauge, so a download that needs no
+        replica leaves it early.
+        """
+        if stats.is_in_flight:
+            stats.is_in_flight = False
+            self.requests.in_flight -= 1
+
     def finish_request(self, request: ProxyRequest, stats: RequestStats) -> None:
         """Count a finished request in the metrics, and pass it to the access log and tracing. A 5xx response
         is also added to the list of recent failures, except in maintenance mode.
         """
         seconds = self.clock() - stats.started_at
-        self.requests.in_flight -= 1
+        self.end_in_flight(stats)
         self.requests.record(stats.replica, stats.status, seconds)
         if stats.status >= 500 and not stats.is_maintenance:
             path = request.target.partition(b"?")[0]

@@ -26,6 +26,7 @@ class RequestStats:
     __slots__ = (
         "is_complete",
         "is_finished",
+        "is_in_flight",
         "is_maintenance",
         "middleware_context",
         "replica",
@@ -48,6 +49,8 @@ class RequestStats:
         """The request's middleware context, or None if the service has no middleware."""
         self.is_maintenance = False
         """Whether the status is due to maintenance mode, and so does not count as a failure."""
+        self.is_in_flight = True
+        """Whether the service's in-flight gauge includes the request. See `RequestAccounting`."""
 
     def record_response(self, status: int) -> None:
         """Record the arrival of a replica's response head."""

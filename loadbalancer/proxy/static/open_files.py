@@ -8,6 +8,7 @@ import sys
 from functools import partial
 from typing import Final
 
+from loadbalancer.net.fd_limit import FdBudget, peek_next_fd
 from loadbalancer.proxy.static.site_loader import disk_threads
 
 MAX_OPEN_FILES: Final = 64
@@ -87,11 +88,16 @@ class OpenFiles:
 
     def get(self, path: str) -> MappedFile | None:
         """Return a file if it is open. Otherwise return None, and start to open it if there is room."""
-        if path not in self._files and len(self._files) < MAX_OPEN_FILES:
+        if path not in self._files and self._has_room():
             self._files[path] = None
             opening = asyncio.get_running_loop().run_in_executor(disk_threads, MappedFile, path)
             opening.add_done_callback(partial(self._on_opened, path))
         return self._files.get(path)
+
+    def _has_room(self) -> bool:
+        # The files that threads are still opening have no descriptor yet, so all files are counted again.
+        count = len(self._files)
+        return count < MAX_OPEN_FILES and FdBudget.from_rlimit().allows_optional(peek_next_fd() + count)
 
     def _on_opened(self, path: str, opening: "asyncio.Future[MappedFile]") -> None:
         if opening.exception() is None:  # Otherwise, the download's own read reports the error.

@@ -9,6 +9,7 @@ The modules, in reading order:
 - `https_redirect`: redirects HTTP to HTTPS and serves ACME HTTP-01 challenges.
 - `lingering_close`: closes a connection without losing the response.
 - `unsent_limit`: lets the kernel queue more of a large file.
+- `spool`: holds a body in memory and on disk, between a fast and a slow peer.
 - `batching`: batches reads and writes within an event loop iteration.
 - `http2_transport`: the write path shared by downstream and upstream HTTP/2 connections.
 """

@@ -93,7 +93,7 @@ class HandshakeOptions:
     Args:
         tls: The TLS context, or None for plaintext.
         timeout: Maximum seconds for each handshake.
-        shutdown_timeout: Maximum seconds for a TLS shutdown, including the time to flush unsent data.
+        shutdown_timeout: The `finish_timeout` of each connection.
         proxies: The trusted proxies, whose connections must begin with a PROXY header, or None to disable the
             PROXY protocol.
     """
@@ -212,8 +212,13 @@ class Acceptor(Watcher):
             if self._has_handshakes:
                 self._spawn(self._open(connection, address))
             elif self._try_reject is None or not self._try_reject(connection, address):
-                TcpTransport(self._poller, connection, self._make_protocol(address)).start()
+                self._start_transport(connection, self._make_protocol(address))
         return True
+
+    def _start_transport(self, connection: socket.SocketType, protocol: Any) -> None:
+        transport = TcpTransport(self._poller, connection, protocol)
+        transport.finish_timeout = self._handshakes.shutdown_timeout
+        transport.start()
 
     def _pause(self, seconds: float) -> None:
         self._poller.watch(self._listener.fileno(), self, 0)
@@ -236,7 +241,7 @@ class Acceptor(Watcher):
             elif not isinstance(error, OSError):  # An `OSError` means a disconnect or a timeout.
                 raise
             return
-        TcpTransport(self._poller, connection, protocol).start()
+        self._start_transport(connection, protocol)
         if isinstance(protocol, TlsTransport):
             try:
                 async with asyncio.timeout(self._handshakes.timeout):

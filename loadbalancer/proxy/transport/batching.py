@@ -257,11 +257,11 @@ class BatchedTransport:
         return self._transport.can_write_eof()
 
     def close(self) -> None:
-        """Close the connection after all data has been written."""
+        """Finish the connection. See `tcp_transport`."""
         self._batch.close_transport(self._transport)
 
     def abort(self) -> None:
-        """Close the connection immediately."""
+        """Fail the connection."""
         self._batch.flush_writes()
         self._transport.abort()
 

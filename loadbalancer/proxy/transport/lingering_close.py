@@ -1,45 +1,24 @@
 """Lingering close: keeps a closing connection open briefly, so that the client can read the whole response.
 
-The module also asks the kernel whether a client has closed its side of a connection or received all data.
+The module also asks the kernel whether a client has closed its side of a connection or is still reading.
 """
 
-import fcntl
 import math
 import select
-import socket
-import struct
 import sys
-import termios
-from contextlib import suppress
 from typing import Any
 
-LINGER_SECONDS, MAX_LINGER_SECONDS = 2.0, 30.0
+from loadbalancer.net.tcp_transport import LINGER_SECONDS as LINGER_SECONDS
+from loadbalancer.net.tcp_transport import get_undelivered_size
+
+MAX_LINGER_SECONDS = 30.0
 """After a response, further request data is discarded until no packet has arrived for `LINGER_SECONDS`, but
-for at most `MAX_LINGER_SECONDS`. This gives the client time to read the response. `LINGER_SECONDS` is also
-the interval for checking a closing connection.
+for at most this long. This gives the client time to read the response.
 """
-
-
-def is_send_queue_empty(transport: Any) -> bool:
-    """Whether the client has acknowledged all written data. This also works on a closing transport.
-
-    Only the kernel's send queue is checked. The transport's write buffer needs no check, because it holds
-    data only while the kernel's queue is full.
-    """
-    sock = transport.get_extra_info("socket")
-    return sock is None or not get_send_queue_size(sock.fileno())
-
-
-def get_send_queue_size(fd: int) -> int:
-    """Return the number of written bytes that the peer has not acknowledged (tcp(7), SIOCOUTQ)."""
-    try:
-        return int.from_bytes(fcntl.ioctl(fd, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
-    except (OSError, ValueError):  # The socket has just closed, or the system lacks this ioctl.
-        return 0
 
 
 class LingeringClose:
-    """Computes how long a closing connection stays open while the client is still reading or sending."""
+    """Computes how long a closing connection stays open while the client is still sending."""
 
     __slots__ = ("_deadline",)
 
@@ -59,20 +38,26 @@ class LingeringClose:
             self._deadline = now + max_seconds
         return min(now + LINGER_SECONDS, self._deadline)
 
-    def should_abort(self, now: float, transport: Any) -> bool:
-        """Whether a closing connection can be aborted now, because the client has received all data or the
-        final deadline has passed.
-        """
-        return now >= self._deadline or is_send_queue_empty(transport)
 
+class DeliveryProgress:
+    """Tells a slow client from a stalled one. A socket becomes writable again only after hundreds of
+    kilobytes, which can take a client that reads steadily longer than the idle timeout.
+    """
 
-def abort_transport(transport: Any, *, reset: bool) -> None:
-    """Close a connection immediately. With `reset`, the client sees a TCP reset, not an orderly close."""
-    sock = transport.get_extra_info("socket")
-    if reset and sock is not None:
-        with suppress(OSError):
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-    transport.abort()
+    __slots__ = ("_undelivered",)
+
+    def __init__(self) -> None:
+        self._undelivered = 0
+
+    def has_advanced(self, transport: Any) -> bool:
+        """Return whether less data is undelivered than at the previous call."""
+        previous = self._undelivered
+        self._undelivered = get_undelivered_size(transport)
+        return self._undelivered < previous
+
+    def reset(self) -> None:
+        """Make the next call of `has_advanced` return False."""
+        self._undelivered = 0
 
 
 _POLLRDHUP = getattr(select, "POLLRDHUP", 0x2000 if sys.platform == "linux" else 0)
@@ -86,9 +71,19 @@ def has_peer_closed(transport: Any) -> bool:
 
     The event loop also detects this, but only in its next iteration and after it has read all preceding data.
     """
+    return _poll_hang_up(transport) != 0
+
+
+def has_peer_reset(transport: Any) -> bool:
+    """Like `has_peer_closed`, but false after an orderly close, which unread data may precede."""
+    return _poll_hang_up(transport) & select.POLLERR != 0
+
+
+def _poll_hang_up(transport: Any) -> int:
     sock = transport.get_extra_info("socket")
     if sock is None or (fd := sock.fileno()) < 0:
-        return bool(transport.is_closing())
+        return select.POLLERR if transport.is_closing() else 0
     poll = select.poll()
     poll.register(fd, _POLLRDHUP)
-    return bool(poll.poll(0))
+    ready = poll.poll(0)
+    return ready[0][1] if ready else 0

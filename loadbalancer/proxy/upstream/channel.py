@@ -89,9 +89,14 @@ class HandlerRunner(ABC):
         received in full and can be replayed.
         """
 
+    @property
+    def allows_connection_reuse(self) -> bool:
+        """Whether the request's service lets another request follow on the same HTTP/1.1 connection."""
+        return True
+
     @abstractmethod
     def on_upstream_backpressure(self) -> None:
-        """Called when the upstream stops or resumes reading the request body."""
+        """Called when the upstream stops or resumes reading the request body, or has taken all of it."""
 
     @abstractmethod
     def pin_connection(self, connection: "UpstreamChannel") -> bool:
@@ -119,6 +124,11 @@ class UpstreamChannel(ABC):
     @abstractmethod
     def is_closing(self) -> bool:
         """Whether the connection is closed or closing."""
+
+    @property
+    def is_uploading(self) -> bool:
+        """Whether a part of the request body has yet to be sent, and the replica can still receive it."""
+        return False
 
     @abstractmethod
     def send_request(

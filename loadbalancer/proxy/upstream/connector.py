@@ -60,8 +60,8 @@ class UpstreamConnector(ABC, Generic[ConnectionT, ChannelT]):
         """The newest TLS connection, whose session the next one resumes. Heartbeats resume none, so they
         notice a certificate that has expired.
         """
-        self._needs_keepalive = bool(port) and not is_loopback(host)
-        """Whether the replica can lose its network, which only TCP keepalive would reveal."""
+        self.is_remote = bool(port) and not is_loopback(host)
+        """Whether the replica is reached over a network. Only TCP keepalive would reveal the loss of it."""
         self._fd_budget = FdBudget.from_rlimit()
         self._plentiful_fds: int = self._fd_budget.traffic_limit - self._fd_budget.side_reserve
         """The descriptor number below which none of the budget's limits applies."""
@@ -77,7 +77,7 @@ class UpstreamConnector(ABC, Generic[ConnectionT, ChannelT]):
         self.open_counts["replica"] += 1
         if isinstance(transport, TlsTransport):
             self._latest_tls = transport.get_extra_info("ssl_object")
-        if self._needs_keepalive and (sock := transport.get_extra_info("socket")) is not None:
+        if self.is_remote and (sock := transport.get_extra_info("socket")) is not None:
             enable_tcp_keepalive(sock, UPSTREAM_KEEPALIVE)
 
     def on_connection_lost(self, connection: ConnectionT) -> None:

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from loadbalancer.errors import UpstreamClosedError, UpstreamError, UpstreamStaleError
 from loadbalancer.net.loop_detection import LOOP_HEADER, get_loop_marker
+from loadbalancer.net.tcp_transport import fail_unless_finished, get_undelivered_size
 from loadbalancer.net.tls_transport import TlsTransport
 from loadbalancer.proxy.http1.chunked import encode_chunk
 from loadbalancer.proxy.http1.client import (
@@ -20,6 +21,7 @@ from loadbalancer.proxy.http1.client import (
 )
 from loadbalancer.proxy.message.raw_head import Header
 from loadbalancer.proxy.message.request import ProxyRequest
+from loadbalancer.proxy.message.request_body import MAX_REPLAY_BYTES
 from loadbalancer.proxy.message.response import ResponseChunk
 from loadbalancer.proxy.transport.batching import FULL_READ_BYTES, BatchedTransport, BatchReceiver, IoBatch
 from loadbalancer.proxy.upstream.channel import HandlerRunner, UpstreamChannel
@@ -38,6 +40,19 @@ def _adapt_head(head: bytes, origin: Origin) -> bytes:
     return b"%b%b: %b\r\n\r\n" % (fields, LOOP_HEADER.encode(), get_loop_marker(origin.url))
 
 
+def is_clean_exchange(status: int, has_body: bool, is_response_early: bool) -> bool:
+    """Return whether a replica is certainly ready for another request on the connection.
+
+    After an unhandled exception, uvicorn sends a 500 and closes the connection without notice. A server that
+    rejects or redirects a request often leaves its body unread, and then stalls or parses it as a request.
+
+    Args:
+        has_body: Whether the request had a body.
+        is_response_early: Whether the response began before the replica had received that whole body.
+    """
+    return status < (300 if has_body else 500) and not is_response_early
+
+
 class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
     """An HTTP/1.1 connection to a replica. It carries one request at a time and is idle in between."""
 
@@ -45,7 +60,12 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
         "_batch",
         "_chunked",
         "_driver",
+        "_has_body",
+        "_has_half_closed",
+        "_is_request_sent",
+        "_is_response_early",
         "_origin",
+        "_status",
         "_tls",
         "_upload_socket",
         "idle_since",
@@ -74,8 +94,15 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
         self.idle_since = 0.0
         self._chunked = False
         """Whether the body of the in-flight request is chunked."""
+        self._has_body = False
+        self._is_request_sent = True
+        """Whether the whole request has been written to the transport."""
+        self._has_half_closed = False
+        """Whether the client has ended its direction of the tunnel."""
+        self._status = 0
+        self._is_response_early = False
         self._upload_socket: socket.SocketType | None = None
-        """The socket, while the in-flight request has a streamed body. See `_read_early_response`."""
+        """The socket, while the request has a long or streamed body. See `_read_early_response`."""
         self._tls: TlsTransport | None = None
         self._driver: HandlerRunner | None = None
         """The client session that is waiting for the response, or None if no request is in flight."""
@@ -101,11 +128,15 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
         if len(data) > FULL_READ_BYTES:
             self.transport.take_fair_share(data, len(data), self.data_received)
         chunk = self.parser.receive(data)
-        return (
-            self._apply_connection_headers(driver, chunk)
-            if chunk.head is not None and chunk.head.info.affects_connection
-            else chunk
-        )
+        head = chunk.head
+        if head is None:
+            return chunk
+        self._status = head.info.status
+        if self._upload_socket is not None:
+            self._is_response_early = not self._is_request_delivered()
+        elif self._status == 101:
+            fail_unless_finished(self.transport)
+        return self._apply_connection_headers(driver, chunk) if head.info.affects_connection else chunk
 
     def deliver(self, parsed: Any) -> None:
         if self._driver is not None:
@@ -118,9 +149,11 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
 
     def eof_received(self) -> bool:
         self._batch.process_pending(self)
-        if self.parser.state is TUNNEL and self._driver is not None and self._tls is None:
+        if self.parser.state is TUNNEL and self._driver is not None:
             self._driver.resume(ResponseChunk(trailers=[]))
             return True
+        if self._driver is not None and not self._is_request_delivered():
+            self.transport.abort()
         return False
 
     def connection_lost(self, error: Exception | None) -> None:
@@ -154,16 +187,23 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
     def is_closing(self) -> bool:
         return self.transport.is_closing()
 
+    @property
+    def is_uploading(self) -> bool:
+        return not self._is_request_sent and not self.transport.is_closing()
+
     def send_request(
         self, driver: HandlerRunner, request: ProxyRequest, body: bytes, trailers: list[Header] | None
     ) -> None:
         self.parser.on_request_sent(request.method)
         self._driver, self._chunked = driver, request.chunked
+        self._has_body = request.body is not None
+        self._is_request_sent = trailers is not None
         if request.info.has_connection_auth:
             self.is_authenticated = True
         head = request.outgoing if self._origin is None else _adapt_head(request.outgoing, self._origin)
         data = head + (encode_chunk(body, trailers) if request.chunked else body)
-        if trailers is None:
+        if trailers is None or len(body) > MAX_REPLAY_BYTES:
+            fail_unless_finished(self.transport)
             self._upload_socket = self.transport.get_extra_info("socket")
             self.transport.write(data)
         else:
@@ -172,6 +212,8 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
     def send_body(self, body: bytes, trailers: list[Header] | None) -> None:
         if data := encode_chunk(body, trailers) if self._chunked else body:
             self.transport.write(data)
+        if trailers is not None:
+            self._is_request_sent = True
 
     def release(self) -> None:
         if self.is_authenticated:
@@ -192,31 +234,55 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
         self._upload_socket = None
         if self.transport.is_read_paused:
             self.set_read_paused(False)
-        if is_request_complete and not self.transport.is_closing() and self.parser.try_reuse():
-            self.is_reused = True
-            if not self.is_authenticated:
-                self.pool.release(self)
-            elif driver is None or not driver.pin_connection(self):
-                self.transport.close()
-        elif is_request_complete:
+        if not is_request_complete or not self._is_request_sent:
+            self.transport.abort()
+        elif driver is None or self.transport.is_closing() or not self.parser.try_reuse():
             self.transport.close()
+        elif self.is_authenticated:
+            self.is_reused = True
+            if not driver.pin_connection(self):
+                self.transport.close()
+        elif driver.allows_connection_reuse and is_clean_exchange(
+            self._status, self._has_body, self._is_response_early
+        ):
+            self.is_reused = True
+            self.pool.release(self)
         else:
-            self.transport.abort()  # The replica may never read the rest of the request.
+            self._discard()
 
     def abort(self) -> None:
+        """Give up on the response. A request or tunnel direction that is complete is still delivered."""
+        is_complete = self._has_half_closed or (self._is_request_sent and self.parser.state is AWAITING_HEAD)
         self._driver = None
         self.parser.state = CLOSED
-        self.transport.abort()
+        if is_complete:
+            self.transport.close()
+        else:
+            self.transport.abort()
 
     def fail_pending(self) -> None:
         if self.parser.state is AWAITING_HEAD:
             self.transport.abort()
 
     def half_close(self) -> None:
+        self._has_half_closed = True
         if self.transport.can_write_eof() and not self.transport.is_closing():
             self.transport.write_eof()
 
     # Internals
+
+    def _is_request_delivered(self) -> bool:
+        return self._is_request_sent and not get_undelivered_size(self.transport)
+
+    def _discard(self) -> None:
+        """End a connection that the replica would have kept open."""
+        self.parser.state = CLOSED
+        # The side that closes first blocks a port for a minute, except on loopback. A few hundred errors per
+        # second would use up all ports. A reset blocks none, and both messages have arrived.
+        if self.pool.is_remote and not self._is_response_early:
+            self.transport.abort()
+        else:
+            self.transport.close()
 
     def _apply_connection_headers(self, driver: HandlerRunner, chunk: ResponseChunk) -> ResponseChunk:
         """Record whether the response authenticates the whole connection (NTLM), and return the chunk to

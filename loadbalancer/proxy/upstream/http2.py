@@ -16,10 +16,11 @@ from loadbalancer.errors import (
 )
 from loadbalancer.log_codes import LogCode
 from loadbalancer.net.loop_detection import LOOP_HEADER, get_loop_marker
+from loadbalancer.net.tcp_transport import get_undelivered_size
 from loadbalancer.proxy.http2.client import Http2ClientState
 from loadbalancer.proxy.http2.connection import CLOSED, DRAINING, Http2Phase
 from loadbalancer.proxy.http2.header_fields import CONNECTION_SPECIFIC_FIELDS
-from loadbalancer.proxy.http2.stream import Http2Stream
+from loadbalancer.proxy.http2.stream import Http2Stream, Http2StreamState
 from loadbalancer.proxy.message import grpc
 from loadbalancer.proxy.message.raw_head import Header, get_header, parse_headers
 from loadbalancer.proxy.message.request import ProxyRequest
@@ -88,6 +89,8 @@ class Http2UpstreamConnection(Http2FrameWriter):
         self.flush_soon()
 
     def eof_received(self) -> bool:
+        if get_undelivered_size(self._transport):
+            self._transport.abort()  # The requests must not wait for a replica that has stopped reading.
         return False  # The transport then closes the connection.
 
     def connection_lost(self, error: Exception | None) -> None:
@@ -204,6 +207,11 @@ class Http2UpstreamStream(UpstreamChannel):
     def is_closing(self) -> bool:
         return not self._connection.is_usable
 
+    @property
+    def is_uploading(self) -> bool:
+        stream = self._stream
+        return stream is not None and not stream.is_fully_sent and stream.state is not Http2StreamState.CLOSED
+
     def send_request(
         self, driver: HandlerRunner, request: ProxyRequest, body: bytes, trailers: list[Header] | None
     ) -> None:
@@ -259,10 +267,13 @@ class Http2UpstreamStream(UpstreamChannel):
 
     def on_data_sent(self) -> None:
         """Update `is_write_paused` after request data has been written, and notify the client session if it
-        has changed.
+        has changed, or if the request has ended after its response began.
         """
-        if self._stream is not None and self._stream.is_backlogged is not self.is_write_paused:
-            self.is_write_paused = not self.is_write_paused
+        stream = self._stream
+        if stream is None:
+            return
+        if stream.is_backlogged is not self.is_write_paused or (stream.has_head and stream.is_fully_sent):
+            self.is_write_paused = stream.is_backlogged
             if self._driver is not None:
                 self._driver.on_upstream_backpressure()
 

@@ -228,7 +228,7 @@ def test_invalid_response_head_is_502(lb: LoadBalancer, path: str) -> None:
 
 
 def test_truncated_stream_reaches_client_truncated(lb: LoadBalancer) -> None:
-    with pytest.raises(http.client.IncompleteRead):
+    with pytest.raises(ConnectionResetError):
         lb.call("GET", "/half-chunk")
 
 

@@ -32,12 +32,18 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
 
 @contextmanager
-def run_in_front_of_server(folder: Path, version: ssl.TLSVersion) -> Iterator[LoadBalancer]:
+def run_in_front_of_server(
+    folder: Path, version: ssl.TLSVersion, *, fails_resumption: bool = False
+) -> Iterator[LoadBalancer]:
     authority = trustme.CA()
     authority.cert_pem.write_to_path(str(folder / "ca.pem"))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.maximum_version = version
     authority.issue_cert("127.0.0.1").configure_cert(context)
+    if fails_resumption:
+        context.sni_callback = lambda tls, *_: (
+            ssl.ALERT_DESCRIPTION_INTERNAL_ERROR if tls.session_reused else None
+        )
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         server.socket = context.wrap_socket(server.socket, server_side=True)
         threading.Thread(target=server.serve_forever, daemon=True).start()
@@ -64,3 +70,10 @@ def test_keeps_connection_and_resumes_session(tmp_path: Path, version: ssl.TLSVe
             assert is_resumed
             ports.append(port)
         assert len({*ports}) == 4
+
+
+def test_connects_again_if_resumption_fails(tmp_path: Path) -> None:
+    with run_in_front_of_server(tmp_path, ssl.TLSVersion.TLSv1_2, fails_resumption=True) as lb:
+        responses = [lb.call("GET", "/close") for _ in range(3)]
+    assert [response.status for response in responses] == [200] * 3
+    assert not any(response.json[1] for response in responses)

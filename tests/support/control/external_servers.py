@@ -10,6 +10,7 @@ from unittest import mock
 from loadbalancer.fleet.health.probe import HeartbeatNotReady, HeartbeatOutcome, make_refused_miss
 from loadbalancer.fleet.health.probe_http2 import MultiProtocolProber
 from loadbalancer.fleet.reconcile import external_servers
+from loadbalancer.routing.server_kind import ServerKind
 from tests.support.control.rig import ControlPlaneRig
 
 A, B, C = "192.0.2.1", "192.0.2.2", "192.0.2.3"
@@ -23,6 +24,9 @@ class Network:
         self.up = {A, B, C}
         self.unready: set[str] = set()
         self.names: dict[str, list[str]] = {}
+
+    async def identify(self, host: str, port: int, spec: Any) -> ServerKind:
+        return ServerKind.KEEP_ALIVE
 
     async def probe(self, host: str, port: int, spec: Any) -> HeartbeatOutcome:
         if not spec.upstream:

@@ -67,6 +67,8 @@ OPTIONS: dict[str, tuple[Any, dict[str, Any]]] = {
     "hsts": (39, {"service.dispatcher.hsts": (b"strict-transport-security", b"max-age=39")}),
     "connect_timeout": (40, {"service.limits.connect_timeout": 40}),
     "response_timeout": (41, {"service.limits.response_timeout": 41, "timing.response": 41}),
+    "buffering": ("on", {"service.limits.buffering": "on"}),
+    "connection_reuse": ("off", {"service.limits.reuses_connections": False}),
     "tunnel_idle_timeout": (42, {"service.limits.tunnel_idle_timeout": 42}),
     "max_concurrency": (43, {"snapshot.limit": 43}),
     "queue_timeout": (44, {"service.dispatcher._queue_timeout": 44}),

@@ -46,6 +46,7 @@ from loadbalancer.fleet.model.instance import Instance, InstanceInspector
 from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.services.accounting import RequestAccounting
 from loadbalancer.proxy.services.registry import ServiceRegistry
+from loadbalancer.routing.server_kind import ServerKind
 from loadbalancer.util.shutdown import ShutdownController
 from loadbalancer.util.tasks import TaskCancelledError
 from tests.support.fleet.fakes import FakeBackend, advance_time, now
@@ -294,6 +295,9 @@ class ControlPlaneRig:
         """Return the log records of unexpected exceptions. Killing a load balancer cancels its tasks."""
         records = (record for record in self.log if "exc_info" in record)
         return [record for record in records if not isinstance(record["exc_info"], TaskCancelledError)]
+
+    async def identify(self, host: str, port: int, spec: Any) -> ServerKind:
+        return ServerKind.KEEP_ALIVE
 
     async def probe(self, host: str, port: int, spec: Any) -> HeartbeatOutcome:
         self.heartbeats.append(now())

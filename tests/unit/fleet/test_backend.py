@@ -11,6 +11,7 @@ from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.reason_codes import Reason
+from loadbalancer.routing.server_kind import ServerKind
 from tests.support.fleet.fakes import FakeEventRecorder, make_snapshot, scenario, upstream_names, wait_until
 
 
@@ -32,6 +33,9 @@ class MinimalBackend(Backend):
     async def stop(self, instance: Instance, grace: float) -> None:
         self.running.remove(instance)
         instance.mark_exited("stopped")
+
+    async def identify(self, host: str, port: int, spec: ServiceSpec) -> ServerKind:
+        return ServerKind.UNKNOWN
 
     async def probe(self, host: str, port: int, spec: ServiceSpec) -> HeartbeatOutcome:
         return None

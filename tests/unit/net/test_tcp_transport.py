@@ -95,6 +95,42 @@ async def test_all_data_precedes_the_end(rig: TransportRig, ending: str, first: 
     assert await protocol.lost is None
 
 
+async def test_close_delivers_the_kernel_queue_despite_later_input(rig: TransportRig) -> None:
+    transport, protocol, peer = rig.open()
+    transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 20)
+    transport.write(LARGE[:250_000])
+    assert transport.get_undelivered_size() > transport.get_write_buffer_size() == 0
+    transport.close()
+    await asyncio.sleep(0)
+    peer.send(b"a pipelined request")
+    assert await read_all(peer) == LARGE[:250_000]
+    assert await protocol.lost is None
+    assert protocol.events.empty()
+
+
+@pytest.mark.parametrize("is_half_closed", [False, True])
+async def test_close_fails_if_the_peer_stalls(rig: TransportRig, is_half_closed: bool) -> None:
+    transport, protocol, peer = rig.open()
+    transport.finish_timeout = 0.01
+    transport.write(LARGE)
+    transport.close()
+    if is_half_closed:
+        peer.shutdown(socket.SHUT_WR)
+    await protocol.lost
+    with pytest.raises(ConnectionResetError):
+        await read_all(peer)
+
+
+async def test_lingering_close_accepts_input_until_the_peer_closes(rig: TransportRig) -> None:
+    transport, protocol, peer = rig.open()
+    transport.lingers = True
+    transport.close()
+    await asyncio.to_thread(peer.sendall, LARGE * 8)
+    peer.close()
+    assert await protocol.lost is None
+    assert protocol.events.empty()
+
+
 async def test_last_packet_is_sent_despite_unread_input(rig: TransportRig) -> None:
     transport, protocol, peer = rig.open()
     peer.send(b"\r\n")
@@ -177,7 +213,9 @@ async def test_aborted_transport_leaves_the_next_owner_of_its_descriptor_alone(r
     successor_peer.send(b"new")
     assert await successor_protocol.events.get() == b"new"
     successor.close()
-    assert [await read_all(peer), await read_all(successor_peer)] == [b"", b""]
+    assert await read_all(successor_peer) == b""
+    with pytest.raises(ConnectionResetError):
+        peer.recv(100)
 
 
 async def test_bug_in_a_protocol_is_reported_and_ends_only_its_connection(rig: TransportRig) -> None:

@@ -11,6 +11,7 @@ from hypercorn.events import Closed, Event, RawData, Updated
 from hypercorn.protocol.h11 import H2ProtocolAssumedError
 
 from loadbalancer.errors import LoadBalancerError
+from loadbalancer.net.tcp_transport import fail_unless_finished
 from loadbalancer.proxy.core.context import ProxyContext
 from loadbalancer.proxy.core.session import RequestStage
 from loadbalancer.proxy.downstream.asgi.http1 import HypercornHttp1
@@ -21,9 +22,10 @@ from loadbalancer.proxy.message.response import encode_closing_response
 from loadbalancer.proxy.transport.lingering_close import (
     LINGER_SECONDS,
     MAX_LINGER_SECONDS,
+    DeliveryProgress,
     LingeringClose,
-    abort_transport,
     has_peer_closed,
+    has_peer_reset,
 )
 from loadbalancer.proxy.upstream.pinned import PinnedConnection
 
@@ -77,9 +79,11 @@ class HypercornConnection(asyncio.StreamReaderProtocol):
         self._is_closing = False
         """Whether the connection is closing, in which case further input is discarded."""
         self._lingering_close = LingeringClose()
+        self._delivery = DeliveryProgress()
 
     def _on_connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._writer, self.transport = writer, writer.transport
+        fail_unless_finished(self.transport)
         tls = writer.get_extra_info("ssl_object")
         self.peer = self.context.make_peer(weakref.proxy(writer), self._source, tls)
         is_http2 = tls is not None and tls.selected_alpn_protocol() == "h2"
@@ -124,25 +128,40 @@ class HypercornConnection(asyncio.StreamReaderProtocol):
                 await self.wait_writable()
         self._on_client_eof()
 
+    def eof_received(self) -> bool:
+        """Keep even a TLS connection open until `_read_loop` has passed on the data that precedes EOF."""
+        super().eof_received()
+        return True
+
     def _on_client_eof(self) -> None:
         """Handle EOF from the client, which may still be waiting for tunnel data or for its response."""
         streams = self._protocol.in_flight
         tunnels = [stream for stream in streams if stream.stage is RequestStage.TUNNEL]
-        self._is_half_closed = self._writer.can_write_eof() and (
-            bool(tunnels) or self._is_awaiting_response()
-        )
+        self._is_half_closed = bool(tunnels) or self._is_awaiting_response()
         if not streams:
             self._close()
         elif not self._is_half_closed:
-            self.abort()
+            self._abandon_requests()
         for stream in tunnels:
             stream.receive(b"", [])
+
+    def _abandon_requests(self) -> None:
+        """End the connection of a client that has left. Its earlier responses are still delivered."""
+        streams = self._protocol.in_flight
+        # A stream whose handler has returned still has a part of its response in its queue.
+        if any(stream.is_responding or stream.stage is RequestStage.NO_REQUEST for stream in streams):
+            self.abort()
+            return
+        for stream in streams:
+            stream.close()
+        self._close()
 
     def _is_awaiting_response(self) -> bool:
         """Return whether a client that has half-closed its connection is assumed to be still waiting for a
         response. See `DownstreamSession.is_presumed_gone`.
         """
-        can_half_close = self._writer.can_write_eof() and (
+        has_upload = any(stream.body is not None for stream in self._protocol.in_flight)
+        can_half_close = (has_upload or self._writer.can_write_eof()) and (
             self.context.limits.half_close or isinstance(self._protocol, HypercornHttp1)
         )
         return can_half_close and not all(stream.is_presumed_gone() for stream in self._protocol.in_flight)
@@ -180,6 +199,7 @@ class HypercornConnection(asyncio.StreamReaderProtocol):
     def write(self, data: bytes) -> None:
         if data and not self._is_closing and not self.transport.is_closing():
             self.context.counters.bytes_sent += len(data)
+            self._delivery.reset()  # The traffic of other streams must not keep a stalled one open.
             self._writer.write(data)
 
     async def wait_writable(self) -> None:
@@ -235,7 +255,7 @@ class HypercornConnection(asyncio.StreamReaderProtocol):
             self._deadline = self._lingering_close.extend(self.context.now, MAX_LINGER_SECONDS)
 
     def _close(self) -> None:
-        self._deadline = self._lingering_close.extend(self.context.now, self.context.limits.idle_timeout)
+        self._deadline = math.inf  # The transport has its own timeout.
         self.transport.close()
 
     @property
@@ -254,21 +274,21 @@ class HypercornConnection(asyncio.StreamReaderProtocol):
             self.abort()
         for stream in [stream for stream in streams if stream.deadline < cutoff]:
             stream.handle_timeout()
-        if cutoff < self._deadline:
+        if cutoff < self._deadline or self.transport.is_closing():
             return
-        if self.transport.is_closing():
-            if self._lingering_close.should_abort(cutoff, self.transport):
-                self.abort()
-            else:
-                self._deadline = self._lingering_close.extend(self.context.now)
-        elif self._is_closing:
+        if self._is_closing:
             self._close()
         elif not streams:
             self.close_gracefully()
 
-    def abort(self, *, reset: bool = False) -> None:
-        """Close immediately. With `reset`, the client sees a TCP reset rather than an orderly close."""
-        abort_transport(self.transport, reset=reset)
+    def check_delivery(self) -> None:
+        streams = self._protocol.in_flight
+        if streams and self._delivery.has_advanced(self.transport):
+            for stream in streams:
+                stream.on_client_progress()
+
+    def abort(self) -> None:
+        self.transport.abort()
 
     def handle_internal_error(self, error: BaseException) -> None:
         """Log an unexpected exception and abort the connection."""
@@ -278,6 +298,11 @@ class HypercornConnection(asyncio.StreamReaderProtocol):
     @property
     def is_disconnected(self) -> bool:
         """Whether the client has disconnected, even if the event loop has not reported it yet."""
+        if isinstance(self._protocol, HypercornHttp1) and any(
+            not stream.is_request_complete and stream.stage is not RequestStage.QUEUED
+            for stream in self._protocol.in_flight
+        ):
+            return has_peer_reset(self.transport)  # Only reading shows whether all data has preceded a FIN.
         return (
             not self.context.limits.half_close
             and has_peer_closed(self.transport)

@@ -90,9 +90,7 @@ class _Http1Session(HypercornStream):
         return head.outgoing + upgrade_headers
 
     def reset(self, code: Http2ErrorCode) -> None:
-        # No other request shares the connection. HTTP/1.0 needs a reset, because an orderly close could look
-        # like the end of the response.
-        self.owner.abort(reset=self._protocol.parser.their_http_version == b"1.0")
+        self.owner.abort()  # No other request shares the connection.
 
     def apply_backpressure(self) -> None:
         if self.unread_bytes and self.can_receive_more:

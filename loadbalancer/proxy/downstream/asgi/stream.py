@@ -45,9 +45,6 @@ class StreamOwner(DownstreamConnection, Protocol):
     def mark_idle(self) -> None:
         """Record that no request is in flight."""
 
-    def abort(self, *, reset: bool = False) -> None:
-        """Close immediately. With `reset`, the client sees a TCP reset rather than an orderly close."""
-
 
 def build_protocol_args(owner: StreamOwner) -> tuple[Any, ...]:
     """Return the constructor arguments for Hypercorn's `H11Protocol` or `H2Protocol`. They include no ASGI

@@ -1,7 +1,6 @@
 """The proxy with split messages, and with peers that neither read nor write."""
 
 import asyncio
-import math
 import socket
 from typing import Any
 
@@ -86,7 +85,8 @@ def connect_non_reading_client(lane: ProxyRig) -> tuple[NonReadingTransport, Htt
 
 
 @scenario
-async def test_resets_non_reading_client_after_two_timeouts() -> None:
+async def test_idle_timeout_finishes_the_connection() -> None:
+    """The transport has its own timeout for a client that never reads the rest."""
     async with proxy_rig() as proxy:
         proxy.add_idle_connection()
         client, connection = connect_non_reading_client(proxy)
@@ -94,9 +94,8 @@ async def test_resets_non_reading_client_after_two_timeouts() -> None:
         proxy.upstream_transports[0].send(OK)
         connection.handle_timeout()
         assert (client.closed, client.reset) == (True, False)
-        assert connection.deadline < math.inf, "it is looked at again"
         connection.handle_timeout()
-        assert client.reset
+        assert not client.reset
 
 
 @scenario
@@ -111,7 +110,7 @@ async def test_trailing_bytes_do_not_reset_last_response() -> None:
         connection.handle_timeout()
         assert (client.closed, client.reset) == (True, False)
         connection.handle_timeout()
-        assert client.reset
+        assert not client.reset
 
 
 @scenario
@@ -166,7 +165,7 @@ async def test_drain_finishes_when_request_body_ends() -> None:
 
 
 @scenario
-async def test_closed_tunnel_times_out_non_reading_client() -> None:
+async def test_closed_tunnel_finishes_the_connection() -> None:
     async with proxy_rig() as proxy:
         proxy.add_idle_connection()
         client, connection = connect_non_reading_client(proxy)
@@ -176,9 +175,8 @@ async def test_closed_tunnel_times_out_non_reading_client() -> None:
         proxy.upstream_transports[0].send_eof()
         await proxy.settle()
         assert (client.closed, client.reset) == (True, False)
-        assert connection.deadline < math.inf, "it is looked at again"
         connection.handle_timeout()
-        assert client.reset
+        assert not client.reset
 
 
 @scenario
@@ -241,7 +239,7 @@ async def run_early_response() -> None:
         reader, writer = await asyncio.open_connection(*address)
         writer.write(b"POST /x HTTP/1.1\r\nHost: x\r\nContent-Length: 90000000\r\n\r\n" + bytes(30_000_000))
         await wait_until(lambda: bool(writers and made and made[0].is_write_paused), within=WAIT_TIMEOUT)
-        writers[0].write(OK)
+        writers[0].write(OK.replace(b"200 OK", b"403 Forbidden"))
         await reader.readuntil(b"\r\n\r\nok")
         await wait_until(lambda: made[0].parser.state is Http1ClientPhase.CLOSED, within=WAIT_TIMEOUT)
         writer.close()
@@ -268,6 +266,9 @@ class FailingConnection:
         self._lane.unregister(self)
 
     def abort(self) -> None: ...
+
+    def check_delivery(self) -> None:
+        pass
 
     def drain(self) -> None: ...
 

@@ -23,7 +23,7 @@ async def test_404_is_tried_once_on_the_other_version(lane: str, status: int, ex
         await respond(rig, response(status, b"other"))
         assert client.written.startswith(b"HTTP/1.1 %d" % (404 if expected == b"first" else status))
         assert client.written.endswith(b"\r\n\r\n" + expected)
-        assert [wire.closed for wire in rig.upstream_transports] == [False, False]
+        assert [wire.closed for wire in rig.upstream_transports] == [False, status == 500]
         assert [(one.successes, one.failures) for one in rig.upstreams] == [(1, 0), (0, 0), (0, 0)]
         assert rig.server.accounting.metrics.counters.retries == {"skew": 1}
         assert rig.server.accounting.metrics.response_count == 1

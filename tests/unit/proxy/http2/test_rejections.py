@@ -45,7 +45,7 @@ async def test_no_rejection_after_early_response() -> None:
         await proxy.settle()
         (waiting,) = proxy.server.buffering
         waiting.resume(None)  # a tick has passed without the end of the body
-        replica.send(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nearly")
+        replica.send(b"HTTP/1.1 403 Forbidden\r\nContent-Length: 5\r\n\r\nearly")
         await proxy.settle()
         client.send(frame(DATA, 0, 1, b"y"))
         await proxy.settle()
@@ -53,5 +53,5 @@ async def test_no_rejection_after_early_response() -> None:
         await proxy.settle()
         seen = parse_frames(client.written)
         client.disconnect()
-    assert [head[0] for head in seen.heads[1]] == [(b":status", b"200")]
+    assert [head[0] for head in seen.heads[1]] == [(b":status", b"403")]
     assert (seen.data[1], seen.ended) == (b"early", [1])

@@ -138,24 +138,28 @@ async def test_close_notify_is_eof_after_the_data_and_is_confirmed() -> None:
 
 
 @scenario
-async def test_fin_without_close_notify_is_not_eof() -> None:
+async def test_fin_of_a_client_is_eof() -> None:
     connection = Connection().shake_hands()
     connection.read()
     connection.tcp.send_eof()
     await advance_time(0.01)
-    assert connection.events == ["made", "lost"]
+    assert connection.events == ["made", "eof", "lost"]
     assert connection.layer.is_closing()
     assert connection.layer.get_extra_info("peername") is None
 
 
 @scenario
-async def test_client_that_sends_fin_and_stops_reading_is_disconnected() -> None:
+async def test_eof_waits_for_a_protocol_that_has_paused() -> None:
     connection = Connection().shake_hands()
     connection.read()
-    assert not connection.layer.eof_received()  # The TCP transport closes only after its buffer has drained.
-    assert connection.layer.is_closing()
-    await advance_time(SHUTDOWN_TIMEOUT + 1)
-    assert connection.events == ["made", "lost"]
+    connection.layer.pause_reading()
+    connection.tcp.resume_reading()  # The alert is in the packet whose data made the protocol pause.
+    connection.send_close_notify()
+    await advance_time(1)
+    assert connection.events == ["made"]
+    connection.layer.resume_reading()
+    await advance_time(1)
+    assert connection.events == ["made", "eof", "lost"]
 
 
 async def test_repeated_renegotiation_aborts_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -182,25 +186,15 @@ async def test_repeated_renegotiation_aborts_the_connection(monkeypatch: pytest.
     assert (tcp.closed, tcp.written) == (True, b"")
 
 
-@pytest.mark.parametrize("confirms", [True, False])
-def test_close_discards_input_until_the_client_confirms(confirms: bool) -> None:
-    async def main() -> None:
-        connection = Connection().shake_hands()
-        connection.read()
-        connection.layer.pause_reading()
-        connection.layer.write(b"response")
-        connection.layer.close()
-        connection.layer.write(b"too late")
-        connection.client.write(LARGE)
-        assert connection.read() == (b"response", True)
-        await advance_time(SHUTDOWN_TIMEOUT - 1)
-        assert (connection.tcp.closed, connection.received) == (False, b"")
-        if confirms:
-            connection.send_close_notify()
-        await advance_time(0.01 if confirms else 2)
-        assert connection.events == ["made", "lost"]
-
-    run(main())
+@scenario
+async def test_close_sends_close_notify_after_the_data() -> None:
+    connection = Connection().shake_hands()
+    connection.read()
+    connection.layer.write(b"response")
+    connection.layer.close()
+    connection.layer.write(b"too late")
+    assert connection.read() == (b"response", True)
+    assert connection.tcp.closed
 
 
 @scenario

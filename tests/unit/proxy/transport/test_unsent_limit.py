@@ -8,35 +8,11 @@ from pathlib import Path
 import pytest
 
 from loadbalancer.net.listeners import MAX_UNSENT_BYTES, open_port
+from loadbalancer.net.sockets import get_send_queue_size
 from loadbalancer.proxy.static.open_files import MappedFile, OpenFiles
-from loadbalancer.proxy.transport.lingering_close import get_send_queue_size
-from loadbalancer.proxy.transport.unsent_limit import MAX_UNSENT_FILE_BYTES, UnsentLimit
-from tests.support.fleet.fakes import advance_time, scenario
+from loadbalancer.proxy.transport.unsent_limit import MAX_UNSENT_FILE_BYTES
 from tests.support.proxy.static_rig import static_rig, wait_until
 from tests.support.socket_options import TCP_NOTSENT_LOWAT
-
-
-@scenario
-async def test_only_a_client_that_reads_makes_progress() -> None:
-    progress: list[None] = []
-    ours, client = socket.socketpair()
-    with ours, client:
-        for _ in range(2):
-            ours.send(bytes(1000))
-        limit = UnsentLimit(ours.fileno(), 1.0, lambda: progress.append(None))
-        limit.set_raised(True)
-        await advance_time(1.5)
-        progress.clear()
-        await advance_time(5)
-        assert not progress
-        limit.set_raised(False)
-        client.recv(1000)
-        await advance_time(5)
-        assert len(progress) == 1
-        limit.close()
-        client.recv(1000)
-        await advance_time(5)
-        assert len(progress) == 1
 
 
 async def test_download_ends_under_the_usual_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
