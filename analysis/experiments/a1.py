@@ -98,7 +98,8 @@ def format_result(result: dict[str, Any]) -> str:
         f"Load: {result['requests']:,} requests with random 6-digit ids, {request_distribution.CLIENTS} at a time, on {REPLICAS} replicas. "
         "Chi-square compares the counts with an even spread. If each request goes to a random replica, chi-square exceeds "
         f"{result['cases'][0]['chi_square_bound']:.1f} in one run of a hundred. The counts of bounded loads and of the policies "
-        "that react to load depend on timing, so this single run does not rank them. A-2 shows how much such counts vary.",
+        "that react to load depend on timing, so this single run does not rank them. The row N = 3 of A-2 repeats *ring default, bounded*, "
+        "and shows how much two runs can differ.",
         "",
         "| | Server-1 | Server-2 | Server-3 | peak to mean | chi-square |",
         "|---|---|---|---|---|---|",

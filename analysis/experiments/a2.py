@@ -1,5 +1,6 @@
 """A-2: the mean and standard deviation of the load when the same requests go to two to six replicas."""
 
+import math
 from dataclasses import replace
 from statistics import median
 from typing import Any
@@ -17,7 +18,7 @@ RUNS = 3
 
 
 def build_cases(context: ExperimentContext) -> list[DistributionCase]:
-    """Return a case for every replica count, first without and then with bounded loads."""
+    """Return a case for every replica count, first without and then with bounded loads. The latter figure depends on timing, and is no limit."""
     ring, sizes = context.ring or "default", context.sizes
     bounded = [DistributionCase(f"bounded, N = {n}", n, ("--ring", ring)) for n in sizes]
     return request_distribution.build_unbounded_cases("ring {ring}, N = {n}", [ring], sizes) + bounded
@@ -47,6 +48,8 @@ def _list_values(case: dict[str, Any], name: str) -> list[float]:
 
 def _format_range(case: dict[str, Any], name: str, form: str) -> str:
     values = _list_values(case, name)
+    if len(values) == 1:
+        return f"{values[0]:{form}}"
     return f"{median(values):{form}} ({min(values):{form}} to {max(values):{form}})"
 
 
@@ -65,7 +68,7 @@ def plot(result: dict[str, Any]) -> dict[str, Figure]:
         right.fill_between(
             sizes, list(map(min, deviations)), list(map(max, deviations)), color=colour, alpha=0.15
         )
-    right.set_title("Standard deviation: median and range")
+    right.set_title("Standard deviation of requests per replica")
     for axis in (left, right):
         axis.set_xlabel("N")
         axis.set_xticks(sizes)
@@ -74,15 +77,22 @@ def plot(result: dict[str, Any]) -> dict[str, Figure]:
     return {"a2": figure}
 
 
+def _describe_runs(result: dict[str, Any]) -> str:
+    runs = len(_list_values(result["hashed"][0], "mean"))
+    if runs == 1:
+        return "Each figure comes from a single run, so the table shows no trend in the deviation."
+    return f"Each case ran {runs} times with different ids. The table gives the median and the range."
+
+
 def format_result(result: dict[str, Any]) -> str:
     lines = [
         f"The ring `{result.get('ring', 'default')}` spreads {result['requests']:,} requests over N replicas: first without a bound on the load "
         "(`--load-factor 0`), then with bounded loads (`--load-factor 1.25`). "
-        f"Runs of each case: {len(_list_values(result['hashed'][0], 'mean'))}, each with other ids. The table gives the median and the range. "
+        f"{_describe_runs(result)} *By chance* is the standard deviation that random ids cause on a perfectly even ring. "
         "Without a bound, the ids alone decide the counts. With it, a replica that waits longer for a core gets fewer requests.",
         "",
-        "| N | mean | standard deviation, no bound | bounded | peak to mean, no bound | bounded |",
-        "|---|---|---|---|---|---|",
+        "| N | mean | standard deviation, by chance | no bound | bounded | peak to mean, no bound | bounded |",
+        "|---|---|---|---|---|---|---|",
     ]
     for unbounded, bounded in zip(result["hashed"], result["bounded"], strict=True):
         cells = [
@@ -90,7 +100,10 @@ def format_result(result: dict[str, Any]) -> str:
             for name, form in (("deviation", ".0f"), ("peak_to_mean", ".3f"))
             for case in (unbounded, bounded)
         ]
-        lines.append(f"| {unbounded['replicas']} | {unbounded['mean']:,.0f} | {' | '.join(cells)} |")
+        by_chance = math.sqrt(unbounded["mean"] * (1 - 1 / unbounded["replicas"]))  # Each count is binomial.
+        lines.append(
+            f"| {unbounded['replicas']} | {unbounded['mean']:,.0f} | {by_chance:.0f} | {' | '.join(cells)} |"
+        )
     return "\n".join(lines)
 
 
@@ -102,6 +115,6 @@ def format_conclusion(result: dict[str, Any]) -> str:
     )
     return (
         f"From {first['replicas']} to {last['replicas']} replicas, the mean load goes from {first['mean']:,.0f} to "
-        f"{last['mean']:,.0f} requests, and the busiest replica exceeds it by at most {unbounded:.1%}, or by "
-        f"{bounded:.1%} with bounded loads."
+        f"{last['mean']:,.0f} requests. In these runs, the busiest replica exceeded it by at most {unbounded:.1%}, or by "
+        f"{bounded:.1%} with bounded loads. The latter figure depends on timing, and is no limit."
     )

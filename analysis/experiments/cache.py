@@ -157,7 +157,8 @@ def format_result(result: dict[str, Any]) -> str:
         f"{result['clients']} clients of `bookings` read {result['reads']} times each, one of {result['bookings']} bookings at random. "
         f"Every node starts with an empty cache of {result['entries']} entries. The prediction assumes LRU caches and "
         "equally likely reads; with hashing on the path, each node has its share of the bookings. "
-        "Bounded loads send some reads to another node, which costs some hits.",
+        "Bounded loads send some reads to another node, which costs some hits. The prediction also ignores that a node stops "
+        "using an entry that it has not revalidated for 0.8 s, which can happen on a busy machine.",
         "",
         "| policy | nodes | hits | predicted |",
         "|---|---|---|---|",

@@ -13,7 +13,7 @@ from analysis import CHECKOUT, bounded_loads, report
 from analysis.__main__ import COMMAND_PATHS, EXPERIMENTS, commands
 from analysis.commands import choose_report_backend, whole_report
 from analysis.context import ExperimentContext
-from analysis.experiments import a3, a4, cache, load, policies
+from analysis.experiments import a2, a3, a4, cache, load, policies
 
 STORED = {saved["experiment"]: saved for saved in report.load_results(CHECKOUT / "analysis/results/report")}
 
@@ -85,3 +85,12 @@ def test_the_case_for_bounded_loads_follows_the_data() -> None:
 def test_rejects_bad_arguments(tmp_path: Path, arguments: list[str], status: int) -> None:
     assert CliRunner().invoke(whole_report, [*arguments, "--out", str(tmp_path)]).exit_code == status
     assert not list(tmp_path.iterdir())
+
+
+async def test_a2_reports_the_range_of_its_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def measure(context: ExperimentContext, cases: list[object]) -> list[dict[str, Any]]:
+        return [{**STORED["a2"]["result"]["hashed"][0], "deviation": 10 * context.seed} for _ in cases]
+
+    monkeypatch.setattr("analysis.request_distribution.measure_spread", measure)
+    result = await a2.run(ExperimentContext(tmp_path))
+    assert "| 20 (10 to 30) |" in a2.format_result(result)
