@@ -70,6 +70,7 @@ def test_avoids_a_taken_name_on_podman(engine: FakeEngine) -> None:
 def test_explains_an_unreachable_container_network(engine: FakeEngine, gateway: str, is_remote: bool) -> None:
     engine.gateway = gateway  # The load balancer only checks whether this machine has the address.
     with engine.load_balancer("--start-timeout", "3", replicas=0) as lb:
+        lb.expect_error(LogCode.REQUEST_FAILED)
         engine.replica_port = free_port()
         message = lb.call("POST", "/add", {"n": 1}).json["message"]
     assert ("--start-timeout" not in message) is is_remote, message
