@@ -49,6 +49,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 @pytest.fixture(scope="session")
 def images(tmp_path_factory: pytest.TempPathFactory) -> None:
     """Build both images with the compose file, once for all processes of pytest."""
+    if os.environ.get("TEST_PREBUILT_IMAGES"):
+        return
     run = os.environ.get("PYTEST_XDIST_TESTRUNUID", str(os.getpid()))
     with open(tmp_path_factory.getbasetemp().parent / f"images-{run}", "a+") as built:
         fcntl.flock(built, fcntl.LOCK_EX)
