@@ -42,7 +42,9 @@ def remove_fleet_state(fleet: str) -> None:
     state_volumes = list_state_volumes(fleet)
     if volumes := [*state_volumes, *list_state_volumes(f"{fleet}._plan")]:
         docker("volume", "rm", *volumes)
-    images = docker("images", "--format", "{{.Repository}}:{{.Tag}}", f"loadbalancer-kept:{fleet}-*").split()
-    if images:
+    prefix = f"loadbalancer-kept:{fleet}-"
+    listed = docker("images", "--format", "{{.Repository}}:{{.Tag}}", f"{prefix}*").split()
+    # Podman also lists the other names of a matching image.
+    if images := [name for name in listed if name.startswith(prefix)]:
         docker("rmi", *images)
     assert len(state_volumes) <= 1, "saving the state must replace the previous state volume"
