@@ -5,6 +5,7 @@ import os
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
+from typing import Any
 from urllib.parse import quote
 
 import pytest
@@ -19,7 +20,7 @@ from tests.support.static_files import copy_from_disk, make_version
 
 
 @asynccontextmanager
-async def serve(root: Path, files: Mapping[str, bytes], **options: bool) -> AsyncIterator[StaticRig]:
+async def serve(root: Path, files: Mapping[str, bytes], **options: Any) -> AsyncIterator[StaticRig]:
     for name, contents in files.items():
         (root / "dist" / name).parent.mkdir(parents=True, exist_ok=True)
         (root / "dist" / name).write_bytes(contents)
