@@ -55,6 +55,8 @@ class ErrorCode(StrEnum):
     FLEET_IN_USE = "fleet_in_use"
     CODE_NOT_UPLOADED = "code_not_uploaded"
     ROUTE_IN_USE = "route_in_use"
+    VOLUME_IN_USE = "volume_in_use"
+    CONFIRMATION_REQUIRED = "confirmation_required"
     FOLDER_NOT_FOUND = "folder_not_found"
     FORBIDDEN = "forbidden"
     FORWARD_AUTH_FAILED = "forward_auth_failed"

@@ -1,13 +1,18 @@
 """The plan of a configuration change, and the responses of `apply`, `up` and `down` that contain it."""
 
 from collections.abc import Iterable
-from typing import Literal, NotRequired
+from typing import Literal, NotRequired, get_args
 
 from typing_extensions import TypedDict
 
 Action = Literal["add", "update", "remove"]
 
-NoteCode = Literal["no_version", "redeploys_rollback", "changes_owner", "keeps_variables", "notice"]
+DataNoteCode = Literal["detaches_data", "shares_data", "leaves_files"]
+DATA_NOTE_CODES = get_args(DataNoteCode)
+
+NoteCode = Literal[
+    DataNoteCode, "no_version", "redeploys_rollback", "changes_owner", "keeps_variables", "notice"
+]
 
 _ADDED = "comes"
 _REMOVED = "goes"
@@ -31,6 +36,8 @@ class PlanNote(TypedDict):
     service: str | None
     code: NoteCode
     message: str
+    needs_confirmation: NotRequired[bool]
+    """Whether the step affects data as a side effect. A client then asks its user after the dry run."""
 
 
 class Plan(TypedDict):
@@ -92,6 +99,11 @@ def list_details(change: ServiceChange) -> list[str]:
         return []
     covered = list_keys(change["fields"])
     return [*change["fields"], *(key for key in change["keys"] if key not in covered)]
+
+
+def make_data_note(service: str | None, code: DataNoteCode, message: str, *, is_edited: bool) -> PlanNote:
+    """Return a note about data. It needs a confirmation unless the user has edited the mount in question."""
+    return PlanNote(service=service, code=code, message=message, needs_confirmation=not is_edited)
 
 
 def format_note(note: PlanNote) -> str:

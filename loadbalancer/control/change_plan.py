@@ -11,7 +11,7 @@ from loadbalancer.api.plan import Action, NoteCode, PlanNote, ServiceChange, lis
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import DEFAULT_SERVICE
-from loadbalancer.control import projects
+from loadbalancer.control import data_notes, projects
 from loadbalancer.control.desired_state import DesiredServices, ServiceEntry, index_by_name
 from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.fleet.state.reconfiguration import ConfigRequest, plan_deployment
@@ -28,6 +28,7 @@ class ChangeRequest:
         project: The project that asks. If it is empty, `services` replace the server's own configuration.
         removed: The names of the project's services to remove.
         force: Whether to undo what `deploy` and `rollback` have changed.
+        names: All services in the project's file, including those that the request leaves alone.
     """
 
     services: Sequence[ServiceEntry] = ()
@@ -35,6 +36,7 @@ class ChangeRequest:
     project: str = ""
     removed: Collection[str] = ()
     force: bool = False
+    names: Collection[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +87,9 @@ def plan_change(
     after = index_by_name(wanted)
     changes = []
     notes: list[PlanNote] = []
+    writers = data_notes.index_writers(wanted)
+    owners = state.find_volume_owners()
+    dropped = projects.list_dropped(state, request.project, {*request.specs, *request.names})
     for name, entry in (active | after).items():
         if name not in after:
             # A service that an earlier command has removed may still be stopping.
@@ -96,6 +101,7 @@ def plan_change(
             # something that this request changes.
             before = previous.get(name) if service.is_settled else active.get(name)
             keys = before.diff(entry) if before else []
+            notes += data_notes.list_shared_volumes(entry, previous.get(name), writers, owners, dropped)
             if service.desired is None:
                 changes.append(_make_change(name, "add", keys))
                 continue
@@ -107,7 +113,16 @@ def plan_change(
                 force=request.force,
                 has_other_code=service.has_other_code,
             )
-            change = _describe_update(name, keys, plan_deployment(service.desired, config))
+            planned = plan_deployment(service.desired, config)
+            change = _describe_update(name, keys, planned)
+            applied, running = service.desired.baseline
+            if planned is not None and running is not None:
+                configured = applied if previous.get(name, entry).project == entry.project else None
+                if not request.project:  # `apply` changes only what was edited, or what --force asks for.
+                    configured = running.spec
+                notes += data_notes.list_detached_volumes(
+                    name, running.spec, planned.version.spec, configured
+                )
             if change["keys"]:
                 changes.append(change)
             if request.project:

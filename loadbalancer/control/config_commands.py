@@ -146,7 +146,7 @@ class ConfigCommands:
                 for service, sent in zip(services, request.services.values(), strict=True)
             ]
             specs = {service.name: service.settings.service_spec() for service in services}
-            plan = await self._plan(ChangeRequest(entries, specs, project, force=True))
+            plan = await self._plan(ChangeRequest(entries, specs, project, force=True, names=request.names))
             wanted = plan.wanted
             await self._check_together(wanted)
             notices = [PlanNote(service=None, code="notice", message=notice) for notice in loaded.notices]

@@ -15,6 +15,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 from loadbalancer.config.access_controls import replace_access, select_access
 from loadbalancer.config.global_options import GlobalOptions
 from loadbalancer.config.middleware_options import to_key
+from loadbalancer.config.mounts import list_data_mounts
 from loadbalancer.config.secret_paths import SECRET_PATH_OPTIONS
 from loadbalancer.config.service_options import ServiceOptions
 from loadbalancer.config.services import (
@@ -88,6 +89,13 @@ class ServiceEntry(BaseModel):
         """The files of this machine from which secret options were read."""
         sources = (self.files.get(PATH_OPTIONS[name].read_into) for name in SECRET_PATH_OPTIONS)
         return [Path(path) for source in sources if source for path in source.paths]
+
+    @property
+    def volumes(self) -> dict[str, bool]:
+        """Whether the service writes to each of its named volumes and bind mounts, by source."""
+        mounts = list_data_mounts(self.options.get("volume", ()))
+        written = {mount.source for mount in mounts if mount.is_writable}
+        return {mount.source: mount.source in written for mount in mounts if mount.source}
 
     def compute_fingerprint(self) -> str:
         """Return a hash of the routes and options, by which a service recognizes an unchanged entry."""
@@ -207,6 +215,7 @@ class DesiredServices(StoredState):
         retired: The names of removed services whose versions are still stored.
         retired_projects: The project of each retired service that had one. Its versions hold that project's
             secrets.
+        volume_owners: The project that first wrote to each volume. See `find_volume_owners`.
     """
 
     given: LoadedConfig = LoadedConfig()
@@ -214,19 +223,40 @@ class DesiredServices(StoredState):
     services: tuple[ServiceEntry, ...] = ()
     retired: tuple[str, ...] = ()
     retired_projects: dict[str, str] = {}  # noqa: RUF012 (pydantic copies it)
+    volume_owners: dict[str, str] = {}  # noqa: RUF012
 
     @property
     def projects(self) -> dict[str, str]:
         """The project of each service that is wanted, is being removed or is retired, by service name."""
         return self.retired_projects | {entry.name: entry.project for entry in (*self.services, *self.wanted)}
 
+    def find_volume_owners(self) -> dict[str, str]:
+        """Return the owner of each volume, by source. A volume without a stored owner belongs to the first
+        service that writes to it.
+
+        A project keeps a volume that it no longer mounts, because the data stays and a rollback may need it.
+        The server's own configuration owns a volume only while it mounts it.
+        """
+        projects = {*self.projects.values()}
+        owners = {source: owner for source, owner in self.volume_owners.items() if owner in projects}
+        for entry in self.wanted:
+            for source, is_writable in entry.volumes.items():
+                if is_writable:
+                    owners.setdefault(source, entry.project)
+        return owners
+
+    def _with_volume_owners(self) -> Self:
+        owners = {source: owner for source, owner in self.find_volume_owners().items() if owner}
+        return self.model_copy(update={"volume_owners": owners})
+
     def with_services(self, services: Sequence[ServiceEntry], given: LoadedConfig) -> Self:
         """Return a copy of this state that wants `services`, with `given` as the last merged configuration.
         None of these services counts as retired any longer.
         """
         names = index_by_name(services)
-        state = self._with_retired([name for name in self.retired if name not in names])
-        return state.model_copy(update={"given": given, "wanted": tuple(services)})
+        state = self._with_volume_owners()  # The state of an earlier release has none stored.
+        state = state._with_retired([name for name in self.retired if name not in names])
+        return state.model_copy(update={"given": given, "wanted": tuple(services)})._with_volume_owners()
 
     def _with_retired(self, names: Sequence[str]) -> Self:
         projects = {name: project for name, project in self.projects.items() if project and name in names}
@@ -319,12 +349,16 @@ def check_routes(services: Iterable[ServiceEntry], others: Iterable[ServiceEntry
     for entry in services:
         for host, path in entry.routes:
             if (other := owners.get((host, path))) is not None:
-                owner = f"the project {other.project}" if other.project else "the server's own configuration"
+                owner = describe_owner(other.project)
                 raise ConflictError(
                     f"host of the service {entry.name}: {host or 'every host'}, path {path or '/'}, belongs "
                     f"to the service {other.name} of {owner}; choose another, or remove it there first",
                     code=ErrorCode.ROUTE_IN_USE,
                 )
+
+
+def describe_owner(project: str) -> str:
+    return f"the project {project}" if project else "the server's own configuration"
 
 
 def index_by_name(services: Iterable[ServiceEntry]) -> dict[str, ServiceEntry]:

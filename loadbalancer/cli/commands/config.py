@@ -15,6 +15,7 @@ from loadbalancer.cli.commands.deploy import print_drift
 from loadbalancer.cli.errors import CommandError, NotRunningError
 from loadbalancer.cli.output import job_output
 from loadbalancer.cli.output.change_progress import describe_change, follow_changes
+from loadbalancer.cli.output.plan_notes import print_notes
 from loadbalancer.cli.project.dates import reject_dates
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
@@ -59,6 +60,7 @@ def apply(file: Path, check: bool, force: bool, client: AdminClient) -> None:
     changes = [describe_change(change, change["keys"]) for change in read_plan(applied)["changes"]]
     for change in changes or in_progress or ["nothing changes"]:
         print(change)
+    print_notes(read_plan(applied)["notes"])
     if applied["after_restart"]:
         print(f"after a restart: {', '.join(applied['after_restart'])}")
     failures = follow_changes(applied, client, printers)

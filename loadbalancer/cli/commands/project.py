@@ -19,6 +19,7 @@ from loadbalancer.cli.compose.connection import COMPOSE_FILES, read_remembered_p
 from loadbalancer.cli.compose.image import IMAGE_OPTION
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output.change_progress import describe_change
+from loadbalancer.cli.output.plan_notes import confirm_notes
 from loadbalancer.util.printable import make_printable
 
 _COMPOSE_PARAMETERS = ("files", "env_files", "profiles", "workers", "lb_image")
@@ -92,6 +93,9 @@ def _is_compose_project() -> bool:
 @click.command(short_help="Make the server match a project's directory.")
 @click.option("--dry-run", is_flag=True, help="Only print the plan. Nothing is built, pulled or uploaded.")
 @click.option(
+    "--yes", "-y", is_flag=True, help="Accept a plan that detaches or shares data as a side effect."
+)
+@click.option(
     "--worker",
     "workers",
     metavar="SERVICE",
@@ -104,6 +108,7 @@ def up(
     file: Path,
     project_name: str | None,
     dry_run: bool,
+    yes: bool,
     workers: tuple[str, ...],
     lb_image: str | None,
     client: AdminClient,
@@ -136,8 +141,9 @@ def up(
     for warning in (warning for service in services for warning in service.warnings):
         print(f"warning: {warning}", file=sys.stderr)
     deployment = ProjectDeployment(choose_project_name(file, project_name), services, all_names, client)
-    deployment.print_plan(builds=not dry_run)
+    notes = deployment.print_plan(builds=not dry_run)
     if not dry_run:
+        confirm_notes(notes, yes=yes)
         deployment.run()
 
 

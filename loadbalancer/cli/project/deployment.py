@@ -14,13 +14,14 @@ from loadbalancer.cli.client.resumable_transfer import MAX_UPLOAD_ATTEMPTS
 from loadbalancer.cli.errors import AdminUnavailableError, CommandError, EndpointNotFoundError
 from loadbalancer.cli.output import job_output
 from loadbalancer.cli.output.change_progress import describe_change, follow_changes
+from loadbalancer.cli.output.plan_notes import print_notes
 from loadbalancer.cli.project.code import Code, ImageCode
 from loadbalancer.cli.project.file import ServiceTable
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
 
 if TYPE_CHECKING:
-    from loadbalancer.api.plan import ProjectResult
+    from loadbalancer.api.plan import PlanNote, ProjectResult
     from loadbalancer.api.status import ServiceSummary
 
 START_TIMEOUT_SECONDS = 120.0
@@ -50,9 +51,9 @@ class ProjectDeployment:
         self._names = names
         self._client = client
 
-    def print_plan(self, *, builds: bool) -> None:
+    def print_plan(self, *, builds: bool) -> list[PlanNote]:
         """Have the server check the file, and print what would change. Only a build tells whether an image
-        has changed.
+        has changed. Return the notes of the plan, which the caller passes to `confirm_notes`.
         """
         result = self._send(check=True)
         images = {
@@ -74,9 +75,12 @@ class ProjectDeployment:
             print(describe_change(change, keys), flush=True)
         if not changes:
             print("nothing changes", flush=True)
-        for note in result["notes"]:
-            print(f"note: {note}", file=sys.stderr)
+        notes = read_plan(result)["notes"]
+        if "plan" not in result:
+            notes = [{"service": None, "code": "notice", "message": text} for text in result["notes"]]
+        print_notes(notes)
         print_dropped(result["dropped"])
+        return notes
 
     def run(self) -> None:
         """Upload what the server lacks, and deploy it.

@@ -8,18 +8,14 @@ that it also protects the versions of earlier releases.
 from collections import Counter
 from collections.abc import Collection, Iterable
 
+from loadbalancer.config.mounts import parse_mount
 from loadbalancer.config.service_spec import WEB, ServiceSpec
 from loadbalancer.fleet.model.replica import Replica
 
 
 def list_writable_volumes(spec: ServiceSpec) -> list[str]:
     """Return the mount points of the configured volumes that are not read-only."""
-    targets = []
-    for volume in spec.all_volumes:
-        parts = volume.split(":")
-        if len(parts) < 3 or "ro" not in parts[2].split(","):
-            targets.append(parts[0] if len(parts) == 1 else parts[1])
-    return targets
+    return [mount.target for mount in map(parse_mount, spec.all_volumes) if mount.is_writable]
 
 
 def has_shared_storage(spec: ServiceSpec) -> bool:

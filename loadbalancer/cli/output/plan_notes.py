@@ -1,0 +1,31 @@
+"""Prints the notes of a plan, and asks before a side effect detaches or shares data."""
+
+import sys
+from collections.abc import Iterable
+
+import click
+
+from loadbalancer.api.plan import DATA_NOTE_CODES, PlanNote, format_note
+from loadbalancer.cli.errors import CommandError
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.util.printable import make_printable
+
+
+def print_notes(notes: Iterable[PlanNote]) -> None:
+    for note in notes:
+        label = "warning" if note["code"] in DATA_NOTE_CODES else "note"
+        if note.get("needs_confirmation"):
+            label = "needs confirmation"
+        print(f"{label}: {make_printable(format_note(note))}", file=sys.stderr)
+
+
+def confirm_notes(notes: Iterable[PlanNote], *, yes: bool) -> None:
+    """Raise `CommandError` unless the user accepts the printed notes that need a confirmation."""
+    if yes or not any(note.get("needs_confirmation") for note in notes):
+        return
+    is_terminal = sys.stdin is not None and sys.stdin.isatty()
+    if not (is_terminal and click.confirm("This detaches or shares data. Continue?", err=True)):
+        raise CommandError(
+            "the plan would detach or share data, so nothing changed; to accept the plan, pass --yes",
+            code=ErrorCode.CONFIRMATION_REQUIRED,
+        )

@@ -1,0 +1,35 @@
+"""Tells which data a volume mount refers to. No I/O."""
+
+from collections.abc import Iterable
+from pathlib import PurePosixPath
+from posixpath import normpath
+from typing import NamedTuple
+
+_SYSTEM_DIRECTORIES = ("/dev", "/proc", "/run", "/sys", "/var/run")
+"""These hold devices and sockets, which many containers mount and nobody stores data in."""
+
+
+class Mount(NamedTuple):
+    """A volume or bind mount. The source of an anonymous volume is empty."""
+
+    source: str
+    target: str
+    is_writable: bool
+
+
+def parse_mount(volume: str) -> Mount:
+    """Parse a valid value of `--volume`, and normalize its paths."""
+    if ":" not in volume:
+        return Mount("", normpath(volume), is_writable=True)
+    source, _, rest = volume.partition(":")
+    target, _, options = rest.partition(":")
+    return Mount(normpath(source), normpath(target), is_writable="ro" not in options.split(","))
+
+
+def list_data_mounts(volumes: Iterable[str]) -> list[Mount]:
+    """Return the mounts that can hold an application's data."""
+    return [
+        mount
+        for mount in map(parse_mount, volumes)
+        if not any(map(PurePosixPath(mount.source).is_relative_to, _SYSTEM_DIRECTORIES))
+    ]

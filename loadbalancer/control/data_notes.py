@@ -1,0 +1,88 @@
+"""Finds the steps of a plan that would detach or share data. No I/O.
+
+If the user has edited the mount in question, the note is a warning. If the step is a side effect of something
+else, the note asks the client for a confirmation.
+"""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from posixpath import normpath
+
+from loadbalancer.api.plan import PlanNote, make_data_note
+from loadbalancer.config.mounts import Mount, list_data_mounts
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.control.desired_state import ServiceEntry, describe_owner
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import ConflictError
+
+
+def list_detached_volumes(
+    name: str, running: ServiceSpec, planned: ServiceSpec, configured: ServiceSpec | None
+) -> Iterator[PlanNote]:
+    """Yield a note for each writable volume of the running version that the planned version lacks.
+
+    Args:
+        configured: What the same file asked for last time, or None if the service came from another file.
+    """
+    kept = {*map(_describe_volume, list_data_mounts(planned.all_volumes))}
+    known = {*map(_describe_volume, list_data_mounts(configured.all_volumes if configured else ()))}
+    for mount in list_data_mounts(running.all_volumes):
+        volume = _describe_volume(mount)
+        if mount.is_writable and volume not in kept:
+            message = f"the new version does not mount {volume}; its data stays on the server"
+            yield make_data_note(name, "detaches_data", message, is_edited=volume in known)
+
+
+def _describe_volume(mount: Mount) -> str:
+    return f"the volume {mount.source}" if mount.source else f"the anonymous volume at {mount.target}"
+
+
+def list_shared_volumes(
+    entry: ServiceEntry,
+    previous: ServiceEntry | None,
+    writers: Mapping[str, Sequence[ServiceEntry]],
+    owners: Mapping[str, str],
+    dropped: Collection[str],
+) -> Iterator[PlanNote]:
+    """Yield a note for each volume that a service shares without declaring it.
+
+    Args:
+        writers: The services that write to each volume after the change.
+        owners: The owner of each volume before the change.
+        dropped: The project's services that keep running although its file no longer has them.
+
+    Raises:
+        ConflictError: A project would start to use a volume of another owner.
+    """
+    declared = {*map(normpath, entry.options.get("shared_volume", ()))}
+    for source, is_writable in entry.volumes.items():
+        if source in declared:
+            continue
+        before = previous.volumes if previous else {}
+        is_new = source not in before or (is_writable and not before[source])
+        others = [other for other in writers.get(source, ()) if other.name != entry.name]
+        owner = owners.get(source, entry.project)
+        moves_with_service = previous is not None and previous.project == owner and not is_new
+        remedy = f'to share the data, add shared-volume = "{source}"'
+        if owner != entry.project and not moves_with_service:
+            message = f"the volume {source} belongs to {describe_owner(owner)}; use another one, or {remedy}"
+            if is_new and entry.project:
+                raise ConflictError(
+                    f"volume of the service {entry.name}: {message}", code=ErrorCode.VOLUME_IN_USE
+                )
+            yield make_data_note(entry.name, "shares_data", message, is_edited=True)
+        elif is_new and is_writable and others:
+            other = next((other.name for other in others if other.name in dropped), others[0].name)
+            if other in dropped:
+                remedy = f"if you have renamed that service, first run: loadbalancer down {other}"
+            message = f"the service {other} also writes to the volume {source}; {remedy}"
+            yield make_data_note(entry.name, "shares_data", message, is_edited=other not in dropped)
+
+
+def index_writers(services: Sequence[ServiceEntry]) -> dict[str, list[ServiceEntry]]:
+    """Return the services that write to each volume."""
+    writers: dict[str, list[ServiceEntry]] = {}
+    for entry in services:
+        for source, is_writable in entry.volumes.items():
+            if is_writable:
+                writers.setdefault(source, []).append(entry)
+    return writers
