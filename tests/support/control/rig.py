@@ -339,6 +339,7 @@ def open_rig(seed: int = 1) -> Iterator[tuple[ControlPlaneRig, asyncio.Runner]]:
         world = ControlPlaneRig(Path(folder), stack.enter_context(capture_logs()), seed)
         stack.enter_context(mock.patch.dict("os.environ", XDG_STATE_HOME=folder))
         stack.enter_context(mock.patch.object(MultiProtocolProber, "probe", world.probe))
+        stack.enter_context(mock.patch.object(MultiProtocolProber, "identify", world.identify))
         stack.enter_context(mock.patch.object(process_context, "wall_time", wall))
         stack.enter_context(mock.patch.object(service_controller, "Fleet", partial(Fleet, wall_clock=wall)))
         stack.enter_context(mock.patch.object(service_controller, "MemberListClient", make_client))
