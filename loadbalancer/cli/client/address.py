@@ -18,6 +18,9 @@ CONTAINER_SCHEME = "docker://"
 
 CONTAINER_SOCKET = "/tmp/admin.sock"  # noqa: S108 (the container has its own /tmp)
 
+SERVER_SOCKET = "/run/loadbalancer/admin.sock"
+"""The admin API of a server that `loadbalancer setup` has prepared."""
+
 
 def build_service_url(url: str, name: str) -> str:
     """Return `URL/lb/services/NAME`, the base URL that directs admin requests to the service `name`."""
