@@ -20,7 +20,7 @@ CONNECT_TIMEOUT = 5.0
 REQUEST_TIMEOUT = 60.0
 
 LOST_CONNECTIONS_HINT = (
-    "Some requests got no response. If Docker publishes this port, its docker-proxy may have run out of open "
+    "Some connections failed. If Docker publishes this port, its docker-proxy may have run out of open "
     "files. Run `docker compose restart lb`, and then lower --concurrency or use the container's address "
     "(docs/guides/troubleshooting.md#a-load-test-closes-the-published-port)."
 )
@@ -123,7 +123,7 @@ def requests_per_replica(url: str, requests: int, concurrency: int) -> None:
         raise_fd_limit()  # Each client needs an open file, and the usual limit is 1,024.
     record = asyncio.run(send_requests(url, requests, concurrency))
     click.echo(format_report(record))
-    if 0 in record.status:
+    if record.status.count(0) > record.errors[TimeoutError.__name__]:  # Some connections broke.
         click.echo(LOST_CONNECTIONS_HINT, err=True)
     if record.errors:
         raise SystemExit(1)
