@@ -88,6 +88,7 @@ class JobRequest:
         timeout: Seconds after which the command is stopped, or None for no limit.
         name: Tells jobs of one kind apart, such as the name of a cron job.
         attachment: Connects the standard streams to a client. The output is then neither logged nor retained.
+        runs_in: The replica's instance in which an attached command runs, or None for an instance of its own.
     """
 
     kind: JobKind
@@ -95,6 +96,7 @@ class JobRequest:
     timeout: float | None = None
     name: str = ""
     attachment: Attachment | None = None
+    runs_in: Instance | None = None
 
     @property
     def is_adoptable(self) -> bool:
@@ -303,6 +305,7 @@ class JobRunner:
             version.model_copy(update={"spec": version.spec.model_copy(update={"command": request.command})}),
             grace=grace,
             attachment=request.attachment,
+            runs_in=request.runs_in,
             is_output_private=request.kind is JobKind.RUN,
             job_label=label.model_dump_json()
             if request.is_adoptable and self._backend.can_adopt_jobs

@@ -1,4 +1,4 @@
-"""`loadbalancer run` in containers."""
+"""`loadbalancer run` and `exec` in containers."""
 
 import pytest
 
@@ -43,3 +43,23 @@ def test_run_attaches_and_leaves_no_container(fleet: str) -> None:
         assert lb.wait_for(LogCode.JOB_FINISHED, job=id)["exit_status"] == 7
         assert lb.call("GET", f"/lb/jobs/{id}").json["message"]["output"] == ["begun"]
         eventually(lambda: list_containers(fleet) == lb.names, "its container is gone")
+
+
+def test_exec_runs_inside_the_replica(fleet: str) -> None:
+    with DockerBalancer(fleet, replicas=1) as lb:
+        options = ("--url", f"http://127.0.0.1:{lb.port}")
+        docker("exec", lb.names[0], "sh", "-c", "echo inside > /dev/shm/note")
+        with run_checks.start_run(
+            (*options, "-n", "-e", "A=b"), "cat - /dev/shm/note; echo $A", "exec"
+        ) as client:
+            assert client.communicate(timeout=run_checks.TIMEOUT_SECONDS)[0] == b"inside\nb\n"
+        run_checks.check_pipes(options, "exec")
+        run_checks.check_terminal(options, "exec")
+        run_checks.check_interrupt_and_disconnect(lb, options, "exec")
+        assert "sleep" not in docker("top", lb.names[0])
+
+        with run_checks.start_run(options, "head -c 30000000 /dev/zero", "exec") as client:
+            eventually(lambda: " T" in docker("top", lb.names[0], "-o", "pid,stat"), "the command is paused")
+            assert lb.call("GET", "/home").status == 200
+            assert len(client.communicate(timeout=run_checks.TIMEOUT_SECONDS)[0]) == 30_000_000
+        assert client.returncode == 0

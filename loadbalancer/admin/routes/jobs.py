@@ -69,6 +69,8 @@ class _Terminal(_StrictModel):
 
 
 class _RunRequest(StartJobRequest):
+    replica: str | None = Field(None, max_length=255)
+    """For `exec`, the argument of `Fleet.find_exec_instance`."""
     input: bool = False
     terminal: _Terminal | None = None
     term: str = Field("xterm", pattern=r"^[\w.+-]{1,64}$")
@@ -234,8 +236,13 @@ def _start(parsed: StartJobRequest, attachment: Attachment | None, client: str, 
         )
     # Arguments may be secrets. So may a first word that is really an assignment or a whole command line.
     program = os.path.basename(argv[0]) if re.fullmatch(r"[\w./+-]{1,200}", argv[0]) else ""
-    job = current_service().fleet.start_job(
-        JobRequest(JobKind.RUN, shlex.join(argv), parsed.timeout, attachment=attachment), parsed.env
+    fleet = current_service().fleet
+    runs_in = None
+    if isinstance(parsed, _RunRequest) and parsed.replica is not None:
+        runs_in = fleet.find_exec_instance(parsed.replica)
+    job = fleet.start_job(
+        JobRequest(JobKind.RUN, shlex.join(argv), parsed.timeout, attachment=attachment, runs_in=runs_in),
+        parsed.env,
     )
     log.info(
         "command requested", code=LogCode.RUN_REQUESTED, job=job.id, client=client, program=program, mode=mode

@@ -13,6 +13,7 @@ The modules, in reading order:
 - `log_feed`: follows a log with its timestamps, for the log archive.
 - `stats`: reads the memory and CPU counters of containers.
 - `job_streams`: attaches to the standard streams of a job.
+- `exec_streams`: runs a command inside a replica's container.
 - `log_limits`: default log rotation options.
 - `ulimits`: the resource limits of a container.
 - `engine_defaults`: detects the engine's log configuration and its limit of open files.

@@ -56,6 +56,7 @@ from loadbalancer.backends.docker.container_watcher import (
     collect_log_tail,
 )
 from loadbalancer.backends.docker.engine_defaults import EngineDefaultsDetector
+from loadbalancer.backends.docker.exec_streams import ExecStreams
 from loadbalancer.backends.docker.failed_start_cleanup import LABEL_START_ID, FailedStartCleanup
 from loadbalancer.backends.docker.health_command import run_health_command
 from loadbalancer.backends.docker.healthcheck import HEALTHY, UNHEALTHY, parse_health
@@ -129,6 +130,7 @@ class DockerBackend(Backend):
     """
 
     can_attach = True
+    can_exec = True
     can_adopt_jobs = True
 
     def __init__(
@@ -325,6 +327,11 @@ class DockerBackend(Backend):
 
     async def start(self, instance: Instance) -> None:
         """Create and start a container, and look up its address."""
+        if (replica := instance.runs_in) is not None and instance.attachment is not None:
+            container = self._docker.containers.container(replica.id)
+            attached = instance.attachment
+            attached.streams = await ExecStreams.start(container, instance, replica, attached)
+            return
         identity, version, start_id = instance.identity, instance.version, new_token(6)
         is_alone = instance.has_hostname
         if identity.is_job:
@@ -397,6 +404,9 @@ class DockerBackend(Backend):
         """Stop and remove a container. It gets its stop signal first, and is killed if it still runs
         after `grace` seconds. The anonymous volumes of a replica are kept, and those of a job are not.
         """
+        if instance.attachment is not None and isinstance(instance.attachment.streams, ExecStreams):
+            await instance.attachment.streams.stop(grace)
+            return
         if instance.exited.done():
             await asyncio.wait({instance.log_tail}, timeout=LOG_TAIL_TIMEOUT_SECONDS)
         elif grace > 0:

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Sequence
 
 from aiodocker.containers import DockerContainer
+from aiodocker.execs import Exec
 
 from loadbalancer.backends.docker.client import engine_call
 from loadbalancer.fleet.model import exit_reasons
@@ -26,6 +27,11 @@ async def run_health_command(container: DockerContainer, argv: Sequence[str]) ->
         async with execution.start() as stream:
             while (message := await stream.read_out()) is not None:
                 output = (output + message.data)[-MAX_OUTPUT_BYTES:]
-        while (details := await execution.inspect())["Running"]:  # noqa: ASYNC110 (there is no event)
-            await asyncio.sleep(EXIT_POLL_SECONDS)
-    return exit_reasons.describe_health_result(details["ExitCode"], output)
+        return exit_reasons.describe_health_result(await wait_for_exit_code(execution), output)
+
+
+async def wait_for_exit_code(execution: Exec) -> int:
+    while (details := await execution.inspect())["Running"]:  # noqa: ASYNC110 (there is no event)
+        await asyncio.sleep(EXIT_POLL_SECONDS)
+    code: int = details["ExitCode"]
+    return code

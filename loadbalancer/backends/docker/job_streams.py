@@ -7,6 +7,7 @@ paused instead, so that it cannot exit, and the engine's buffers are emptied.
 
 import asyncio
 import signal
+from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -14,6 +15,7 @@ from typing import Any
 
 import aiohttp
 from aiodocker.containers import DockerContainer
+from aiodocker.stream import Stream
 
 from loadbalancer.backends.docker.client import engine_call
 from loadbalancer.errors import BackendError
@@ -27,7 +29,7 @@ READ_AHEAD_BYTES, STALLED_READ_AHEAD_BYTES = 256 * 1024, 16 * 1024 * 1024
 STALL_SECONDS = 0.5
 """How long the buffer may stay full before the container is paused."""
 
-_UNUSED_DETACH_KEYS = "ctrl-@,ctrl-^,ctrl-_,ctrl-],ctrl-@"
+UNUSED_DETACH_KEYS = "ctrl-@,ctrl-^,ctrl-_,ctrl-],ctrl-@"
 """The engine always has a key sequence that detaches a terminal. Its default starts with Ctrl-P, which it
 would hold back from a shell.
 """
@@ -47,16 +49,12 @@ def configure_attachment(config: dict[str, Any], attachment: Attachment) -> None
         config["HostConfig"]["ConsoleSize"] = [*attachment.terminal]
 
 
-class ContainerStreams:
-    """A container's standard streams. Implements `JobStreams`.
+class EngineStreams(ABC):
+    """The standard streams of a command that the engine runs."""
 
-    The input has a connection of its own, because a TLS connection to the engine cannot be half-closed.
-    """
-
-    def __init__(self, container: DockerContainer) -> None:
-        self._container = container
-        self._input = container.attach(stdin=True, detach_keys=_UNUSED_DETACH_KEYS)
-        self._output = container.attach(stdout=True, stderr=True)
+    def __init__(self, input: Stream, output: Stream) -> None:
+        self._input = input
+        self._output = output
         self._buffer: deque[tuple[int, bytes]] = deque()
         self._size, self._limit = 0, READ_AHEAD_BYTES
         self._read_count = 0
@@ -90,7 +88,7 @@ class ContainerStreams:
                 self._changed.interrupt()
                 await self._wait_until(lambda: self._size < self._limit)
         except _CLOSED_ERRORS:  # A command whose output is lost must not be reported as successful.
-            await self.send_signal(signal.SIGKILL)
+            await self._on_output_lost()
         finally:
             self._has_ended = True
             self._changed.interrupt()
@@ -107,10 +105,10 @@ class ContainerStreams:
                 continue
             self._limit = STALLED_READ_AHEAD_BYTES  # First, because an exiting container delays the call.
             self._changed.interrupt()
-            await self._post("pause")
+            await self._set_paused(is_paused=True)
             await self._wait_until(has_room)
             self._limit = READ_AHEAD_BYTES
-            await self._post("unpause")
+            await self._set_paused(is_paused=False)
 
     async def _wait_until(self, condition: Callable[[], bool]) -> None:
         while not condition():
@@ -125,6 +123,41 @@ class ContainerStreams:
         """End the standard input."""
         with suppress(*_CLOSED_ERRORS):
             await self._input.close()
+
+    @abstractmethod
+    async def send_signal(self, number: int) -> None: ...
+
+    @abstractmethod
+    async def _set_paused(self, *, is_paused: bool) -> None: ...
+
+    async def _on_output_lost(self) -> None:
+        await self.send_signal(signal.SIGKILL)
+
+    async def close(self) -> None:
+        """Close both connections."""
+        await self._tasks.cancel()
+        self._has_ended = True
+        self._changed.interrupt()
+        await self.close_input()
+        with suppress(*_CLOSED_ERRORS):
+            await self._output.close()
+
+
+class ContainerStreams(EngineStreams):
+    """A container's standard streams. Implements `JobStreams`.
+
+    The input has a connection of its own, because a TLS connection to the engine cannot be half-closed.
+    """
+
+    def __init__(self, container: DockerContainer) -> None:
+        self._container = container
+        super().__init__(
+            container.attach(stdin=True, detach_keys=UNUSED_DETACH_KEYS),
+            container.attach(stdout=True, stderr=True),
+        )
+
+    async def _set_paused(self, *, is_paused: bool) -> None:
+        await self._post("pause" if is_paused else "unpause")
 
     async def resize(self, size: TerminalSize) -> None:
         """Change the size of the terminal."""
@@ -142,12 +175,3 @@ class ContainerStreams:
                 self._container.docker._query(path, "POST", params=params),
             ):
                 pass
-
-    async def close(self) -> None:
-        """Close both connections."""
-        await self._tasks.cancel()
-        self._has_ended = True
-        self._changed.interrupt()
-        await self.close_input()
-        with suppress(*_CLOSED_ERRORS):
-            await self._output.close()

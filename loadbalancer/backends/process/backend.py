@@ -93,6 +93,7 @@ class ProcessBackend(Backend):
     """
 
     can_attach = True
+    can_exec = True
     can_adopt_jobs = True
 
     def __init__(
@@ -360,7 +361,10 @@ class ProcessBackend(Backend):
         argv = await build_argv(version.spec.command, environ, folder)
         async with self._supervisor.spawn_lock:
             await asyncio.sleep(0)
-        replica_env = build_replica_env(identity, version, port, self.token)
+        if (replica := instance.runs_in) is not None:
+            replica_env = build_replica_env(replica.identity, version, replica.port, self.token)
+        else:
+            replica_env = build_replica_env(identity, version, port, self.token)
         argv = [expand_variables(argument, replica_env) for argument in argv]
         label = _ProcessLabel(
             identity=identity,

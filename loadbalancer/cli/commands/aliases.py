@@ -42,7 +42,6 @@ _COMMAND_HINTS = {
     ("undo", "revert"): "`loadbalancer rollback` restores the previous version",
     ("remove", "delete"): "`loadbalancer rm HOSTNAME` removes a replica",
     (
-        "exec",
         "shell",
         "console",
         "migrate",

@@ -1,10 +1,11 @@
-"""The commands `run` and `jobs`."""
+"""The commands `run`, `exec` and `jobs`."""
 
 from __future__ import annotations
 
 import json
 import os
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -31,6 +32,34 @@ class _NotExecutableError(CommandError):
     exit_code = NOT_FOUND_STATUS
 
 
+def _add_command_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    options = [
+        click.option(
+            "--tty/--no-tty",
+            "-t/-T",
+            default=None,
+            help="Give the command a terminal; default: if the input and the output are one.",
+        ),
+        click.option(
+            "--env",
+            "-e",
+            multiple=True,
+            metavar="NAME=VALUE",
+            help="Set a variable for this command. NAME alone copies the value from this shell. Repeatable.",
+        ),
+        click.option("--no-input", "-n", is_flag=True, help="Do not pass on standard input."),
+        click.option(
+            "--timeout",
+            type=click.FloatRange(0, min_open=True),
+            metavar="SECONDS",
+            help="Stop the command after this time; default: no limit.",
+        ),
+    ]
+    for option in reversed(options):
+        command = option(command)
+    return command
+
+
 @click.command(
     "run",
     short_help="Run a command in the current version.",
@@ -38,26 +67,7 @@ class _NotExecutableError(CommandError):
 )
 @click.argument("command", nargs=-1, required=True)
 @click.option("--detach", "-d", is_flag=True, help="Run in the background, and print the ID for `jobs`.")
-@click.option(
-    "--tty/--no-tty",
-    "-t/-T",
-    default=None,
-    help="Give the command a terminal; default: if the input and the output are one.",
-)
-@click.option(
-    "--env",
-    "-e",
-    multiple=True,
-    metavar="NAME=VALUE",
-    help="Set a variable for this command only. NAME alone copies the value from this shell. Repeatable.",
-)
-@click.option("--no-input", "-n", is_flag=True, help="Do not pass on standard input.")
-@click.option(
-    "--timeout",
-    type=click.FloatRange(0, min_open=True),
-    metavar="SECONDS",
-    help="Stop the command after this time; default: no limit.",
-)
+@_add_command_options
 @add_service_options
 def run_command(
     command: tuple[str, ...],
@@ -97,6 +107,49 @@ def run_command(
     hint = cli_hint(f"jobs logs --follow {id}", client.service)
     print(f"to see its output, run: {hint}", file=sys.stderr)
     return 0
+
+
+@click.command(
+    "exec",
+    short_help="Run a command in a running replica.",
+    context_settings={"allow_interspersed_args": False},
+)
+@click.argument("command", nargs=-1, required=True)
+@click.option(
+    "--replica",
+    "-r",
+    default="",
+    metavar="NAME",
+    help="A hostname or a process type; default: the first replica.",
+)
+@click.option(
+    "--interactive", "-i", is_flag=True, hidden=True, expose_value=False
+)  # As in `docker exec -it`.
+@_add_command_options
+@add_service_options
+def exec_command(
+    command: tuple[str, ...],
+    replica: str,
+    tty: bool | None,
+    env: tuple[str, ...],
+    no_input: bool,
+    timeout: float | None,
+    client: AdminClient,
+) -> int:
+    """Run COMMAND in a running replica, with its files and volumes, and exit with its status.
+
+    \b
+    loadbalancer exec -- ls /data
+    loadbalancer exec --replica worker -- sh
+    """
+    body = {"command": command, "timeout": timeout, "replica": replica, "env": _resolve_variables(env)}
+    try:
+        return _run_attached(client, body, tty, no_input)
+    except CommandError as error:
+        if error.code is ErrorCode.COMMAND_NOT_EXECUTABLE:
+            hint = "the first argument is the program; --service and --replica say where it runs"
+            raise _NotExecutableError(f"{error.message}\n{hint}", code=error.code) from None
+        raise
 
 
 def _resolve_variables(assignments: tuple[str, ...]) -> dict[str, str]:

@@ -15,14 +15,14 @@ _COMMANDS_BY_MODULE = {
     "destroy": ("destroy",),
     "hot_restart": ("hot-restart",),
     "inspect": ("certificates", "logs", "services", "status"),
-    "jobs": ("jobs", "run"),
+    "jobs": ("exec", "jobs", "run"),
     "project": ("down", "env", "up"),
     "replicas": ("add", "rep", "restart", "rm", "scale"),
     "ring": ("ring",),
     "traffic": ("client", "get", "pause", "resume"),
 }
 
-_FUNCTION_NAMES = {"hot-restart": "hot_restart", "run": "run_command"}
+_FUNCTION_NAMES = {"exec": "exec_command", "hot-restart": "hot_restart", "run": "run_command"}
 
 
 class _OperatorGroup(click.Group):

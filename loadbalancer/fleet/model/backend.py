@@ -69,6 +69,8 @@ class Backend(Protocol):
     """
     can_attach: bool = False
     """Whether the streams of an `Instance.attachment` deliver signals even if it is not interactive."""
+    can_exec: bool = False
+    """Whether `start` supports `Instance.runs_in`."""
     can_adopt_jobs: bool = False
     """Whether `start` stores `Instance.job_label`, so that `find_jobs` can return the job."""
     log_folder: Path | None = None

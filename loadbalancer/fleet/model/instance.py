@@ -165,6 +165,7 @@ class Instance:
         grace: Seconds between SIGTERM and SIGKILL if the instance is stopped because the load balancer was
             killed.
         attachment: The client that is attached to a job's standard streams, if there is one.
+        runs_in: For a job of `exec`, the replica's instance in which it runs.
         is_output_private: Whether the output must stay out of the load balancer's log.
         inherits_volumes: Whether the instance takes over the anonymous volumes of its predecessor.
         job_label: For a job that the next load balancer may adopt, what `JobRunner` then needs to know. The
@@ -176,6 +177,7 @@ class Instance:
     generation: int = 0
     grace: float = 0.0
     attachment: Attachment | None = field(default=None, kw_only=True)
+    runs_in: "Instance | None" = field(default=None, kw_only=True, repr=False)
     is_output_private: bool = field(default=False, kw_only=True)
     inherits_volumes: bool = field(default=False, kw_only=True)
     job_label: str = field(default="", kw_only=True)

@@ -1,0 +1,16 @@
+"""`loadbalancer exec` with process replicas."""
+
+from loadbalancer.error_codes import ErrorCode
+from tests.support import run_checks
+from tests.support.deployments import url_of
+from tests.support.harness import LoadBalancer
+
+
+def test_exec_has_the_environment_of_the_chosen_replica() -> None:
+    with LoadBalancer(replicas=2) as lb:
+        options = ("--url", url_of(lb), "--replica", "Server-2")
+        with run_checks.start_run(options, "printenv SERVER_ID; cat; exit 3", "exec") as client:
+            output = client.communicate(b"input", run_checks.TIMEOUT_SECONDS)[0]
+        assert (client.returncode, output.decode()) == (3, f"{'Server-2'}\ninput")
+        response = lb.call("POST", "/lb/run", {"command": ["true"], "replica": "nosuch"})
+        assert response.error_code is ErrorCode.UNKNOWN_REPLICA
