@@ -1,5 +1,6 @@
 """Fixtures, options and hooks for all tests: the event loop, tiers, order, log check and CPU report."""
 
+import fcntl
 import gc
 import os
 import pprint
@@ -85,6 +86,25 @@ def pytest_asyncio_loop_factories(
     config: pytest.Config, item: pytest.Item
 ) -> Mapping[str, Callable[[], AbstractEventLoop]]:
     return {"uvloop": uvloop.new_event_loop}
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """Run a test marked `exclusive` while no other test runs. The wait does not count toward its timeout."""
+    if not hasattr(item.config, "workerinput"):
+        return (yield)
+    shared_folder = Path(item.config.option.basetemp).parent
+    mode = fcntl.LOCK_EX if item.get_closest_marker("exclusive") else fcntl.LOCK_SH
+    with open(shared_folder / "running.lock", "w") as running:
+        # The second lock keeps new tests from overtaking an exclusive test that waits.
+        with open(shared_folder / "waiting.lock", "w") as waiting:
+            fcntl.flock(waiting, fcntl.LOCK_EX)
+            fcntl.flock(running, mode)
+        try:
+            return (yield)
+        finally:
+            # Closing the file would not release the lock while a forked process has it open.
+            fcntl.flock(running, fcntl.LOCK_UN)
 
 
 @pytest.hookimpl(wrapper=True)

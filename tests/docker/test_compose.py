@@ -88,6 +88,7 @@ def test_a_port_on_loopback_causes_no_warning(project: ComposeProject) -> None:
     assert LogCode.ADMIN_API_EXPOSED not in logs
 
 
+@pytest.mark.exclusive
 def test_readme_examples(project: ComposeProject) -> None:
     # The published port depends on the open file limit of the Docker daemon.
     address = docker("exec", f"{project.name}-lb-1", "hostname", "-i").strip()
