@@ -6,7 +6,7 @@ been read, so the limits apply to the bytes that are waiting, and not to all tha
     append ──► tail (memory) ──► blocks (file) ──► head (memory) ──► take
                     └───────────── while the file is empty ──────────┘
 
-Only threads touch the disk. Data stays in the tail until it has been written, so a failed write loses none.
+Only threads touch the disk. Data stays in memory until it has been written, so a failed write loses none.
 """
 
 import asyncio
@@ -30,14 +30,20 @@ from loadbalancer.net.fd_limit import FdBudget, peek_next_fd
 from loadbalancer.telemetry.throttled_log import ThrottledLog
 from loadbalancer.util.private_files import make_folder
 
-BLOCK_BYTES = 64 * 1024
+BLOCK_BYTES = 32 * 1024
 """The unit of the file, and the most that an ordinary spool keeps in its tail."""
 
-LARGE_TAIL_BYTES = 1 << 20
-LARGE_TAKE_BLOCKS = 4
+LARGE_TAIL_BYTES = 512 * 1024
+LARGE_TAKE_BLOCKS = 8
 MAX_LARGE_SPOOLS = 16
 """This many spools of a process get a larger tail and move several blocks at once. While few clients are
 slow, most bodies therefore never reach the disk.
+"""
+
+BURST_BYTES = 1 << 20
+BURST_GAP_SECONDS = 0.25
+"""A consumer that takes this much without such a gap is fast, and also gets several blocks at once. A round
+trip to a thread for each block would keep a replica waiting. A smaller burst only fills the kernel's buffers.
 """
 
 MAX_FILE_BYTES = 1 << 30
@@ -163,6 +169,8 @@ class Spool:
         """The offsets of the blocks that hold data, oldest first."""
         self._free: list[int] = []
         self._tail = bytearray()
+        self._burst_bytes = 0
+        self._taken_at = 0.0
         self._is_large = False
         self._is_reading = False
         self._is_writing = False
@@ -170,7 +178,7 @@ class Spool:
 
     @property
     def is_full(self) -> bool:
-        return len(self._tail) > (LARGE_TAIL_BYTES if self._is_large else BLOCK_BYTES)
+        return self._is_writing or len(self._tail) > (LARGE_TAIL_BYTES if self._is_large else BLOCK_BYTES)
 
     def append(self, data: bytes) -> None:
         self._tail += data
@@ -181,7 +189,11 @@ class Spool:
 
     def take(self) -> bytes:
         """Remove and return the oldest bytes. Return none if the spool is empty or waits for the disk."""
-        blocks = LARGE_TAKE_BLOCKS if self._is_large else 1
+        now = self._loop.time()
+        if now - self._taken_at > BURST_GAP_SECONDS:
+            self._burst_bytes = 0
+        self._taken_at = now
+        blocks = LARGE_TAKE_BLOCKS if self._is_large or self._burst_bytes > BURST_BYTES else 1
         data = self._head
         if data or self._is_reading:
             self._head = b""
@@ -191,6 +203,7 @@ class Spool:
             data = bytes(self._tail[: blocks * BLOCK_BYTES])
             del self._tail[: len(data)]
         self.size -= len(data)
+        self._burst_bytes += len(data)
         return data
 
     def notify_soon(self) -> None:
@@ -215,9 +228,13 @@ class Spool:
         if offsets:
             del self._free[-wanted:]
             self._is_writing = True
-            data = self._tail[: len(offsets) * BLOCK_BYTES]
+            # The thread gets the array itself. A copy would double the memory of all that wait for the disk.
+            size = len(offsets) * BLOCK_BYTES
+            data = self._tail
+            self._tail = data[size:]
+            del data[size:]
             writing = self._loop.run_in_executor(_disk_threads, self._file.write, offsets, data)
-            writing.add_done_callback(partial(self._on_written, offsets))
+            writing.add_done_callback(partial(self._on_written, offsets, data))
 
     def _grow(self) -> None:
         """Add a free block to the file, or set `overflow`."""
@@ -230,17 +247,16 @@ class Spool:
         else:
             self.overflow = storage.report_full(f"bodies already take up {storage.max_bytes >> 20} MiB")
 
-    def _on_written(self, offsets: list[int], writing: "asyncio.Future[None]") -> None:
+    def _on_written(self, offsets: list[int], data: bytearray, writing: "asyncio.Future[None]") -> None:
         self._is_writing = False
         error = writing.exception()
         if self._is_closed:
             return
         if error is None:
             self._stored.extend(offsets)
-            # A new array returns the memory, which the old one would keep for later growth.
-            self._tail = self._tail[len(offsets) * BLOCK_BYTES :]
             self._start_write()
         else:
+            self._tail = data + self._tail
             self.overflow = self._storage.report_full(str(error))
         self._notify()
 

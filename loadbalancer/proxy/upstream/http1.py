@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from loadbalancer.errors import UpstreamClosedError, UpstreamError, UpstreamStaleError
 from loadbalancer.net.loop_detection import LOOP_HEADER, get_loop_marker
+from loadbalancer.net.sockets import set_tcp_option
 from loadbalancer.net.tcp_transport import fail_unless_finished, get_undelivered_size
 from loadbalancer.net.tls_transport import TlsTransport
 from loadbalancer.proxy.http1.chunked import encode_chunk
@@ -31,6 +32,11 @@ from loadbalancer.routing.origin import Origin
 MAX_EARLY_RESPONSE_BYTES: Final = 1 << 20
 """The maximum number of bytes that are read of an early response. A response is early if the replica sends it
 and closes the connection while the request body is still being sent.
+"""
+
+MAX_UNSENT_COLLECTED_BYTES: Final = 128 * 1024
+"""How much of a collected request body the kernel queues. By default, each request in a busy replica's
+backlog would move megabytes from the disk to the kernel's memory, and slow down the one that is being read.
 """
 
 
@@ -205,6 +211,13 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
         if trailers is None or len(body) > MAX_REPLAY_BYTES:
             fail_unless_finished(self.transport)
             self._upload_socket = self.transport.get_extra_info("socket")
+            if (
+                self._upload_socket is not None
+                and request.body is not None
+                and request.body.trailers is not None
+            ):
+                with suppress(OSError):  # A Unix socket has no such limit.
+                    set_tcp_option(self._upload_socket, "TCP_NOTSENT_LOWAT", MAX_UNSENT_COLLECTED_BYTES)
             self.transport.write(data)
         else:
             self.transport.write_batched(data)

@@ -132,6 +132,7 @@ def count_spool_files(lb: LoadBalancer, state: Path) -> int:
 @pytest.mark.parametrize("count", [4, pytest.param(200, marks=pytest.mark.long)])
 def test_many_slow_clients_take_little_memory_and_leave_no_file(tmp_path: Path, count: int) -> None:
     lb = LoadBalancer("--command", GUNICORN, replicas=1, env={"XDG_STATE_HOME": str(tmp_path)})
+    lb.add_options("--idle-timeout", "3600")  # The clients take turns, which is slow on a busy machine.
     with lb, ExitStack() as stack:
         memory_before = lb.peak_memory()
         uploads = open_clients(stack, lb, "1.1", count)
@@ -154,8 +155,9 @@ def test_many_slow_clients_take_little_memory_and_leave_no_file(tmp_path: Path, 
         # The first of each kind stays open until the kill.
         for client in uploads[1:]:
             client.send(b"!", is_last=True)
+        uploaded = DOWNLOAD + b"!"
         for client in uploads[1:]:
-            assert_received(client, DOWNLOAD + b"!")
+            assert_received(client, uploaded)
         for client, offset in zip(downloads[1:], offsets[1:], strict=True):
             assert read_rest(client) == DOWNLOAD[offset:]
         eventually(lambda: count_spool_files(lb, tmp_path) == 2, "the finished bodies have left the disk")
