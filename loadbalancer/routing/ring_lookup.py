@@ -79,9 +79,10 @@ class RingLookup:
         upstream = self._by_number[self._owners[slot] or self._ring._search(slot)]
         total: int = self._load.in_flight
         bound = self._factor * (total + 1)
-        if isinstance(key, ClientKey):
-            bound = max(bound, MIN_CLIENT_KEY_BOUND * self._spread)
         in_flight: int = upstream.in_flight
+        # The type check is slow, and matters only if the owner has reached the usual bound.
+        if in_flight * self._spread >= bound and isinstance(key, ClientKey):
+            bound = max(bound, MIN_CLIENT_KEY_BOUND * self._spread)
         if in_flight * self._spread >= bound:
             alternative = self._walk(slot, bound)
             if alternative is None:
