@@ -75,6 +75,7 @@ class TcpTransport(Watcher):
         "finish_timeout",
         "has_begun_closing",
         "lingers",
+        "max_read_bytes",
     )
 
     def __init__(
@@ -97,6 +98,7 @@ class TcpTransport(Watcher):
         self._has_written_eof = False
         self.has_begun_closing = False
         self._is_lost = False
+        self.max_read_bytes = MAX_READ_BYTES
         self.finish_timeout = FINISH_TIMEOUT_SECONDS
         """The seconds after which a finishing connection fails if its peer has received nothing more."""
         self.lingers = False
@@ -121,7 +123,7 @@ class TcpTransport(Watcher):
         try:
             if events != WRITABLE and self._events & READABLE:
                 try:
-                    data: bytes = _read(self._fd, MAX_READ_BYTES)
+                    data: bytes = _read(self._fd, self.max_read_bytes)
                 except OSError as read_error:
                     if not isinstance(read_error, BlockingIOError):
                         self._force_close(read_error.with_traceback(None))
@@ -340,6 +342,7 @@ class TcpTransport(Watcher):
 
     def _end_after_input(self) -> None:
         """Deliver what the peer sent before a write failed, such as a WebSocket's close frame, and abort."""
+        self.max_read_bytes = MAX_READ_BYTES
         for _ in range(MAX_FINAL_READS):
             if not self._events & READABLE:
                 break

@@ -8,7 +8,7 @@ from typing import Any
 
 from loadbalancer.errors import HeadTimeoutError, LoadBalancerError
 from loadbalancer.local_response import LocalResponse
-from loadbalancer.net.tcp_transport import fail_unless_finished
+from loadbalancer.net.tcp_transport import fail_unless_finished, get_tcp_transport
 from loadbalancer.proxy.core.context import ProxyContext
 from loadbalancer.proxy.core.handler import handle_request
 from loadbalancer.proxy.core.session import NO_REQUEST, QUEUED, ClientDisconnectedError, DownstreamSession
@@ -28,6 +28,7 @@ from loadbalancer.proxy.http1.server import (
 from loadbalancer.proxy.http2.frames import PREFACE
 from loadbalancer.proxy.message.peer import DownstreamPeer
 from loadbalancer.proxy.message.request import ProxyRequest
+from loadbalancer.proxy.message.request_body import RequestBody
 from loadbalancer.proxy.message.response import ResponseChunk, encode_closing_response, to_response_chunk
 from loadbalancer.proxy.transport.batching import (
     FAIR_SHARE_BYTES,
@@ -42,6 +43,7 @@ from loadbalancer.proxy.transport.lingering_close import (
     has_peer_closed,
     has_peer_reset,
 )
+from loadbalancer.proxy.transport.spool import BLOCK_BYTES
 from loadbalancer.proxy.upstream.channel import HandlerSteps, UpstreamChannel
 from loadbalancer.proxy.upstream.http1 import Http1UpstreamConnection
 from loadbalancer.proxy.upstream.pinned import PinnedConnection
@@ -357,6 +359,13 @@ class Http1DownstreamConnection(DownstreamSession, BatchReceiver):
         client has finished sending requests.
         """
         return self.context.is_draining or (self.is_half_closed and not self.parser.unread)
+
+    def spool_request(self, body: RequestBody) -> None:
+        super().spool_request(body)
+        # Each upload holds its last read until the disk has it, which adds up with hundreds of them.
+        tcp = get_tcp_transport(self.transport)
+        if tcp is not None:
+            tcp.max_read_bytes = 2 * BLOCK_BYTES
 
     def pin_connection(self, connection: UpstreamChannel) -> bool:
         is_pinned = self.parser.state is not CLOSED and self._pinned.pin(self.upstream, connection)
