@@ -4,11 +4,13 @@ import hashlib
 import json
 import os
 import random
+import subprocess
 import time
 import zlib
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
+from urllib.parse import quote
 
 import pytest
 from rich.console import Console
@@ -102,6 +104,22 @@ def test_slow_downloads_block_nobody(lb: LoadBalancer, version: str) -> None:
         assert lb.call("GET", "/started").status == 200
         eventually(lambda: lb.state()["Server-1"]["in_flight"] == 0, "the replica is free")
         assert all(read_rest(client) == DOWNLOAD for client in clients)
+
+
+def test_git_push(lb: LoadBalancer, tmp_path: Path) -> None:
+    """Git sends a pack of more than 1 MiB without a length."""
+
+    def git(*arguments: str) -> bytes:
+        options = ("-c", "user.name=Test", "-c", "user.email=test@example.com", "-c", "http.proxy=")
+        return subprocess.check_output(["git", *options, *arguments], cwd=tmp_path)
+
+    (tmp_path / "large").write_bytes(UPLOAD)
+    git("init", "--bare", "remote.git")
+    git("init")
+    git("add", "large")
+    git("commit", "--message", "Add a large file")
+    git("push", f"http://127.0.0.1:{lb.port}/git{quote(str(tmp_path))}/remote.git", "HEAD:refs/heads/pushed")
+    assert git("--git-dir", "remote.git", "show", "pushed:large") == UPLOAD
 
 
 def test_status_shows_the_decision(lb: LoadBalancer) -> None:
