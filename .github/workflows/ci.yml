@@ -39,5 +39,5 @@ jobs:
         if: github.event_name == 'schedule'
         run: |
           sudo env "PATH=$PATH" tools/ci/install
-          sudo apt-get install --yes clang haproxy podman wrk
+          sudo apt-get install --yes clang haproxy podman
           sudo env "PATH=$PATH" tools/ci/with-services make long
