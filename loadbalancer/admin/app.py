@@ -51,6 +51,7 @@ from loadbalancer.admin.routes.services import (
 )
 from loadbalancer.admin.routes.status import StatusInputs, add_status_route
 from loadbalancer.admin.routes.uploads import add_upload_routes
+from loadbalancer.api.status import ServiceOwner
 from loadbalancer.config.services import ConfigWarning
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import LoadBalancerError, UnknownReplicaError
@@ -80,6 +81,7 @@ class AdminContext:
         unmatched_requests: Recent requests that matched no service.
         config_errors: Returns the errors that keep all or part of the configuration from being applied.
         retired: Returns the names of removed services whose versions are still saved.
+        owners: Returns the project of each running or removed service that has one.
         warnings: Returns the configuration warnings.
         describe_change: Returns the state of a configuration change of the addressed service.
         projects: Carries out `up` and `down`.
@@ -94,6 +96,7 @@ class AdminContext:
     unmatched_requests: Iterable[UnmatchedRequest] = ()
     config_errors: Callable[[], Sequence[str]] = tuple
     retired: Callable[[], Sequence[str]] = tuple
+    owners: Callable[[], dict[str, ServiceOwner]] = dict
     warnings: Callable[[], Sequence[ConfigWarning]] = tuple
     describe_change: DescribeChange | None = None
     projects: ProjectCommands | None = None
@@ -150,7 +153,7 @@ def create_admin_app(context: AdminContext, role: str = "", *, needs_token: bool
     add_log_routes(app)
     add_event_routes(app)
     add_ring_routes(app)
-    add_service_routes(app, context.services, context.config_errors, context.retired)
+    add_service_routes(app, context.services, context.config_errors, context.retired, context.owners)
     add_apply_route(app, context.apply, context.forget)
     if context.describe_change is not None:
         add_change_route(app, context.describe_change)

@@ -1,6 +1,6 @@
 """The responses about the state of the whole load balancer."""
 
-from typing import Literal
+from typing import Literal, NotRequired
 
 from typing_extensions import TypedDict
 
@@ -35,12 +35,30 @@ class ServiceState(TypedDict):
     waiting: bool
 
 
+class ProjectOrigin(TypedDict):
+    """Where `up` ran. The server only stores it. Every value but the name of the `file` is a hash."""
+
+    file: str
+    checkout: str
+    repository: list[str]
+    commits: list[str]
+    hosts: list[str]
+
+
+class ServiceOwner(TypedDict):
+    """The project of a running or removed service."""
+
+    project: str
+    origin: ProjectOrigin | None
+
+
 class ServiceList(TypedDict):
     """All services, the errors that block configuration changes, and the names of removed services."""
 
     services: list[ServiceState]
     mistakes: list[str]
     retired: list[str]
+    owners: NotRequired[dict[str, ServiceOwner]]
 
 
 class CertificateState(TypedDict):

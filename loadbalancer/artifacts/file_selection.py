@@ -141,6 +141,13 @@ def find_commit(folder: Path) -> str | None:
     return None
 
 
+def query_git(folder: Path, *args: str) -> str:
+    """Return the output of a Git command, or an empty string if it fails, as it does outside a repository."""
+    with suppress(BadRequestError, OSError):
+        return os.fsdecode(_run_git(folder, *args))
+    return ""
+
+
 def _find_secret_warnings(top: Path, entries: Sequence[ManifestEntry]) -> Iterator[str]:
     """Yield warnings about secrets that may be uploaded by accident: one for each selected `.env` file, and
     one for each ignore file whose encoding Git cannot read.

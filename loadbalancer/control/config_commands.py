@@ -141,7 +141,7 @@ class ConfigCommands:
             services = [self._reuse_code(service) for service in loaded.services]
             entries = [
                 ServiceEntry.from_service(service).model_copy(
-                    update={"project": project, "env_sources": sent.env_sources}
+                    update={"project": project, "origin": sent.origin, "env_sources": sent.env_sources}
                 )
                 for service, sent in zip(services, request.services.values(), strict=True)
             ]
@@ -155,7 +155,9 @@ class ConfigCommands:
             result: ProjectResult = {
                 **_build_result(plan, detailed=True),
                 "uploads": plan.uploads,
-                "dropped": projects.list_dropped(self._desired, project, {*specs, *request.names}),
+                "dropped": projects.list_dropped(
+                    self._desired, project, {*specs, *request.names}, request.file
+                ),
                 "notes": [format_note(note) for note in plan.notes],
                 "platform": await self._find_platform() if builds else None,
             }

@@ -128,6 +128,7 @@ class ControlPlane:
             ],
             warnings=lambda: context.warnings,
             retired=lambda: self._desired.retired,
+            owners=lambda: self._desired.owners,
             describe_change=lambda id: self._config.describe_change(current_service().service.name, id),
             projects=self,
         )

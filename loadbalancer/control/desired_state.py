@@ -12,6 +12,7 @@ from typing import Any, Self
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
+from loadbalancer.api.status import ProjectOrigin, ServiceOwner
 from loadbalancer.config.access_controls import replace_access, select_access
 from loadbalancer.config.global_options import GlobalOptions
 from loadbalancer.config.middleware_options import to_key
@@ -62,6 +63,8 @@ class ServiceEntry(BaseModel):
     """
     project: str = ""
     """The project whose `up` has set this entry, or empty for the load balancer's own configuration."""
+    origin: ProjectOrigin | None = None
+    """For a project, where its `up` ran. Earlier releases did not record it."""
     env_sources: dict[str, str] = {}
     """For a project, the env file on the client of each variable that came from one."""
     is_new: bool = False
@@ -215,6 +218,7 @@ class DesiredServices(StoredState):
         retired: The names of removed services whose versions are still stored.
         retired_projects: The project of each retired service that had one. Its versions hold that project's
             secrets.
+        retired_origins: The origin of each retired service that had one.
         volume_owners: The project that first wrote to each volume. See `find_volume_owners`.
     """
 
@@ -223,12 +227,25 @@ class DesiredServices(StoredState):
     services: tuple[ServiceEntry, ...] = ()
     retired: tuple[str, ...] = ()
     retired_projects: dict[str, str] = {}  # noqa: RUF012 (pydantic copies it)
+    retired_origins: dict[str, ProjectOrigin] = {}  # noqa: RUF012
     volume_owners: dict[str, str] = {}  # noqa: RUF012
 
     @property
     def projects(self) -> dict[str, str]:
         """The project of each service that is wanted, is being removed or is retired, by service name."""
         return self.retired_projects | {entry.name: entry.project for entry in (*self.services, *self.wanted)}
+
+    @property
+    def owners(self) -> dict[str, ServiceOwner]:
+        """The project and the origin of each service that has a project, by service name."""
+        origins = self.retired_origins | {
+            entry.name: entry.origin for entry in (*self.services, *self.wanted)
+        }
+        return {
+            name: ServiceOwner(project=project, origin=origins.get(name))
+            for name, project in self.projects.items()
+            if project
+        }
 
     def find_volume_owners(self) -> dict[str, str]:
         """Return the owner of each volume, by source. A volume without a stored owner belongs to the first
@@ -260,7 +277,11 @@ class DesiredServices(StoredState):
 
     def _with_retired(self, names: Sequence[str]) -> Self:
         projects = {name: project for name, project in self.projects.items() if project and name in names}
-        return self.model_copy(update={"retired": tuple(names), "retired_projects": projects})
+        owners = self.owners
+        origins = {name: origin for name in projects if (origin := owners[name]["origin"])}
+        return self.model_copy(
+            update={"retired": tuple(names), "retired_projects": projects, "retired_origins": origins}
+        )
 
     def with_accepted(self, accepted: Mapping[str, ServiceEntry]) -> Self:
         """Return a copy of this state in which each named service has the options of the given entry, which

@@ -83,9 +83,15 @@ def remove_from_project(state: DesiredServices, project: str, names: Collection[
     return [entry for entry in state.wanted if entry.name not in names]
 
 
-def list_dropped(state: DesiredServices, project: str, names: Collection[str]) -> list[str]:
-    """Return the project's services that are not among the `names` in its file."""
-    return [entry.name for entry in state.wanted if entry.project == project and entry.name not in names]
+def list_dropped(state: DesiredServices, project: str, names: Collection[str], file: str = "") -> list[str]:
+    """Return the project's services that are not among `names`, and came from `file` if that is given."""
+    return [
+        entry.name
+        for entry in state.wanted
+        if entry.project == project
+        and entry.name not in names
+        and file in ("", entry.origin["file"] if entry.origin else "lb.toml")
+    ]
 
 
 def find_deployed_code(desired: DesiredFleet, digest: str) -> UploadedCode | None:

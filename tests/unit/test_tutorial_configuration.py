@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from loadbalancer.cli.project.file import read_services
+from loadbalancer.cli.project.lookup import read_project
 from loadbalancer.config.global_options import GlobalOptions
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
 from loadbalancer.util.time_slicing import run_in_steps
@@ -18,7 +19,7 @@ async def test_file_describes_the_whole_application(tmp_path: Path, backend: str
     (tmp_path / ".env").write_text("SECRET_KEY=secret")
     (tmp_path / ".dockerignore").write_text(".env")
     (tmp_path / "Dockerfile").write_text(find_block("# Dockerfile"))
-    (table,), _ = read_services(tmp_path / "lb.toml", ())
+    (table,), _ = read_services(read_project(tmp_path / "lb.toml"), ())
     request = ProjectRequest.model_validate({"services": {table.name: table.to_request()}})
     project = await run_in_steps(load_project(request, GlobalOptions.model_validate({"backend": backend})))
     (spec,) = [service.settings.service_spec() for service in project.services]

@@ -16,7 +16,7 @@ from loadbalancer.admin.common.service_context import (
     current_service,
     get_current_service_name,
 )
-from loadbalancer.api.status import ServiceList, ServiceState
+from loadbalancer.api.status import ServiceList, ServiceOwner, ServiceState
 from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError, UnknownReplicaError
@@ -103,6 +103,7 @@ def add_service_routes(
     services: Mapping[str, ManagedService],
     config_errors: Callable[[], Sequence[str]] = tuple,
     retired: Callable[[], Sequence[str]] = tuple,
+    owners: Callable[[], dict[str, ServiceOwner]] = dict,
 ) -> None:
     """Register `/lb/services`. `AdminContext` describes the arguments."""
 
@@ -123,7 +124,9 @@ def add_service_routes(
         """List the services with their routes and replica counts."""
         summaries = [await _describe_service(managed) for managed in [*services.values()]]
         return success_response(
-            ServiceList(services=summaries, mistakes=[*config_errors()], retired=[*retired()])
+            ServiceList(
+                services=summaries, mistakes=[*config_errors()], retired=[*retired()], owners=owners()
+            )
         )
 
     @app.route("/lb/services/<name>", defaults={"rest": ""}, methods=["GET", "POST", "DELETE"])

@@ -10,6 +10,7 @@ The modules, in reading order:
 - `replicas`: the commands `rep`, `add`, `rm`, `scale` and `restart`.
 - `deploy`: the commands `deploy`, `rollback` and `versions`.
 - `config`: the commands `apply` and `forget`.
+- `init`: the command `init`.
 - `project`: the commands `up`, `down` and `env`.
 - `hot_restart`: the command `hot-restart`.
 - `destroy`: the command `destroy`.

@@ -15,13 +15,20 @@ COMMAND_ALIASES = {
     **dict.fromkeys(("ls", "list"), "services"),
     "replicas": "rep",
     "log": "logs",
-    "history": "versions",
+    **dict.fromkeys(("history", "releases"), "versions"),
+    "ps:scale": "scale",
+    "ps:restart": "restart",
     "unpause": "resume",
     "certs": "certificates",
 }
 """Maps each command alias to the name of the command that it runs."""
 
 _BACKGROUND_HINT = "`loadbalancer unit` prints a systemd unit that runs the load balancer in the background"
+
+ENV_HINT = (
+    "to change a variable, edit `env` or the `env-file` of lb.toml and run `loadbalancer up`, or run "
+    "`loadbalancer deploy --env NAME=VALUE`"
+)
 
 _COMMAND_HINTS = {
     ("start", "boot", "setup"): "`loadbalancer serve` runs the load balancer and its replicas",
@@ -31,14 +38,22 @@ _COMMAND_HINTS = {
     ),
     ("enable", "install", "daemon"): _BACKGROUND_HINT,
     ("reload",): "`loadbalancer apply FILE` applies a configuration file to a running load balancer",
-    ("config", "check", "validate"): "`loadbalancer apply --check FILE` validates a configuration file",
+    ("check", "validate", "plan", "diff"): (
+        "`loadbalancer up --dry-run` validates a project, and `loadbalancer apply --check FILE` the file of "
+        "a server"
+    ),
+    ("config",): "`loadbalancer env` lists the variables, and `loadbalancer up --dry-run` validates lb.toml",
+    ("config:set", "config:unset", "secrets", "set", "unset"): ENV_HINT,
+    ("open", "domains", "url", "apps"): "`loadbalancer services` lists the hosts of each service",
+    ("create", "new", "launch"): "`loadbalancer init` writes an lb.toml for this directory",
+    ("push", "build"): "`loadbalancer up` builds, uploads and deploys this directory",
     (
         "update",
         "upgrade",
         "redeploy",
         "rollout",
         "pull",
-    ): "`loadbalancer deploy [IMAGE]` rolls out a new version",
+    ): "`loadbalancer up` deploys this directory, and `loadbalancer deploy [IMAGE]` rolls out an image",
     ("undo", "revert"): "`loadbalancer rollback` restores the previous version",
     ("remove", "delete"): "`loadbalancer rm HOSTNAME` removes a replica",
     (
@@ -61,6 +76,10 @@ _OPTION_SUGGESTIONS = {
     "-f": "--config",
     "--file": "--config",
     "-n": "--replicas",
+    "-a": "--service",
+    "--app": "--service",
+    "--server": "--url",
+    "--domain": "--host",
     "--scale": "--replicas",
     "--token": "--admin-token",
     "--admin-token": "--token",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -10,7 +11,7 @@ import click
 
 from loadbalancer.api.plan import read_plan
 from loadbalancer.cli.client.admin_client import AdminClient
-from loadbalancer.cli.commands.connection_options import add_connection_options
+from loadbalancer.cli.commands.connection_options import add_connection_options, announce_change, find_scope
 from loadbalancer.cli.commands.deploy import print_drift
 from loadbalancer.cli.errors import CommandError, NotRunningError
 from loadbalancer.cli.output import job_output
@@ -42,6 +43,9 @@ def apply(file: Path, check: bool, force: bool, client: AdminClient) -> None:
         table = read_toml(file)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
+    if "project" in table:
+        command = f"loadbalancer up --config {shlex.quote(str(file))}{' --dry-run' if check else ''}"
+        raise CommandError(f"{file} describes a project; run: {command}", code=ErrorCode.UNKNOWN_OPTION)
     reject_dates(table, file)
     query = {name: "true" for name, is_set in (("check", check), ("force", force)) if is_set}
     printers = {
@@ -113,4 +117,8 @@ def _check_offline(file: Path, table: dict[str, Any]) -> None:
 @add_connection_options
 def forget(name: str, client: AdminClient) -> None:
     """Delete the saved versions of the removed service NAME. If it is added again, it starts from scratch."""
+    if scope := find_scope(client):
+        name = scope.project.resolve_service(name)
+        scope.check_owner(name)
+        announce_change(client, name)
     print(client.forget_service(name))

@@ -1,42 +1,242 @@
-"""The options that select a load balancer and one of its services."""
+"""The options that select a load balancer and one of its services.
+
+What they leave open comes from the project of the current directory. A command never falls back to a service
+outside that project.
+"""
 
 from __future__ import annotations
 
 import functools
+import inspect
 import os
+import re
 from collections.abc import Callable
+from contextlib import chdir, nullcontext
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 from click.core import ParameterSource
 
-from loadbalancer.cli.client.address import build_service_url
+from loadbalancer.cli.client.address import build_service_url, parse_service_name, redact_url, strip_service
 from loadbalancer.cli.client.admin_client import AdminClient
+from loadbalancer.cli.compose import connection
+from loadbalancer.cli.errors import CommandError, EndpointNotFoundError
+from loadbalancer.cli.project import known_servers, lookup
 from loadbalancer.cli.shared_options import env_option_kwargs
 from loadbalancer.config.defaults import (
     DEFAULT_HOST,
     DEFAULT_PORT,
     format_listen_url,
 )
+from loadbalancer.error_codes import ErrorCode
 
 if TYPE_CHECKING:
-    from loadbalancer.cli.compose.connection import LoadBalancerContainer
+    from loadbalancer.cli.project.scope import ProjectScope
 
 CommandFunction = Callable[..., Any]
 
+_PROJECT_KEY = "loadbalancer.project"
+_SCOPE_KEY = "loadbalancer.scope"
+
+_READING_COMMANDS = frozenset(("env", "list", "logs", "rep", "status", "versions"))
+"""Every other command counts as a change, so it must not guess among services, and it names its target."""
+
 
 def add_connection_options(command: CommandFunction) -> CommandFunction:
-    """Decorate a command with `--url`, `--token` and `--insecure`. It receives them as one `client`."""
-    return _add_options(_pass_client(command))
+    """Decorate a command with `--url`, `--token`, `--insecure` and `--destination`. It receives them as one
+    `client`.
+    """
 
-
-def _pass_client(command: CommandFunction) -> CommandFunction:
     @functools.wraps(command)
-    def with_client(*args: Any, url: str, token: str | None, insecure: bool, **rest: Any) -> Any:
-        with AdminClient(url, token, insecure=insecure) as client:
-            return command(*args, client=client, **rest)
+    def with_client(*args: Any, **options: Any) -> Any:
+        client = _connect(options, lookup.find_project(options["destination"]))
+        return command(*args, client=client, **options)
 
-    return with_client
+    return _add_options(with_client)
+
+
+def add_project_options(command: CommandFunction, *, is_compose: Callable[[], bool]) -> CommandFunction:
+    """Like `add_connection_options`, for a command that has `--config` and `--project-name`. It receives the
+    `project` in place of the file, or None for a Compose project.
+    """
+
+    @functools.wraps(command)
+    def with_project(*args: Any, file: Path, **options: Any) -> Any:
+        context = click.get_current_context()
+        has_paths = options["files"] or options["env_files"]
+        if context.get_parameter_source("file") is ParameterSource.DEFAULT and not has_paths:
+            context.with_resource(chdir(lookup.find_project_directory()))
+        project = None
+        if not is_compose():
+            project = lookup.read_project(file, options["destination"], options["project_name"])
+        client = _connect(options, project)
+        return command(*args, project=project, client=client, **options)
+
+    return _add_options(with_project)
+
+
+def add_load_balancer_options(command: CommandFunction) -> CommandFunction:
+    """Like `add_connection_options`, but in the directory of a Compose project, the default is that project's
+    load balancer.
+    """
+
+    @functools.wraps(command)
+    def with_client(*args: Any, **options: Any) -> Any:
+        project = lookup.find_project(options["destination"])
+        if container := _find_compose_load_balancer(project, None, selector="--url"):
+            options["url"] = container.url
+        client = _connect(options, project)
+        return command(*args, client=client, **options)
+
+    return _add_options(with_client)
+
+
+def add_service_options(command: CommandFunction) -> CommandFunction:
+    """Decorate a command with `--service` and the options of `add_load_balancer_options`. The command
+    receives a `client` that already addresses the selected service.
+    """
+
+    @functools.wraps(command)
+    def with_service(*args: Any, client: AdminClient, **options: Any) -> Any:
+        is_change = click.get_current_context().command.name not in _READING_COMMANDS
+        is_change = is_change and not (options.get("status") or options.get("dry_run"))
+        client = select_service(client, is_change=is_change)
+        if is_change:
+            announce_change(client)
+        return command(*args, client=client, **options)
+
+    return add_target_options(with_service)
+
+
+def add_target_options(command: CommandFunction) -> CommandFunction:
+    """Like `add_service_options`, for a command that may concern several services. Its `client` addresses
+    only a service that the user has selected. Otherwise, the command keeps to `get_scope`.
+    """
+
+    @functools.wraps(command)
+    def with_client(*args: Any, service: str | None, **options: Any) -> Any:
+        if service == "":  # An unset shell variable must not select the first service.
+            raise click.UsageError("--service is empty; pass the name of a service")
+        is_explicit = (service or parse_service_name(options["url"])) and _is_url_given()
+        is_offline = options.get("dry_run") and options.get("folder")
+        project = None
+        try:
+            project = None if is_offline else lookup.find_project(options["destination"])
+        except CommandError:
+            if options["destination"] or not is_explicit:
+                raise
+        if not is_offline and (
+            container := _find_compose_load_balancer(project, service, selector="--service")
+        ):
+            project = None
+            options["url"] = container.url
+            service = container.service if service == container.web_service else service
+        if project is not None:
+            _check_detach(project, options)
+            service = service and project.resolve_service(service)
+        client = _connect(options, project, service)
+        if not client.service:
+            click.get_current_context().meta[_SCOPE_KEY] = find_scope(client)
+        return command(*args, client=client, **options)
+
+    help_text = (
+        "Name of the service; default: that of this directory's project, the unnamed one, or the first."
+    )
+    return _add_options(click.option("--service", metavar="NAME", help=help_text)(with_client))
+
+
+def get_project() -> lookup.Project | None:
+    """Return the project of the running command."""
+    context = click.get_current_context(silent=True)
+    return context.meta.get(_PROJECT_KEY) if context else None
+
+
+def get_scope() -> ProjectScope | None:
+    """Return the scope to which the running command must keep, unless the user has selected a service."""
+    context = click.get_current_context(silent=True)
+    return context.meta.get(_SCOPE_KEY) if context else None
+
+
+def fetch_scope(project: lookup.Project, client: AdminClient) -> ProjectScope:
+    from loadbalancer.cli.project.scope import ProjectScope
+
+    return ProjectScope(project, client.for_service("").list_services(), redact_url(client.address))
+
+
+def find_scope(client: AdminClient) -> ProjectScope | None:
+    """Ask the server about the directory's project. Return None if the directory has none."""
+    if (project := get_project()) is None:
+        return None
+    try:
+        scope = fetch_scope(project, client)
+    except EndpointNotFoundError:  # An earlier release has only one service.
+        return None
+    return None if scope.is_server_file else scope
+
+
+def select_service(client: AdminClient, *, is_change: bool) -> AdminClient:
+    """Return a client for the project's service that fits, unless one is selected already."""
+    if client.service or (scope := get_scope()) is None:
+        return client
+    first, *others = scope.list_default_services()
+    options = " or ".join(f"--service {name}" for name in others)
+    if others and is_change:
+        raise CommandError(
+            f"the project {scope.project.name} has several services; pass --service {first} or {options}",
+            code=ErrorCode.SERVICE_REQUIRED,
+        )
+    if others:
+        click.echo(f"showing the service {first}; for another, pass {options}", err=True)
+    return client.for_service(first)
+
+
+def announce_change(client: AdminClient, *services: str) -> None:
+    """Name the services and the server of a change, because the directory may have selected them."""
+    names = ", ".join(dict.fromkeys(filter(None, services or (client.service,))))
+    if names and get_project() is not None:
+        click.echo(f"{names} on {redact_url(client.address)}", err=True)
+
+
+def _connect(
+    options: dict[str, Any], project: lookup.Project | None, service: str | None = None
+) -> AdminClient:
+    """Take the connection options out of `options`. Return a client that is closed when the command ends."""
+    context = click.get_current_context()
+    context.meta[_PROJECT_KEY] = project
+    del options["destination"]
+    url = options.pop("url")
+    token = options.pop("token")
+    if project is not None and project.server:
+        if not _is_url_given():
+            url = project.server
+            if token:
+                known_servers.confirm_server(url)
+        elif token and strip_service(url).rstrip("/") == project.server.rstrip("/"):
+            known_servers.accept_server(project.server)
+    if service is not None:
+        url = build_service_url(url, service)
+    return context.with_resource(AdminClient(url, token, insecure=options.pop("insecure")))
+
+
+def _is_url_given() -> bool:
+    return click.get_current_context().get_parameter_source("url") is not ParameterSource.DEFAULT
+
+
+def _check_destination(_context: click.Context, _option: click.Parameter, value: str | None) -> str:
+    # An unset shell variable must not select production.
+    if value is not None and not re.fullmatch(r"[a-z0-9]+(-[a-z0-9]+)*", value):
+        raise click.BadParameter(
+            "must be lowercase letters, digits and hyphens: staging reads lb.staging.toml"
+        )
+    return value or ""
+
+
+def _check_detach(project: lookup.Project, options: dict[str, Any]) -> None:
+    """Refuse `run -d staging COMMAND`, which would start a job in production."""
+    word = next(iter(options.get("command") or ()), "") if options.get("detach") else ""
+    if re.fullmatch(r"[a-z0-9-]+", word) and os.path.exists(lookup.locate_destination(project.file, word)):
+        raise click.UsageError(f"-d means --detach here; write --destination {word}")
 
 
 def _add_options(command: CommandFunction) -> CommandFunction:
@@ -55,54 +255,30 @@ def _add_options(command: CommandFunction) -> CommandFunction:
         is_flag=True,
         help="Skip certificate verification. Use only on this machine or a trusted network.",
     )
-    return url(token(insecure(command)))
+    has_detach = "detach" in inspect.signature(command).parameters
+    destination = click.option(
+        *(["--destination"] if has_detach else ["--destination", "-d"]),
+        metavar="NAME",
+        callback=_check_destination,
+        help="Lay lb.NAME.toml over lb.toml, as a separate project.",
+    )
+    return destination(url(token(insecure(command))))
 
 
-def add_load_balancer_options(command: CommandFunction) -> CommandFunction:
-    """Like `add_connection_options`, but in the directory of a Compose project, the default is that project's
-    load balancer.
-    """
-
-    @functools.wraps(command)
-    def with_url(*args: Any, url: str, **rest: Any) -> Any:
-        container = _find_compose_load_balancer(None, selector="--url")
-        return _pass_client(command)(*args, url=container.url if container else url, **rest)
-
-    return _add_options(with_url)
-
-
-def add_service_options(command: CommandFunction) -> CommandFunction:
-    """Decorate a command with `--service` and the connection options. The command receives a `client` that
-    already addresses the selected service. In the directory of a Compose project, the default is that
-    project's load balancer.
-    """
-
-    @functools.wraps(command)
-    def with_service(*args: Any, url: str, service: str | None, **rest: Any) -> Any:
-        if container := _find_compose_load_balancer(service, selector="--service"):
-            url = container.url
-            service = container.service if service == container.web_service else service
-        if service == "":  # An unset shell variable must not select the first service.
-            raise click.UsageError("--service is empty; pass the name of a service")
-        if service is not None:
-            url = build_service_url(url, service)
-        return _pass_client(command)(*args, url=url, **rest)
-
-    help_text = "Name of the service, if there are several; default: the unnamed service, or else the first."
-    return _add_options(click.option("--service", metavar="NAME", help=help_text)(with_service))
-
-
-def _find_compose_load_balancer(service: str | None, *, selector: str) -> LoadBalancerContainer | None:
+def _find_compose_load_balancer(
+    project: lookup.Project | None, service: str | None, *, selector: str
+) -> connection.LoadBalancerContainer | None:
     """Return the load balancer of this directory's Compose project, unless the user has named an address.
 
     `selector` is the option with which this command selects one of several.
     """
-    source = click.get_current_context().get_parameter_source("url")
-    if source is not ParameterSource.DEFAULT or os.environ.get("LB_ADMIN_LISTEN"):
+    if _is_url_given() or os.environ.get("LB_ADMIN_LISTEN"):
         return None
-    from loadbalancer.cli.compose import connection
-
-    containers = connection.find_load_balancers()
+    if project is not None and (project.server or project.destination):
+        return None
+    directory = lookup.find_project_directory()
+    with nullcontext() if directory == Path() else chdir(directory):
+        containers = connection.find_load_balancers()
     if len(containers) <= 1:
         return containers[0] if containers else None
     for container in containers:

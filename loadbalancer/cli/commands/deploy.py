@@ -14,7 +14,7 @@ import click
 from loadbalancer.advice import explain_held_controls
 from loadbalancer.cli.client.address import CONTAINER_SCHEME
 from loadbalancer.cli.client.admin_client import AdminClient
-from loadbalancer.cli.commands.connection_options import add_service_options
+from loadbalancer.cli.commands.connection_options import add_service_options, get_project
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output import deploy_progress
 from loadbalancer.cli.shared_options import ArtifactOptions
@@ -168,6 +168,8 @@ def deploy(
         print(deploy_progress.describe_deployment(client.get_deployment()))
         return 0
     source.validate()
+    if not (source.has_upload or named or image):
+        _warn_about_local_code(client.service)
     artifact = None
     if source.has_upload or commit is not None:
         from loadbalancer.cli.client import upload
@@ -188,6 +190,16 @@ def deploy(
     if artifact:
         artifact.on_deployed()
     return 0
+
+
+def _warn_about_local_code(service: str) -> None:
+    project = get_project()
+    if project is not None and project.services.get(service, {}).keys() & {"build", "folder", "static"}:
+        print(
+            "warning: `deploy` uploads nothing, and reuses the code on the server; to deploy this "
+            f"directory, run: {project.format_command('up')}",
+            file=sys.stderr,
+        )
 
 
 @click.command(short_help="Roll back to an earlier version.")

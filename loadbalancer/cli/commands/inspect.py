@@ -10,8 +10,13 @@ from typing import TYPE_CHECKING
 import click
 
 from loadbalancer.cli.client.admin_client import AdminClient
-from loadbalancer.cli.commands.connection_options import add_load_balancer_options, add_service_options
-from loadbalancer.cli.commands.process_targets import find_process_target
+from loadbalancer.cli.commands.connection_options import (
+    add_load_balancer_options,
+    add_target_options,
+    get_scope,
+    select_service,
+)
+from loadbalancer.cli.commands.process_targets import find_process_target, find_replica_service
 from loadbalancer.cli.errors import CommandError, EndpointNotFoundError
 from loadbalancer.cli.output.stdout import write_output
 
@@ -25,13 +30,22 @@ if TYPE_CHECKING:
     "--once", is_flag=True, help="Print the status once; the default if the output is not a terminal."
 )
 @click.option("--json", "as_json", is_flag=True, help="Print the status once, as a JSON object.")
-@add_service_options
+@add_target_options
 def status(once: bool, as_json: bool, client: AdminClient) -> None:
     """Show health, problems and suggested fixes, with a live view of services or replicas until Ctrl-C."""
     from loadbalancer.cli.output import status as live_status
 
+    scope = get_scope()
+    names = scope.services if scope else []
+    is_service_named = bool(client.service) or len(names) == 1
+    if scope is not None:
+        in_file = [name for name in scope.project.services if name in names]
+        client = client.for_service((in_file or names)[0])
+        with suppress(CommandError):  # The other services have a status even if the application is missing.
+            client = client.for_service(scope.list_default_services()[0])
+
     def poll() -> StatusSnapshot:
-        report = _fetch_status(client)
+        report = _fetch_project_status(client, names) if names else _fetch_status(client)
         if report is not None and not report["services"]:
             return {
                 "fleet": {"desired": 0, "replicas": []},
@@ -51,11 +65,26 @@ def status(once: bool, as_json: bool, client: AdminClient) -> None:
                 state["usage"] = client.get_usage()["replicas"]
         return state
 
-    is_service_named = bool(client.service)
     if once or as_json or not sys.stdout.isatty():
         live_status.show_once(poll, as_json=as_json, is_service_named=is_service_named)
     else:
         live_status.show_live(poll, CommandError, is_service_named=is_service_named)
+
+
+def _fetch_project_status(client: AdminClient, names: list[str]) -> StatusReport:
+    """Combine the reports of a project's services, without anything that concerns only other projects."""
+    reports = {name: client.for_service(name).get_status() for name in names}
+    worst = sorted(reports.values(), key=lambda report: ("bad", "warn", "good").index(report["level"]))
+    problems = [problem for report in worst for problem in report["problems"]]
+    combined = reports[client.service].copy()
+    combined["level"] = worst[0]["level"]
+    if len(names) > 1:
+        combined["verdict"] = "; ".join(f"{report['service']}: {report['verdict']}" for report in worst)
+    combined["problems"] = [one for index, one in enumerate(problems) if one not in problems[:index]]
+    combined["services"] = [row for row in combined["services"] if row["service"] in names]
+    used = [row["certificate"] for row in combined["services"]]
+    combined["certificates"] = [one for one in combined["certificates"] if one in used]
+    return combined
 
 
 def _fetch_status(client: AdminClient) -> StatusReport | None:
@@ -122,8 +151,8 @@ def certificates(retry: bool, client: AdminClient) -> int:
     return int(any(certificate["trouble"] for certificate in states))
 
 
-@click.command()
-@click.argument("hostname", required=False, metavar="[HOSTNAME|SERVICE.TYPE]")
+@click.command(short_help="Show the output of replicas and jobs.")
+@click.argument("hostname", required=False, metavar="[HOSTNAME|[SERVICE.]TYPE]")
 @click.option("--follow", "-f", is_flag=True, help="Keep streaming new lines.")
 @click.option(
     "--tail",
@@ -137,7 +166,7 @@ def certificates(retry: bool, client: AdminClient) -> int:
 @click.option("--version", type=click.IntRange(1), metavar="N", help="Show only the output of this version.")
 @click.option("--timestamps", "-t", is_flag=True, help="Show the time of each line, in UTC.")
 @click.option("--heartbeats", is_flag=True, help="Include lines about heartbeats.")
-@add_service_options
+@add_target_options
 def logs(
     hostname: str | None,
     follow: bool,
@@ -163,10 +192,11 @@ def logs(
         query["heartbeats"] = "true"
     if hostname and (target := find_process_target(hostname, client)):
         client = client.for_service(target.service)
-        query["process"] = target.process
+        query["process"] = target.process or None
     elif hostname:
+        client = client.for_service(find_replica_service(hostname, client))
         query["hostname"] = hostname
-    client.stream_logs(query, write_output)
+    select_service(client, is_change=False).stream_logs(query, write_output)
 
 
 def _add_local_offset(since: str) -> str:

@@ -14,6 +14,7 @@ _COMMANDS_BY_MODULE = {
     "deploy": ("deploy", "rollback", "versions"),
     "destroy": ("destroy",),
     "hot_restart": ("hot-restart",),
+    "init": ("init",),
     "inspect": ("certificates", "logs", "services", "status"),
     "jobs": ("exec", "jobs", "run"),
     "project": ("down", "env", "up"),

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 import click
 
 from loadbalancer.cli.client.admin_client import AdminClient
+from loadbalancer.cli.commands.connection_options import get_scope, select_service
 from loadbalancer.cli.errors import CommandError, EndpointNotFoundError
 from loadbalancer.error_codes import ErrorCode
 
@@ -36,29 +37,76 @@ class ProcessTarget:
         return [replica["hostname"] for replica in members if replica["state"] != "draining"]
 
 
-def parse_scale_argument(argument: str, selected: str) -> tuple[ProcessTarget, int]:
-    """Parse `[SERVICE[.TYPE]=]N`, or raise `click.UsageError`. `selected` is the value of `--service`."""
+def parse_scale_argument(argument: str, client: AdminClient) -> tuple[ProcessTarget, int]:
+    """Parse `[SERVICE[.TYPE]=]N` or `TYPE=N`, or raise `click.UsageError`."""
     name, _, number = argument.rpartition("=")
     if not number.isdecimal():
         raise click.UsageError(f"'{number}' is not a whole number")
-    if name and selected:
-        raise click.UsageError("the service is specified twice; omit --service")
+    if not name:
+        return ProcessTarget(select_service(client, is_change=True).service), int(number)
     service, dot, process = name.partition(".")
     if dot and not (service and process):
         raise click.UsageError(f"'{name}' must have the form SERVICE.TYPE")
-    return ProcessTarget(service or selected, process), int(number)
+    if client.service:
+        if dot or name == client.service:
+            raise click.UsageError("the service is specified twice; omit --service")
+        return ProcessTarget(client.service, name), int(number)
+    if (scope := get_scope()) is None:
+        return ProcessTarget(service, process), int(number)
+    if target := find_process_target(name, client):
+        return target, int(number)
+    raise CommandError(
+        f"the project {scope.project.name} has no service or process type '{name}'; its services are "
+        f"{', '.join(scope.services)}, and --service selects any other",
+        code=ErrorCode.UNKNOWN_SERVICE,
+    )
 
 
 def find_process_target(argument: str, client: AdminClient) -> ProcessTarget | None:
-    """Return the target that `argument` names if it has the form `SERVICE.TYPE`, or None if it is a hostname.
+    """Return the target that `SERVICE.TYPE`, `TYPE` or a project's `SERVICE` names, or None for a hostname.
 
     A hostname may contain a dot too, so the first part must be the name of a service.
     """
     service, _, process = argument.partition(".")
-    if not process:
-        return None
-    if selected := client.service:
-        return ProcessTarget(service, process) if service == selected else None
-    if any(row["service"] == service for row in client.list_services()["services"]):
-        return ProcessTarget(service, process)
-    return None
+    scope = get_scope()
+    if scope is not None:
+        if (name := scope.project.resolve_service(service)) in scope.services:
+            return ProcessTarget(name, process)
+    elif process:
+        known = (
+            [client.service]
+            if client.service
+            else [row["service"] for row in client.list_services()["services"]]
+        )
+        return ProcessTarget(service, process) if service in known else None
+    candidates = scope.services if scope else [client.service]
+    matches = [name for name in candidates if _has_process_type(client.for_service(name), argument)]
+    if scope is not None and len(matches) > 1:
+        matches = [name for name in scope.list_default_services() if name in matches] or matches
+    if len(matches) > 1:
+        choices = " or ".join(f"{name}.{argument}" for name in matches)
+        raise CommandError(
+            f"several services have the process type {argument}; write {choices}",
+            code=ErrorCode.SERVICE_REQUIRED,
+        )
+    return ProcessTarget(matches[0], argument) if matches else None
+
+
+def find_replica_service(hostname: str, client: AdminClient) -> str:
+    """Return the project's service that has this replica, or else the one that a command means by default."""
+    if (scope := get_scope()) is None:
+        return client.service
+    owners = (name for name in scope.services if hostname in ProcessTarget(name).list_hostnames(client))
+    return next(owners, "") or scope.list_default_services()[0]
+
+
+def _has_process_type(client: AdminClient, name: str) -> bool:
+    """Return whether `name` is a process type of the service, and not the hostname of a replica too."""
+    if name != name.lower():
+        return False
+    try:
+        types = client.list_processes()["processes"]
+    except EndpointNotFoundError:
+        return False
+    hostnames = {replica["hostname"] for kind in types for replica in kind["replicas"]}
+    return name not in hostnames and any(kind["name"] == name for kind in types)

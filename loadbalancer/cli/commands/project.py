@@ -6,6 +6,7 @@ import json
 import os
 import sys
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,16 +15,23 @@ from click.core import ParameterSource
 
 from loadbalancer.api.plan import read_plan
 from loadbalancer.cli.client.admin_client import AdminClient
-from loadbalancer.cli.commands.connection_options import add_connection_options, add_service_options
+from loadbalancer.cli.commands.aliases import ENV_HINT
+from loadbalancer.cli.commands.connection_options import (
+    add_project_options,
+    add_service_options,
+    announce_change,
+    fetch_scope,
+)
 from loadbalancer.cli.compose.connection import COMPOSE_FILES, read_remembered_projects
 from loadbalancer.cli.compose.image import IMAGE_OPTION
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output.change_progress import describe_change
 from loadbalancer.cli.output.plan_notes import confirm_notes
+from loadbalancer.cli.project.lookup import Project
 from loadbalancer.util.printable import make_printable
 
 _COMPOSE_PARAMETERS = ("files", "env_files", "profiles", "workers", "lb_image")
-_SERVER_PARAMETERS = ("file", "url", "token")
+_SERVER_PARAMETERS = ("file", "destination", "url", "token")
 
 
 def _add_project_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -41,7 +49,7 @@ def _add_project_options(command: Callable[..., Any]) -> Callable[..., Any]:
             "--project-name",
             "-p",
             metavar="NAME",
-            help="Name of the project; default: that of the file's directory.",
+            help="Name of the project; default: that in [project], or that of the file's directory.",
         ),
         click.option("--file", "-f", "files", metavar="FILE", multiple=True, help="Compose: a Compose file."),
         click.option(
@@ -55,7 +63,7 @@ def _add_project_options(command: Callable[..., Any]) -> Callable[..., Any]:
             "--profile", "profiles", metavar="NAME", multiple=True, help="Compose: a profile to enable."
         ),
         IMAGE_OPTION,
-        add_connection_options,
+        partial(add_project_options, is_compose=_is_compose_project),
     ]
     for option in reversed(options):
         command = option(command)
@@ -69,6 +77,13 @@ def _is_compose_project() -> bool:
         click.UsageError: An option belongs to the other kind of project.
     """
     context = click.get_current_context()
+    for file in map(Path, context.params["files"]):
+        if file.suffix == ".toml":
+            is_destination = file.match("lb.*.toml") and file.with_name("lb.toml").exists()
+            option = (
+                f"--destination {file.stem.removeprefix('lb.')}" if is_destination else f"--config {file}"
+            )
+            raise click.UsageError(f"--file names a Compose file; for {file}, pass {option}")
     sources = {name: context.get_parameter_source(name) for name in context.params}
     has_compose_file = os.environ.get("COMPOSE_FILE") or any(map(os.path.exists, COMPOSE_FILES))
     is_compose = bool(context.params["files"]) or (
@@ -105,7 +120,7 @@ def _is_compose_project() -> bool:
 @_add_project_options
 def up(
     names: tuple[str, ...],
-    file: Path,
+    project: Project | None,
     project_name: str | None,
     dry_run: bool,
     yes: bool,
@@ -122,25 +137,30 @@ def up(
     Without an lb.toml, or with --file, deploy a Compose project. A load balancer takes the place of the web
     service SERVICE. The services and options are remembered for the next time.
     """
-    if _is_compose_project():
+    if project is None:
         from loadbalancer.cli.compose.choices import ComposeOptions
         from loadbalancer.cli.compose.deployment import ComposeDeployment
 
         given = ComposeOptions(project_name=project_name, **compose_options)
-        project = ComposeDeployment(given, names, workers, lb_image)
+        compose = ComposeDeployment(given, names, workers, lb_image)
         if dry_run:
-            project.print_plan()
+            compose.print_plan()
         else:
-            project.run()
+            compose.run()
         return
 
-    from loadbalancer.cli.project.deployment import ProjectDeployment
-    from loadbalancer.cli.project.file import choose_project_name, read_services
+    from loadbalancer.cli.project.deployment import ProjectDeployment, explain_project_errors
+    from loadbalancer.cli.project.file import read_services
 
-    services, all_names = read_services(file, names)
+    services, all_names = read_services(project, names)
+    with explain_project_errors():
+        scope = fetch_scope(project, client)
+    scope.check_repository()
+    for service in services:
+        service.extras |= scope.describe_origin()
     for warning in (warning for service in services for warning in service.warnings):
         print(f"warning: {warning}", file=sys.stderr)
-    deployment = ProjectDeployment(choose_project_name(file, project_name), services, all_names, client)
+    deployment = ProjectDeployment(project.name, services, all_names, client)
     notes = deployment.print_plan(builds=not dry_run)
     if not dry_run:
         confirm_notes(notes, yes=yes)
@@ -151,7 +171,7 @@ def up(
 @_add_project_options
 def down(
     names: tuple[str, ...],
-    file: Path,
+    project: Project | None,
     project_name: str | None,
     lb_image: str | None,
     client: AdminClient,
@@ -164,7 +184,7 @@ def down(
     In a Compose project, remove all containers, or those of the named web services, and their versions. The
     volumes stay.
     """
-    if _is_compose_project():
+    if project is None:
         from loadbalancer.cli.compose.choices import ComposeOptions
         from loadbalancer.cli.compose.removal import take_down
 
@@ -172,12 +192,15 @@ def down(
         return
 
     from loadbalancer.cli.project.deployment import explain_project_errors, print_dropped
-    from loadbalancer.cli.project.file import choose_project_name, read_tables
+    from loadbalancer.cli.project.file import read_tables
 
-    project = choose_project_name(file, project_name)
-    names = names or tuple(read_tables(file))
+    names = tuple(map(project.resolve_service, names)) or tuple(read_tables(project))
     with explain_project_errors():
-        removed = client.remove_services(project, names)
+        scope = fetch_scope(project, client)
+    scope.check_repository()
+    announce_change(client, *names)
+    with explain_project_errors():
+        removed = client.remove_services(project.name, names)
     listed = client.list_services()
     changes = read_plan(removed)["changes"]
     changed = {change["service"] for change in changes}
@@ -190,12 +213,18 @@ def down(
         else:
             failures.append(f"{name}: the server has no such service")
     if not click.get_current_context().params["names"]:
-        print_dropped(row["service"] for row in listed["services"] if row["project"] == project)
+        print_dropped(filter(scope.owns, (row["service"] for row in listed["services"])), project.destination)
     if failures:
         raise CommandError("\n".join(failures))
 
 
+def _reject_env_action(_context: click.Context, _argument: click.Parameter, words: tuple[str, ...]) -> None:
+    if words not in ((), ("list",), ("ls",)):  # The message omits the words, which may hold a secret.
+        raise click.UsageError(f"this command only lists the variables; {ENV_HINT}")
+
+
 @click.command(short_help="List the variables and where each came from.")
+@click.argument("words", nargs=-1, metavar="", expose_value=False, callback=_reject_env_action)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 @add_service_options
 def env(as_json: bool, client: AdminClient) -> None:

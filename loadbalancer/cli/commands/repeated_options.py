@@ -9,7 +9,7 @@ import click
 
 from loadbalancer.error_codes import ErrorCode
 
-EXCLUSIVE_OPTIONS = frozenset(("--service", "--image", "--build", "--folder"))
+EXCLUSIVE_OPTIONS = frozenset(("--service", "--destination", "--image", "--build", "--folder"))
 """Options that select what a command acts on. Repeating one is an error, because the command would act on
 only the last value and still report success.
 """

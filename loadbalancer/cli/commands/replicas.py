@@ -7,8 +7,18 @@ from typing import TYPE_CHECKING
 import click
 
 from loadbalancer.cli.client.admin_client import AdminClient
-from loadbalancer.cli.commands.connection_options import add_service_options
-from loadbalancer.cli.commands.process_targets import ProcessTarget, find_process_target, parse_scale_argument
+from loadbalancer.cli.commands.connection_options import (
+    add_service_options,
+    add_target_options,
+    announce_change,
+    select_service,
+)
+from loadbalancer.cli.commands.process_targets import (
+    ProcessTarget,
+    find_process_target,
+    find_replica_service,
+    parse_scale_argument,
+)
 from loadbalancer.cli.errors import EndpointNotFoundError
 
 if TYPE_CHECKING:
@@ -38,7 +48,7 @@ def add(n: str, hostnames: tuple[str, ...], client: AdminClient) -> None:
     _print_members(client.add_replicas(change))
 
 
-@click.command()
+@click.command(short_help="Remove replicas.")
 @click.argument("words", nargs=-1, required=True, metavar="[N] [HOSTNAMES]...")
 @add_service_options
 def rm(words: tuple[str, ...], client: AdminClient) -> None:
@@ -52,14 +62,15 @@ def rm(words: tuple[str, ...], client: AdminClient) -> None:
 
 @click.command(short_help="Set the number of replicas.")
 @click.argument("wanted", nargs=-1, required=True, metavar="[SERVICE[.TYPE]=]N...")
-@add_service_options
+@add_target_options
 def scale(wanted: tuple[str, ...], client: AdminClient) -> None:
     """Scale a service's web process, or another of its process types, to N replicas."""
-    changes = [parse_scale_argument(argument, client.service) for argument in wanted]
-    if len(dict(changes)) < len(changes):
+    changes = [parse_scale_argument(argument, client) for argument in wanted]
+    if len({(target.service, target.process or "web") for target, _ in changes}) < len(changes):
         raise click.UsageError("a process type is specified twice")
     for target, _ in changes if len(changes) > 1 else ():
         target.list_hostnames(client)  # A mistyped name must not leave the change half done.
+    announce_change(client, *(target.service for target, _ in changes))
     for target, count in changes:
         service = client.for_service(target.service)
         if target.process:
@@ -87,19 +98,22 @@ def _scale_web(client: AdminClient, count: int) -> MemberList:
 
 
 @click.command(short_help="Restart replicas with zero downtime.")
-@click.argument("names", nargs=-1, metavar="[HOSTNAME|SERVICE.TYPE]...")
-@add_service_options
+@click.argument("names", nargs=-1, metavar="[HOSTNAME|[SERVICE.]TYPE]...")
+@add_target_options
 def restart(names: tuple[str, ...], client: AdminClient) -> None:
     """Restart the named replicas or process types, or all replicas, one at a time and without dropping
     requests.
     """
     replicas: list[tuple[str, str]] = []
+    if not names:
+        client = select_service(client, is_change=True)
     for name in names or ("",):
         target = find_process_target(name, client) if name else ProcessTarget(client.service)
         if target:
             replicas += [(target.service, hostname) for hostname in target.list_hostnames(client)]
         else:
-            replicas.append((client.service, name))
+            replicas.append((find_replica_service(name, client), name))
+    announce_change(client, *(service for service, _ in replicas))
     for service, hostname in replicas:
         client.for_service(service).restart_replica(hostname)
         print(f"{hostname} was restarted", flush=True)

@@ -29,13 +29,12 @@ if TYPE_CHECKING:
     from loadbalancer.cli.early_bind import PreboundPort
 
 COMMAND_GROUPS = {
-    "Run": ("serve", "unit"),
-    "Inspect": ("status", "logs", "services", "versions"),
-    "Change": ("up", "deploy", "rollback", "restart", "scale", "apply", "run"),
+    "Deploy": ("init", "up", "down", "rollback", "deploy"),
+    "Inspect": ("status", "logs", "services", "versions", "env", "certificates"),
+    "Operate": ("restart", "scale", "run", "exec", "jobs", "cron", "pause", "resume"),
+    "Server": ("serve", "unit", "apply", "hot-restart", "forget", "destroy"),
 }
-"""The most common commands, by their heading in `--help`. The other commands are listed without descriptions,
-so that the help fits on one screen.
-"""
+"""The commands by their heading in `--help`. All other commands follow them."""
 
 
 def run(early_port: PreboundPort | None) -> None:
@@ -123,18 +122,19 @@ class _LazyGroup(click.Group):
         return name, command, arguments
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the command list of `--help`: the `COMMAND_GROUPS` with descriptions, and then the names of
-        the other commands.
-        """
+        """Write the command list of `--help`, with one line for each command."""
         by_name = {
             name: command for name in self.list_commands(ctx) if (command := self.get_command(ctx, name))
         }
         formatter.write_paragraph()
-        for title, names in COMMAND_GROUPS.items():
+        others = tuple(
+            name for name in by_name if all(name not in names for names in COMMAND_GROUPS.values())
+        )
+        for title, names in {**COMMAND_GROUPS, "Others": others}.items():
             for name in names:
-                short_help = by_name.pop(name).get_short_help_str()
-                formatter.write(f"{title if name == names[0] else '':8}{name:10}{short_help}\n")
-        formatter.write(click.wrap_text(", ".join(by_name), formatter.width, "Others  ", " " * 8) + "\n")
+                label = f"{title if name == names[0] else '':8}{name:13}"
+                description = by_name[name].get_short_help_str(limit=200)
+                formatter.write(click.wrap_text(description, formatter.width, label, " " * len(label)) + "\n")
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return sorted([*super().list_commands(ctx), *operator_commands.list_commands(ctx)])
@@ -143,7 +143,8 @@ class _LazyGroup(click.Group):
 @click.group(
     cls=_LazyGroup,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110},
-    epilog="Use --url, --token and --service to select a load balancer and a service. Run `loadbalancer help "
+    epilog="The directory's project selects the server and the service; --url and --service override it. "
+    "Run `loadbalancer help "
     "COMMAND` for details, and `loadbalancer status` to troubleshoot.",
 )
 @click.option(

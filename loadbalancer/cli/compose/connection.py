@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -208,11 +209,11 @@ def read_remembered_projects() -> list[str]:
 def find_load_balancers() -> list[LoadBalancerContainer]:
     """Return the load balancers of the current directory's Compose project, one for each web service.
 
-    Docker is asked only if the directory is a Compose project. Its failure counts only where `up` was used,
-    because many directories have a Compose file and use a load balancer at the default address.
+    Docker is asked only if the directory is a Compose project. An empty list selects the default address,
+    which is right for a Compose file that runs the load balancer itself, and on a machine without Docker.
 
     Raises:
-        CommandError: `up` has started a project from here, but its load balancer cannot be found.
+        CommandError: The project's load balancer cannot be found.
         click.UsageError: Several projects run from this directory.
     """
     remembered = read_remembered_projects()
@@ -221,13 +222,14 @@ def find_load_balancers() -> list[LoadBalancerContainer]:
     has_compose_file = bool(os.environ.get("COMPOSE_FILE")) or any(map(os.path.exists, COMPOSE_FILES))
     if not remembered and (has_project_file or not (has_compose_file or named)):
         return []
+    needs_container = bool(remembered) or (has_compose_file and not _defines_load_balancer())
     try:
         containers = list_load_balancers()
         projects = [named] if named else remembered
         if containers and not projects:
             projects = [_read_project_name()]
     except CommandError as error:
-        if remembered:
+        if remembered or (needs_container and error.code is not ErrorCode.COMMAND_NOT_FOUND):
             raise
         click.get_current_context().meta[LOOKUP_FAILURE_KEY] = error.message
         return []
@@ -237,12 +239,22 @@ def find_load_balancers() -> list[LoadBalancerContainer]:
             f"several Compose projects run from this directory: {', '.join(found)}; select one with "
             "COMPOSE_PROJECT_NAME"
         )
-    if not matching and remembered and not has_project_file:
+    if not matching and needs_container and not has_project_file:
         raise NotRunningError(
-            f"the Compose project {' or '.join(projects)} has no load balancer on this Docker Engine; run "
+            f"the Compose project {' or '.join(projects) or 'in this directory'} is not deployed on this "
+            "Docker Engine; run "
             "`loadbalancer up`, check DOCKER_HOST and the Docker context, or pass --url"
         )
     return matching
+
+
+def _defines_load_balancer() -> bool:
+    """Return whether a Compose file builds the load balancer, names its image or sets one of its options."""
+    pattern = rb"(?m)^[^#\n]*(Dockerfile\.lb|image:.*\bloadbalancer\b|\bLB_[A-Z_]+ *[:=])"
+    named = os.environ.get("COMPOSE_FILE")
+    files = named.split(os.pathsep) if named else COMPOSE_FILES
+    readable = (Path(file) for file in files if os.path.isfile(file) and os.access(file, os.R_OK))
+    return any(re.search(pattern, file.read_bytes()) for file in readable)
 
 
 def _read_project_name() -> str:

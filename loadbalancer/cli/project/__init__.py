@@ -2,6 +2,11 @@
 
 The modules, in reading order:
 
+- `lookup`: finds the project of a directory, with its name, server and destination.
+- `known_servers`: the servers that may get the admin token.
+- `origin`: tells the repositories of two projects apart.
+- `scope`: the services of a server that belong to the project.
+- `detection`: the rules of `init`.
 - `file`: reads a project's file, and resolves its paths on the client.
 - `dates`: rejects the TOML values that JSON lacks, for `apply` too.
 - `code`: the folder or image of a project's service.

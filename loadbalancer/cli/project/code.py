@@ -115,6 +115,7 @@ class ImageCode(Code):
 
     def __init__(self, build: ImageBuild) -> None:
         super().__init__("build", build.context, _UNKNOWN_DIGEST)
+        self.dockerfile = build.dockerfile or build.context / "Dockerfile"
         self._build = build
         self._image_id = ""
         self._platform = ""

@@ -79,7 +79,7 @@ class ProjectDeployment:
         if "plan" not in result:
             notes = [{"service": None, "code": "notice", "message": text} for text in result["notes"]]
         print_notes(notes)
-        print_dropped(result["dropped"])
+        print_dropped(result["dropped"], self._services[0].destination)
         return notes
 
     def run(self) -> None:
@@ -107,6 +107,7 @@ class ProjectDeployment:
                 if reason := self._check_serving(service, is_changed=service.name in changed):
                     failures.append(f"{service.name}: does not serve: {reason}")
         if failures:
+            failures += [service.port_hint for service in self._services if service.port_hint]
             raise CommandError("\n".join(failures), code=ErrorCode.DEPLOYMENT_FAILED)
 
     def _send(self, *, check: bool) -> ProjectResult:
@@ -186,8 +187,10 @@ def explain_project_errors() -> Iterator[None]:
         ) from None
 
 
-def print_dropped(names: Iterable[str]) -> None:
+def print_dropped(names: Iterable[str], destination: str) -> None:
+    option = f" --destination {destination}" if destination else ""
     for name in names:
         print(
-            f"{name}: is no longer in the file; to remove it, run: loadbalancer down {name}", file=sys.stderr
+            f"{name}: is no longer in the file; to remove it, run: loadbalancer down {name}{option}",
+            file=sys.stderr,
         )

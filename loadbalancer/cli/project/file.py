@@ -3,11 +3,13 @@
 The server validates all other keys, so that a newer or older client cannot disagree with it.
 """
 
+import copy
 import os
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +18,8 @@ from pydantic import ValidationError
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.project import code as project_code
 from loadbalancer.cli.project.dates import reject_dates
+from loadbalancer.cli.project.detection import find_exposed_port
+from loadbalancer.cli.project.lookup import TOP_LEVEL_KEYS, Project, locate_destination
 from loadbalancer.config.htpasswd import read_htpasswd
 from loadbalancer.config.loader.option_origins import normalize_keys, suggest_name
 from loadbalancer.config.loader.upstream_checks import extract_certificates
@@ -23,7 +27,7 @@ from loadbalancer.config.option_types import split_lines
 from loadbalancer.config.replica_options import ReplicaOptions
 from loadbalancer.config.secret_paths import list_secret_paths
 from loadbalancer.config.settings import GLOBAL_OPTIONS
-from loadbalancer.config.text_file import read_text, read_toml
+from loadbalancer.config.text_file import read_text
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
 from loadbalancer.proxy.message.error_pages import PAGE_LIKE_NAME, PAGE_NAME
@@ -48,6 +52,18 @@ class ServiceTable:
     extras: Table = field(default_factory=dict)
     code: project_code.Code | None = None
     warnings: list[str] = field(default_factory=list)
+    port_hint: str = ""
+    """What to try if the deployment fails."""
+    destination: str = ""
+
+    def locate(self, process: str = "") -> str:
+        """Return the table and the files in which the user has written the keys."""
+        if not self.destination:
+            name, files = self.name, str(self.file)
+        else:
+            name = self.name.removesuffix(f"-{self.destination}")
+            files = f"{self.file} or {locate_destination(self.file, self.destination)}"
+        return f"[service.{name}{process and f'.process.{process}'}] of {files}"
 
     def resolve(self, path: object) -> Path:
         if not isinstance(path, str) or not path:
@@ -57,8 +73,7 @@ class ServiceTable:
     @contextmanager
     def reading(self, key: str, process: str = "") -> Iterator[None]:
         """Report an error in the block with the key and the machine that it concerns."""
-        table = f"service.{self.name}.process.{process}" if process else f"service.{self.name}"
-        location = f"{key.replace('_', '-')} in [{table}] of {self.file}, on this machine"
+        location = f"{key.replace('_', '-')} in {self.locate(process)}, on this machine"
         try:
             yield
         except ValidationError as error:  # Its own text would quote the value, which may be a secret.
@@ -80,44 +95,64 @@ class ServiceTable:
         return request
 
 
-def choose_project_name(file: Path, given: str | None) -> str:
-    """Return the given name, or else one made from the name of the file's directory, as in Compose."""
-    directory = Path(os.path.abspath(file)).parent.name
-    return given or re.sub(r"[^a-z0-9_.-]+", "-", directory.lower()).strip("_.-")[:63] or "project"
-
-
-def read_tables(file: Path) -> dict[str, ServiceTable]:
-    """Return the services of a project's file by name, without reading any file that they name."""
+def read_tables(project: Project) -> dict[str, ServiceTable]:
+    """Return a project's services by their names on the server, without reading any file that they name."""
+    file = project.file
     try:
-        top_level = normalize_keys(read_toml(file), str(file))
-        tables = top_level.pop("service", {})
+        tables = copy.deepcopy(project.table.get("service", {}))
         if not isinstance(tables, dict) or not all(isinstance(table, dict) for table in tables.values()):
             raise ValueError(f"service in {file}: must be tables such as [service.shop]")
-        for name in top_level:
-            advice = "belongs to the server; set it where `serve` runs"
-            if name not in GLOBAL_OPTIONS or name == "host":
-                advice = "must be in a table such as [service.shop]"
-            raise ValueError(f"{name.replace('_', '-')} in {file}: {advice}")
-        if not tables:
-            raise ValueError(f"{file} describes no service; add a table such as [service.shop]")
         services = {}
         for key, table in tables.items():
-            name = key.replace("_", "-")
+            name = project.qualify(key.replace("_", "-"))
             if name in services:
                 raise ValueError(f"{file} defines the service {name} twice")
-            services[name] = ServiceTable(name, file, normalize_keys(table, f"[service.{key}] of {file}"))
+            options = normalize_keys(table, f"[service.{key}] of {file}")
+            if "backend" in project.table:  # The server checks that it is its own.
+                options.setdefault("backend", project.table["backend"])
+            services[name] = ServiceTable(name, file, options, destination=project.destination)
+        errors = [
+            f"{key} in {file}: {_advise_on_top_level(key.replace('-', '_'))}"
+            for key in project.table
+            if key not in TOP_LEVEL_KEYS
+        ]
+        if errors:
+            raise ValueError("\n".join([*errors, *_list_option_errors(services.values())]))
+        if not tables:
+            raise ValueError(f"{file} describes no service; add a table such as [service.shop]")
         return services
     except (ValueError, BadRequestError) as error:
         raise CommandError(str(error), code=ErrorCode.INVALID_CONFIG_FILE) from None
 
 
-def read_services(file: Path, names: Sequence[str]) -> tuple[list[ServiceTable], list[str]]:
+def _advise_on_top_level(name: str) -> str:
+    if name in ("name", "server"):
+        return "must be in the table [project]"
+    if name not in GLOBAL_OPTIONS or name == "host":
+        return "must be in a table such as [service.shop]"
+    port = "; for the port of a container, set replica-port in its service" if name == "port" else ""
+    return f"belongs to the server; set it where `serve` runs{port}"
+
+
+def _list_option_errors(services: Iterable[ServiceTable]) -> Iterator[str]:
+    """Yield what the server would refuse next, so that a file that has failed here needs only one edit."""
+    from loadbalancer.config.loader.project_tables import list_option_errors
+
+    local = {"backend", "build", "folder", "env", "env_file", *PATH_RESOLVERS}
+    for service in services:
+        options = {key: value for key, value in service.options.items() if key not in local}
+        yield from map(str, list_option_errors(options, service.locate()))
+
+
+def read_services(project: Project, names: Sequence[str]) -> tuple[list[ServiceTable], list[str]]:
     """Return the named services, or all, with their paths resolved, and the names of all in the file.
 
     Raises:
-        CommandError: A file is missing or invalid.
+        CommandError: Files are missing or invalid. The message has a line for each error.
     """
-    tables = read_tables(file)
+    file = project.file
+    tables = read_tables(project)
+    names = [*map(project.resolve_service, names)]
     for name in names:
         if name not in tables:
             message = f"{file} has no service {name}{suggest_name(name, tables)}"
@@ -125,13 +160,87 @@ def read_services(file: Path, names: Sequence[str]) -> tuple[list[ServiceTable],
     # One service's folder may contain the secrets of another.
     secrets = [path for table in tables.values() for path in list_secret_paths(table.options, file.parent)]
     services = [table for name, table in tables.items() if not names or name in names]
+    steps: list[Callable[[ServiceTable], None]] = [
+        _warn_about_references,
+        resolve_paths,
+        partial(_qualify_references, project=project),
+        partial(_resolve_code, secrets=secrets),
+    ]
+    errors: list[CommandError] = []
     for service in services:
         reject_dates(service.options, file, ("service", service.name))
-        resolve_paths(service)
-        if key := project_code.find_code_key(service.options):
-            with service.reading(key):
-                service.code = project_code.read_code(key, service.options, service.resolve, file, secrets)
+        for step in steps:
+            try:
+                step(service)
+            except CommandError as error:
+                errors.append(error)
+    if errors:
+        lines = dict.fromkeys([*(error.message for error in errors), *_list_option_errors(services)])
+        raise CommandError("\n".join(lines), code=errors[0].code)
     return services, [*tables]
+
+
+def _resolve_code(service: ServiceTable, secrets: Sequence[Path]) -> None:
+    options = service.options
+    if not (key := project_code.find_code_key(options)):
+        return
+    with service.reading(key):
+        code = project_code.read_code(key, options, service.resolve, service.file, secrets)
+        service.code = code
+        has_program = not options.keys().isdisjoint(("command", "procfile", "static", "process", "cron"))
+        if key == "folder" and not has_program and (code.directory / "Procfile").is_file():
+            options["procfile"] = "Procfile"
+        if isinstance(code, project_code.ImageCode) and "replica_port" not in options:
+            port = find_exposed_port(code.dockerfile)
+            if port not in (None, ReplicaOptions.model_fields["replica_port"].default):
+                service.port_hint = (
+                    f"the Dockerfile exposes port {port}; if the program ignores $PORT, add this line to "
+                    f"{service.locate()}: replica-port = {port}"
+                )
+
+
+def _warn_about_references(service: ServiceTable) -> None:
+    """Warn about the shell syntax that users of Compose expect to be expanded."""
+    for process, table in _list_tables(service):
+        env = table.get("env", ())
+        assignments = [f"{name}={value}" for name, value in env.items()] if isinstance(env, dict) else env
+        for assignment in _to_list(assignments):
+            name, _, value = str(assignment).partition("=")
+            if re.search(r"\$\{[A-Za-z_][^}]*\}|^\$[A-Z_][A-Z0-9_]*$", value):
+                service.warnings.append(
+                    f"env in {service.locate(process)}: the reference in {name} is deployed as literal text; "
+                    f'to take the value from this shell, write env = ["{name}"], or move it to an env-file'
+                )
+        for key in ("command", "release_command", "build_command"):
+            command = str(table.get(key, ""))
+            match = re.search(r"\$\{(\w+):?[-=?+]", command)
+            if match and not re.search(r"sh\s+-\w*c\b", command):
+                service.warnings.append(
+                    f"{key.replace('_', '-')} in {service.locate(process)}: no shell runs it, so "
+                    f"{match[0]}…}} stays literal text; write ${match[1]}, or sh -c 'COMMAND'"
+                )
+
+
+def _qualify_references(service: ServiceTable, project: Project) -> None:
+    """Make a destination's service refer to that destination's other services, and not to production's."""
+    if not project.destination:
+        return
+    renamed = {name.removesuffix(f"-{project.destination}"): name for name in project.services}
+    options = service.options
+    if "depends_on" in options:
+        options["depends_on"] = [renamed.get(str(name), name) for name in _to_list(options["depends_on"])]
+    if match := re.fullmatch(r"service://([^/]+)(.*)", str(options.get("forward_auth"))):
+        options["forward_auth"] = f"service://{renamed.get(match[1], match[1])}{match[2]}"
+    # Only the application knows what a variable means, so its value is checked but never rewritten.
+    for process, table in _list_tables(service):
+        for variable in map(str, _to_list(table.get("env", ()))):
+            match = re.search(r"(?:^\w*HOST(?:NAME)?=|://(?:[^/]*@)?)([\w.-]+)", variable)
+            if match and match[1] in renamed:
+                with service.reading("env", process):
+                    raise ValueError(
+                        f"{variable.partition('=')[0]} names the host {match[1]}, which is outside the "
+                        f"destination {project.destination}; give it a value with {renamed[match[1]]} there"
+                    )
 
 
 def resolve_paths(service: ServiceTable) -> None:

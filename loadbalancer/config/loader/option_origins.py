@@ -22,6 +22,19 @@ and a mapping from field name to value.
 """
 
 
+_FOREIGN_NAMES = {
+    **dict.fromkeys(("domain", "domains", "hostname", "server_name"), "host"),
+    **dict.fromkeys(("ports", "expose", "app_port", "internal_port", "container_port"), "replica_port"),
+    **dict.fromkeys(("healthcheck", "health_check", "healthcheck_path", "health_path"), "heartbeat_path"),
+    **dict.fromkeys(("environment", "variables", "vars"), "env"),
+    **dict.fromkeys(("cmd", "start", "start_command", "run"), "command"),
+    **dict.fromkeys(("instances", "scale", "count"), "replicas"),
+    "secrets": "env_file",
+    "release": "release_command",
+}
+"""The option for each key that users know from Compose, Kamal, Fly or Heroku."""
+
+
 class SettingsError(BadRequestError):
     """An option is unknown or has an invalid value. The message is one line that names the option."""
 
@@ -47,6 +60,9 @@ def normalize_keys(table: Mapping[str, Any], location: str) -> dict[str, Any]:
 
 def suggest_name(name: str, known: Iterable[str]) -> str:
     """Return a "did you mean" suffix for an unknown option name, or "" if no name is similar."""
+    known = [*known]
+    if _FOREIGN_NAMES.get(name) in known:
+        name = _FOREIGN_NAMES[name]
     names = [RENAMED_OPTIONS.get(field, field) for field in known]
     singular = name.removesuffix("s")  # Fuzzy matching finds `hosts` as close to `hsts` as to `host`.
     matches = [singular] if singular in names else get_close_matches(name, names, n=1)

@@ -1,19 +1,28 @@
 """Loads the services that `loadbalancer up` sends. Their tables name no file of this machine."""
 
-from collections.abc import Generator, Mapping
+import re
+from collections.abc import Generator, Iterator, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
+from loadbalancer.api.status import ProjectOrigin
 from loadbalancer.config.global_options import GlobalOptions
 from loadbalancer.config.loader import service_tables, tolerated_errors
 from loadbalancer.config.loader.option_origins import SettingsError
-from loadbalancer.config.loader.sources import load_named_service
+from loadbalancer.config.loader.sources import check_option_value, load_named_service
 from loadbalancer.config.loader.upstream_checks import check_https_upstream, extract_certificates
 from loadbalancer.config.services import ConfigWarning, ServiceSettings, find_route_conflict
+from loadbalancer.config.settings import GLOBAL_OPTIONS, resolve_field
 from loadbalancer.config.uploaded_options import UploadedCode
 from loadbalancer.error_codes import ErrorCode
+
+_GLOBAL_OPTION_ADVICE = {
+    "port": "remove it and have the program listen on $PORT, or for a container, rename it to replica-port",
+    "workers": "for the number of your program's instances, rename it to replicas",
+}
 
 
 class ProjectService(BaseModel):
@@ -26,6 +35,7 @@ class ProjectService(BaseModel):
         None, description="the key from which the code comes"
     )
     code: UploadedCode | None = None
+    origin: ProjectOrigin | None = None
     upstream_ca: str = Field("", description="the certificates of upstream-ca, in PEM format")
     error_pages: dict[str, str] = Field(
         {}, description="the files of error-pages, with one character per byte"
@@ -56,9 +66,20 @@ def load_project(request: ProjectRequest, settings: GlobalOptions) -> Generator[
     have no influence on them.
 
     Raises:
-        SettingsError: An option is invalid, or does not work on this load balancer.
+        SettingsError: Options are invalid, or do not work on this load balancer. Each has a line.
     """
-    options = {name: service.options for name, service in request.services.items()}
+    options = {name: {**service.options} for name, service in request.services.items()}
+    errors: list[SettingsError] = []
+    for name, table in options.items():
+        location = f"[service.{name}] of {request.file}"
+        if table.pop("backend", "auto") not in ("auto", settings.effective_backend()):
+            problem = f"the server uses {settings.effective_backend()}; remove the key, or use another server"
+            errors.append(
+                SettingsError(f"backend in {request.file}: {problem}", code=ErrorCode.UNSUPPORTED_BY_BACKEND)
+            )
+        errors += list_option_errors(table, location)
+        yield
+    _raise_together(errors)
     tables = service_tables.collect_service_sources(options, request.file, {})
     notices: list[str] = []
     warnings: list[ConfigWarning] = [
@@ -69,16 +90,53 @@ def load_project(request: ProjectRequest, settings: GlobalOptions) -> Generator[
     for (name, sources), sent in zip(tables.items(), request.services.values(), strict=True):
         location = f"[service.{name}] of {request.file}"
         provided = sources[-1][1]
-        _check_code(sent, provided, settings.effective_backend() == "process", location)
-        service = load_named_service(name, sources, settings, {}, notices, warnings, is_alone=True)
-        services.append(_add_uploads(service, sent, location))
+        try:
+            _check_code(sent, provided, settings.effective_backend() == "process", location)
+            service = load_named_service(name, sources, settings, {}, notices, warnings, is_alone=True)
+            services.append(_add_uploads(service, sent, location))
+        except SettingsError as error:
+            errors.append(error)
         yield
+    _raise_together(errors)
     warnings += tolerated_errors.check_job_names(services)
     if warnings:
         raise SettingsError("\n".join(warning.message for warning in warnings), code=warnings[0].code)
     if reason := find_route_conflict(services):
         raise SettingsError(reason)
-    return LoadedProject(tuple(services), notices)
+    return LoadedProject(tuple(services), [*map(_spell_as_keys, notices)])
+
+
+def list_option_errors(table: Mapping[str, Any], location: str) -> Iterator[SettingsError]:
+    """Yield an error for each key of a project's service that is unknown, or is invalid by itself."""
+    origin = partial(service_tables.describe_file_key, location)
+    for key, value in table.items():
+        name = resolve_field(key)
+        if name in GLOBAL_OPTIONS and name not in service_tables.ROUTE_FIELDS:
+            advice = _GLOBAL_OPTION_ADVICE.get(name, "set it where `serve` runs")
+            yield SettingsError(
+                f"{origin(name)}: belongs to the server; {advice}", code=ErrorCode.MISPLACED_OPTION
+            )
+            continue
+        try:
+            service_tables.check_option_names({name: value}, location)
+            check_option_value(name, value, origin)
+        except SettingsError as error:
+            yield error
+
+
+def _raise_together(errors: list[SettingsError]) -> None:
+    if errors:
+        lines = dict.fromkeys(_spell_as_keys(str(error)) for error in errors)
+        raise SettingsError("\n".join(lines), code=errors[0].code)
+
+
+def _spell_as_keys(message: str) -> str:
+    """Write the flags of `serve` in a message as the keys of a file. Quoted text stays as it is."""
+
+    def respell(match: re.Match[str]) -> str:
+        return match[1] if match[1] and resolve_field(match[1]) in service_tables.SERVICE_FIELDS else match[0]
+
+    return re.sub(r"""\B'[^']*'|"[^"]*"|`[^`]*`|--([a-z0-9-]+)""", respell, message)
 
 
 def _check_code(
@@ -110,6 +168,11 @@ def _check_code(
         raise SettingsError(
             f"{key} in {location}: does not apply to a service with upstream; remove one of the two",
             code=ErrorCode.CONFLICTING_OPTIONS,
+        )
+    if key == "folder" and not runs_installed_program and provided.keys().isdisjoint(("procfile", "static")):
+        raise SettingsError(
+            f"{location}: has nothing to run; add command or static, or put a Procfile into the folder",
+            code=ErrorCode.MISSING_OPTION,
         )
 
 

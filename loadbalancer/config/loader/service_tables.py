@@ -99,10 +99,10 @@ def collect_service_sources(
             )
         location = f"[service.{key}] of {file}"
         in_file = normalize_keys(table.get(key, {}), location)
-        _check_names(in_file, location)
+        check_option_names(in_file, location)
         sources[name] = [
             (partial(_format_variable_name, name), variables.get(name, {})),
-            (partial(_describe_file_key, location), in_file),
+            (partial(describe_file_key, location), in_file),
         ]
     return sources
 
@@ -173,7 +173,8 @@ def _to_tuple(value: Any) -> tuple[Any, ...]:
     return tuple(split) if isinstance(split, list | tuple) else (split,)
 
 
-def _check_names(values: Mapping[str, Any], location: str) -> None:
+def check_option_names(values: Mapping[str, Any], location: str) -> None:
+    """Raise `SettingsError` for the first key that does not belong in the table of a service."""
     for name in values:
         option = name.replace("_", "-")
         if name in GLOBAL_OPTIONS and name not in ROUTE_FIELDS:
@@ -235,7 +236,7 @@ def _parse_variable_name(variable: str) -> tuple[str, str]:
     return rest.removesuffix(f"_{option}").replace("_", "-"), option
 
 
-def _describe_file_key(location: str, option: str) -> str:
+def describe_file_key(location: str, option: str) -> str:
     return f"{RENAMED_OPTIONS.get(option, option).replace('_', '-')} in {location}"
 
 

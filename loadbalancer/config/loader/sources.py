@@ -265,6 +265,22 @@ def load_named_service(
     return middleware_checks.add_redirect_hosts(service.with_global_settings(global_settings))
 
 
+def check_option_value(name: str, value: Any, origin: DescribeOrigin) -> None:
+    """Raise `SettingsError` if the value of a service's option is invalid, whatever the other options are."""
+    if name == "ring" or not _is_valid_text(value):
+        return  # `_build_settings` has the messages for these.
+    if name == "cron":
+        cron_tables.parse_cron_tables(value, origin(name), _format_first_error)
+    elif name == "process":
+        process_tables.parse_process_tables(value, origin(name), _format_first_error)
+    else:
+        try:
+            Settings.model_validate(service_tables.strip_route_fields({name: value}, origin))
+        except ValidationError as error:
+            if error.errors()[0]["loc"][:1] == (name,):
+                raise SettingsError(_format_first_error(error, origin)) from None
+
+
 def check_services(services: Sequence[ServiceSettings]) -> None:
     """Raise `SettingsError` unless the services can run together."""
     middleware_checks.check_auth_services(services)

@@ -261,7 +261,7 @@ def make_refused_miss(host: str, port: int, error: OSError | None = None) -> Hea
     if host == "::1" or host.startswith("127."):
         hint = "it must listen on the port in the PORT environment variable ($PORT in --command)"
     else:
-        hint = "it must listen on all addresses (0.0.0.0), on the port set by --replica-port"
+        hint = "it must listen on all addresses (0.0.0.0), on $PORT or the port that replica-port sets"
     return HeartbeatMiss(
         Reason(f"heartbeat refused at {authority(host, port)}", ReasonCode.HEALTH_CHECK_REFUSED),
         refused=True,

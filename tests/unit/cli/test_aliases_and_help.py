@@ -2,8 +2,10 @@
 
 import re
 
+import click
 import pytest
 
+from loadbalancer.cli.commands.root import commands
 from loadbalancer.cli.commands.serve_options import COMMON_OPTIONS
 from loadbalancer.config.settings import FLAG_OPTIONS, Settings, to_option_name
 from loadbalancer.error_codes import ErrorCode
@@ -19,6 +21,9 @@ from tests.support.harness import free_port, loadbalancer
         ("start", "`loadbalancer serve`"),
         ("--service docs stop", "SIGTERM"),
         ("reload", "`loadbalancer apply FILE`"),
+        ("validate", "`loadbalancer up --dry-run`"),
+        ("open", "`loadbalancer services`"),
+        ("env set A=1", "`loadbalancer deploy --env NAME=VALUE`"),
         ("stauts", "`loadbalancer status`"),
         ("serve python3 -m http.server", "--command 'python3 -m http.server'"),
         ("serve --port 80 -- gunicorn app:app", "--command 'gunicorn app:app'"),
@@ -62,11 +67,12 @@ def test_accepts_aliases_and_option_orders(line: str) -> None:
 
 
 @pytest.mark.wording
-def test_help_fits_one_screen() -> None:
+def test_help_describes_every_command_in_80_columns() -> None:
     first, serve = (
         loadbalancer(*words, env={"COLUMNS": "80"}).stdout for words in (["help"], ["serve", "-h"])
     )
-    assert len(first.splitlines()) <= 24
+    for name in commands.list_commands(click.Context(commands)):
+        assert re.search(rf"(?m)^.{{8}}{name} +[A-Z]", first), name
     assert max(map(len, (first + serve).splitlines())) <= 80
     assert all(option in "".join(serve.splitlines()[:16]) for option in COMMON_OPTIONS)
     assert {*map(to_option_name, FLAG_OPTIONS)} <= {*serve.split()}

@@ -105,11 +105,12 @@ def test_fresh_checkout_asks_compose_for_name(docker: FakeDocker) -> None:
     docker.answer("compose", '{"name": "shop"}')
     assert resolve() == URL
     docker.answer("compose", '{"name": "another"}')
-    assert resolve() == DEFAULT_URL
+    with expect_error(CommandError, ErrorCode.NOT_RUNNING, "another"):
+        resolve()
 
 
-def test_compose_file_without_load_balancer_keeps_default(docker: FakeDocker) -> None:
-    Path("docker-compose.yml").touch()
+def test_compose_file_that_runs_the_load_balancer_keeps_default(docker: FakeDocker) -> None:
+    Path("docker-compose.yml").write_bytes((Path(__file__).parents[3] / "docker-compose.yml").read_bytes())
     assert resolve() == DEFAULT_URL  # Docker fails.
     docker.answer("ps")
     assert (resolve(), docker.calls) == (DEFAULT_URL, ["ps", "ps"])

@@ -10,6 +10,7 @@ from loadbalancer.cli.client import upload
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.project.file import read_services
+from loadbalancer.cli.project.lookup import read_project
 from loadbalancer.error_codes import ErrorCode
 from tests.support.error_assertions import assert_mentions
 from tests.support.folders import write_files
@@ -33,7 +34,7 @@ def write_project(directory: Path, options: str) -> Path:
 )
 def test_error_names_the_key_but_not_its_value(tmp_path: Path, options: str, mentioned: str) -> None:
     with pytest.raises(CommandError) as raised:
-        read_services(write_project(tmp_path, options), ())
+        read_services(read_project(write_project(tmp_path, options)), ())
     assert raised.value.code is ErrorCode.INVALID_OPTION
     message = raised.value.message.replace(str(tmp_path), "")
     assert_mentions(message, mentioned)
@@ -43,7 +44,7 @@ def test_error_names_the_key_but_not_its_value(tmp_path: Path, options: str, men
 def test_quotes_alone_cause_no_warning(tmp_path: Path) -> None:
     file = write_project(tmp_path, 'folder = "."\nenv-file = ".env"')
     (tmp_path / ".env").write_text('A="two words"\nB=\'pa$$word\'\nC="pa$$word"')
-    (service,), _ = read_services(file, ())
+    (service,), _ = read_services(read_project(file), ())
     assert service.options["env"] == ["A=two words", "B=pa$$word", "C=pa$word"]
     (warning,) = service.warnings
     assert warning.startswith(f"{tmp_path / '.env'}: C: ")
@@ -57,7 +58,7 @@ def list_uploaded_files(file: Path, monkeypatch: pytest.MonkeyPatch) -> set[str]
         return {}
 
     monkeypatch.setattr(upload, "send_folder", record)
-    (service,), _ = read_services(file, ())
+    (service,), _ = read_services(read_project(file), ())
     assert service.code is not None
     service.code.upload(AdminClient(""))
     return paths

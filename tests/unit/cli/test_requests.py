@@ -97,7 +97,8 @@ def test_certificates_retry_only_with_flag(call: mock.Mock) -> None:
     assert last_request(call, "certificates --retry")[1] == "POST /certificates/retry"
 
 
-def test_logs_options_become_query() -> None:
+def test_logs_options_become_query(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(AdminClient, "list_processes", lambda _: {"processes": []})
     with mock.patch.object(AdminConnection, "stream", autospec=True) as stream:
         loadbalancer("logs", "--url", URL)
         loadbalancer("logs", "a", "-n", "7", "-f", "--heartbeats", "--service", "api", "--url", URL)

@@ -1,0 +1,124 @@
+"""The command `init`, which writes a project's `lb.toml`."""
+
+import json
+import os
+import re
+from collections.abc import Mapping
+from pathlib import Path
+
+import click
+
+from loadbalancer.cli.compose.connection import COMPOSE_FILES, read_remembered_projects
+from loadbalancer.cli.errors import CommandError
+from loadbalancer.cli.project.detection import Guess, guess_service
+from loadbalancer.cli.project.known_servers import accept_server
+from loadbalancer.cli.project.lookup import PROJECT_FILE, choose_project_name, find_project_key_error
+from loadbalancer.config.defaults import DEFAULT_SERVICE
+from loadbalancer.error_codes import ErrorCode
+
+_MAX_SERVICE_NAME_LENGTH = 20
+"""This leaves room for the name of a destination."""
+
+_COMMENTS = {
+    "name": "The default is the name of this directory.",
+    "server": "Commands in this directory connect to this server.",
+    "host": "Without a host, the service gets the requests for every host.",
+    "build": "This machine builds the image. The server must run containers.",
+    "folder": "The files that Git does not ignore are uploaded. The server must run processes.",
+    "build-command": "This runs on the server, once for each upload.",
+    "release-command": "This runs before a new version gets requests.",
+    "static": "The load balancer serves these files itself.",
+    "env-file": "The variables are sent to the server, but the file is not.",
+}
+
+
+@click.command(short_help="Write an lb.toml for the application in this directory.")
+@click.option("--name", metavar="NAME", help="Name of the project; default: that of the directory.")
+@click.option("--server", metavar="ADDRESS", help="USER@HOST for SSH, or the URL of the load balancer.")
+@click.option("--host", metavar="HOST", help="Host to serve, such as shop.example.com; default: every host.")
+def init(name: str | None, server: str | None, host: str | None) -> None:
+    """Write an lb.toml from a Dockerfile, a Procfile, package.json, a Python project or static files.
+
+    The command says what it has guessed, and what you must add. It overwrites nothing.
+    """
+    from loadbalancer.config.loader.service_tables import HOST_PATTERN
+
+    if server and "://" not in server and not server.startswith("unix:"):
+        server = f"ssh://{server}"
+    for key, value in (("name", name), ("server", server)):
+        if value is not None and (problem := find_project_key_error(key, value)):
+            raise click.UsageError(f"--{key} {problem}")
+    if host is not None and not HOST_PATTERN.fullmatch(host.lower()):
+        raise click.UsageError("--host must be a host such as shop.example.com")
+    file = Path(PROJECT_FILE)
+    if os.path.lexists(file):
+        raise CommandError(f"{file} exists already; edit it, or deploy it with: loadbalancer up")
+    if read_remembered_projects():
+        raise CommandError(f"this directory is deployed with Compose, so `loadbalancer up` needs no {file}")
+    try:
+        guess = _inspect_directory()
+        text = _render(choose_project_name(file), name, server, host, guess.options)
+        with file.open("x", encoding="utf-8") as output:
+            output.write(text)
+    except (OSError, ValueError) as error:
+        raise CommandError(f"cannot write {file}: {error}") from None
+    if server:
+        accept_server(server)
+    print(f"Found {guess.found}. Wrote {file}:")
+    for key, option in guess.options.items():
+        print(f"  {_format_assignment(key, option)}")
+    if guess.steps:
+        print("Before you deploy:", *(f"  - {step}" for step in guess.steps), sep="\n")
+    print("To deploy, run: loadbalancer up")
+
+
+def _inspect_directory() -> Guess:
+    from loadbalancer.artifacts.dockerignore import is_in_build_context
+
+    directory = Path.cwd()
+    compose_file = next(filter(os.path.exists, COMPOSE_FILES), None)
+    guess = guess_service(directory)
+    if guess is None:
+        remedy = "run `init` in the application's directory, or add a Procfile with the line `web: COMMAND`"
+        if compose_file:
+            remedy = f"to deploy {compose_file}, run: loadbalancer up"
+        raise CommandError(
+            f"found no Dockerfile, Procfile, package.json, Python project or index.html; {remedy}",
+            code=ErrorCode.FILE_NOT_FOUND,
+        )
+    if os.path.isfile(".env") and guess.options.keys() != {"static"}:
+        guess.found += ", and .env"
+        guess.options["env-file"] = ".env"
+        if "build" in guess.options and is_in_build_context(directory, directory / "Dockerfile", ".env"):
+            guess.steps.append("add the line .env to .dockerignore, so that the image has no secrets")
+    elif example := next(filter(os.path.isfile, (".env.example", ".env.sample")), None):
+        guess.steps.append(f'copy {example} to .env, fill it in, and add env-file = ".env" to lb.toml')
+    if compose_file:
+        guess.steps.append(f"delete lb.toml if `up` should deploy all services of {compose_file} instead")
+    return guess
+
+
+def _render(
+    default_name: str, name: str | None, server: str | None, host: str | None, options: Mapping[str, object]
+) -> str:
+    service = re.sub("[_.]", "-", name or default_name)[:_MAX_SERVICE_NAME_LENGTH].strip("-")
+    lines = [
+        "[project]",
+        # A name in the file claims the server's project of that name, so only the user may choose one.
+        _render_key("name", name, example=default_name),
+        _render_key("server", server, example="ssh://admin@203.0.113.7"),
+        "",
+        f"[service.{'web' if service == DEFAULT_SERVICE else service}]",
+        _render_key("host", host, example=f"{service}.example.com"),
+        *(_render_key(key, value) for key, value in options.items()),
+    ]
+    return "\n".join(lines) + "\n"
+
+
+def _render_key(key: str, value: object, *, example: str = "") -> str:
+    line = f"# {_format_assignment(key, example)}" if value is None else _format_assignment(key, value)
+    return f"# {_COMMENTS[key]}\n{line}" if key in _COMMENTS else line
+
+
+def _format_assignment(key: str, value: object) -> str:
+    return f"{key} = {json.dumps(value, ensure_ascii=False)}"

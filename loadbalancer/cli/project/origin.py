@@ -1,0 +1,87 @@
+"""Tells whether a service was deployed from this repository, or from another in a directory of its name."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+import socket
+from collections.abc import Iterable
+from pathlib import Path
+from typing import TYPE_CHECKING
+from urllib.parse import unquote
+
+from loadbalancer.artifacts.file_selection import query_git
+from loadbalancer.cli.project.lookup import Project
+
+if TYPE_CHECKING:
+    from loadbalancer.api.status import ProjectOrigin
+
+MAX_REPOSITORY_IDS = 12
+"""An origin is saved with each service, and a Swarm limits the size of the saved state."""
+
+
+def read_origin(project: Project) -> ProjectOrigin:
+    file = project.file.parent.resolve() / project.file.name
+    directory = file.parent
+    repository: list[str] = []
+    commits: list[str] = []
+    prefix = ""
+    if head := query_git(directory, "rev-parse", "--show-toplevel", "HEAD").splitlines():
+        top = Path(head[0])
+        # Two directories of one repository are different projects.
+        prefix = Path(os.path.relpath(directory, top)).as_posix()
+        # A shallow clone lacks the first commit. It still has a remote, and the hashes of its parents.
+        header = query_git(directory, "cat-file", "commit", "HEAD").partition("\n\n")[0]
+        commits = [head[-1], *re.findall(r"(?m)^parent (\w+)", header)]
+        repository = query_git(directory, "rev-list", "--first-parent", "--max-parents=0", "HEAD").split()
+        for line in query_git(directory, "config", "--get-regexp", r"^remote\..*\.url$").splitlines():
+            remote = _normalize_remote(line.partition(" ")[2])
+            repository.append(remote)
+            if os.path.isdir(source := top / remote) and "://" not in remote:
+                roots = query_git(source, "rev-list", "--first-parent", "--max-parents=0", "HEAD")
+                repository += roots.split()
+    return {
+        "file": file.name,
+        "checkout": _hash(socket.gethostname(), str(file), project.destination),
+        "repository": [_hash(prefix, value) for value in repository],
+        "commits": [_hash(prefix, value) for value in commits],
+        "hosts": [_hash(host) for host in _list_hosts(project)][:MAX_REPOSITORY_IDS],
+    }
+
+
+def is_related(ours: ProjectOrigin, theirs: ProjectOrigin) -> bool:
+    """Return whether two origins are the same project, given that their projects have the same name."""
+    is_same_checkout = ours["checkout"] == theirs["checkout"]
+    shares_host = bool({*ours["hosts"]} & {*theirs["hosts"]})
+    if ours["repository"] and theirs["repository"]:
+        shared = {*ours["repository"], *ours["commits"]} & {*theirs["repository"], *theirs["commits"]}
+        # Amending the first commit leaves no hash in common.
+        return bool(shared) or (is_same_checkout and ours["hosts"] == theirs["hosts"])
+    return is_same_checkout or shares_host or ours["hosts"] == theirs["hosts"]
+
+
+def extend_origin(ours: ProjectOrigin, deployed: Iterable[ProjectOrigin]) -> ProjectOrigin:
+    """Keep what other clones have recorded, because a shallow clone knows less about the repository."""
+    known = [id for origin in deployed if is_related(ours, origin) for id in origin["repository"]]
+    earlier = [*dict.fromkeys(known)][: MAX_REPOSITORY_IDS // 2]
+    return {**ours, "repository": [*dict.fromkeys((*earlier, *ours["repository"]))][:MAX_REPOSITORY_IDS]}
+
+
+def _normalize_remote(url: str) -> str:
+    """Return one spelling, without credentials, for the SSH and HTTPS URLs of a remote, or a local path."""
+    if url.startswith("file://"):
+        return unquote(url.removeprefix("file://"))
+    match = re.fullmatch(r"\w+://(?:[^/]*@)?([^/:]+)(?::\d+)?/(.*)", url)
+    match = match or re.fullmatch(r"(?:[^/]*@)?([^/:]+):(.*)", url)
+    return f"git://{match[1]}/{match[2].strip('/').removesuffix('.git')}".lower() if match else url
+
+
+def _list_hosts(project: Project) -> list[str]:
+    values = [table.get("host", []) for table in project.services.values()]
+    lists = [value if isinstance(value, list) else str(value).split() for value in values]
+    return sorted({str(host).lower() for hosts in lists for host in hosts})
+
+
+def _hash(*parts: str) -> str:
+    return hashlib.sha256(os.fsencode("\0".join(parts))).hexdigest()[:16]
