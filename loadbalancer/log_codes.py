@@ -88,6 +88,7 @@ class LogCode(StrEnum):
     FOLDER_CLEANUP_FAILED = "folder_cleanup_failed"
     FOLDER_COPY_WARNING = "folder_copy_warning"
     FOLDER_CREATED = "folder_created"
+    PERSISTENT_DATA_KEPT = "persistent_data_kept"
     FORWARD_AUTH_FAILED = "forward_auth_failed"
     FULL_IMAGE_REQUIRED = "full_image_required"
     GUARD_PROCESS_RESTARTED = "guard_process_restarted"

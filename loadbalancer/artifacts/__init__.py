@@ -14,6 +14,8 @@ The modules, in reading order:
 - `withheld_files`: finds the configuration and secret files that are never published.
 - `dockerignore`: tells whether a file is part of a build context.
 - `folder_store`: the on-disk layout of version folders.
+- `persistent_paths`: keeps the paths of `persist` across version folders.
+- `written_files`: finds the files that an application has written into its folder.
 - `folder_manager`: creates, deduplicates and removes version folders.
 - `static_tree`: reads a directory of static files, and resolves its symlinks.
 - `static_store`: the on-disk layout of static files and their manifests.

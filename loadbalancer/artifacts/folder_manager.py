@@ -25,7 +25,9 @@ from loadbalancer.artifacts.manifest import (
     read_manifest,
     validate_manifest,
 )
+from loadbalancer.artifacts.persistent_paths import PersistentPaths, choose_archive_path
 from loadbalancer.artifacts.uploads import Blob, UploadStore
+from loadbalancer.artifacts.written_files import list_written_paths
 from loadbalancer.config.uploaded_options import FOLDER_NAME_PATTERN as FOLDER_NAME_PATTERN
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, LoadBalancerError
@@ -60,6 +62,19 @@ class FolderUploadResult:
     folder: str | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class FolderData:
+    """The data in a version folder that a new folder would not get.
+
+    Args:
+        written: The paths that the application has written, and that are not persistent.
+        diverged: The persistent paths of which the folder has a copy of its own.
+    """
+
+    written: Sequence[str] = ()
+    diverged: Sequence[str] = ()
+
+
 class FolderManager:
     """Creates and cleans up the folders that hold the files of one service's versions.
 
@@ -76,6 +91,8 @@ class FolderManager:
         self._store = FolderStore(root)
         self.root = self._store.root
         self._in_use = in_use
+        self._persistent = PersistentPaths(self._store)
+        self._link_lock = asyncio.Lock()
         self._retained: Collection[str] | None = None
         """The folders that the desired state refers to, or None until the state is first saved."""
         self._pending: deque[str] = deque(maxlen=MAX_PENDING_FOLDERS)
@@ -148,11 +165,56 @@ class FolderManager:
             lambda: self._store.matches(name, file_selection.build_manifest(folder, self._withheld)),
         )
 
+    def has(self, name: str) -> bool:
+        return self._store.has(name)
+
+    async def persist(self, paths: Sequence[str], current: str) -> None:
+        """Keep `paths` in every folder that is used from now on. May raise `BackendError`.
+
+        Args:
+            current: The folder whose data is taken over, or "" if there is none.
+        """
+
+        def take_over() -> None:
+            if self._persistent.read_paths() == [*paths]:
+                return
+            # The list comes last, so that no other folder can provide the data after a crash in between.
+            if current and self.has(current):
+                if self._store.is_shared(current):
+                    self._store.unshare(current)
+                self._persistent.link(current, paths, may_replace=False)
+            self._persistent.write_paths(paths)
+
+        if paths or self._persistent.exists:
+            async with self._locks[current], self._link_lock:
+                await run_disk_io(self.root, take_over)
+
+    async def mark_built(self, name: str) -> None:
+        """Record that whatever a folder contains now is code or build output."""
+        await run_disk_io(self.root, partial(self._store.mark_built, name))
+
+    async def find_data(self, name: str, persistent: Sequence[str], ignored: Sequence[str]) -> FolderData:
+        """Return what a new folder with the given `persistent` paths would lack of the folder `name`."""
+
+        def find() -> FolderData:
+            diverged = [path for path in persistent if self._persistent.has_own_copy(name, path)]
+            return FolderData(list_written_paths(self._store, name, [*persistent, *ignored]), diverged)
+
+        return await run_disk_io(self.root, find) if self.has(name) else FolderData()
+
+    async def remove_all(self) -> None:
+        """Remove the folders of a deleted service. Its persistent data moves to another directory."""
+        self.retain(())
+        await self.close()
+        if (archive := choose_archive_path(self.root)) is not None:
+            await run_disk_io(self.root, partial(self.root.rename, archive))
+            log.warning("persistent data kept", code=LogCode.PERSISTENT_DATA_KEPT, folder=str(archive))
+
     def check_exists(self, name: str) -> None:
         """Raise `BackendError` if the named version folder is missing or incomplete."""
         if not self._store.has(name):
             raise BackendError(
-                f"the folder {self.root / name} does not exist; upload the files with deploy --folder",
+                f"the folder {self.root / name} does not exist; upload it with up or deploy --folder",
                 code=ErrorCode.FOLDER_NOT_FOUND,
             )
 
@@ -161,7 +223,8 @@ class FolderManager:
         """Yield the path of a version folder in which to start a process, and block cleanup of that folder
         meanwhile.
 
-        Any hard links to shared files are first replaced with private copies.
+        Any hard links to shared files are first replaced with private copies, and the persistent paths are
+        linked.
 
         Raises:
             BackendError: The folder does not exist, or its files cannot be copied.
@@ -170,7 +233,13 @@ class FolderManager:
             self.check_exists(name)
             if self._store.is_shared(name):
                 await run_disk_io(self.root, partial(self._store.unshare, name))
+            if self._persistent.exists:
+                async with self._link_lock:
+                    await run_disk_io(self.root, partial(self._link, name, is_used=name in self._in_use()))
             yield self.root / name
+
+    def _link(self, name: str, *, is_used: bool) -> None:
+        self._persistent.link(name, self._persistent.read_paths(), may_replace=not is_used)
 
     def retain(self, names: Collection[str]) -> None:
         """Record which version folders the saved state refers to, and remove the others in the background. A

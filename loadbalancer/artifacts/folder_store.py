@@ -4,6 +4,9 @@
     NAME/                   a version folder
     NAME.listing            its manifest; a folder without one is incomplete
     NAME.shared             exists while the folder's files may be hard links into contents/
+    NAME.built              was written when the folder's build ended
+
+`persistent_paths` describes the other files.
 
 Programs modify their files: `npm install` its lock file, SQLite its database. With hard links, such a write
 would change every version. A folder therefore has private copies while in use, and hard links only while
@@ -25,6 +28,8 @@ from loadbalancer.artifacts.manifest import ManifestEntry, encode_manifest, list
 from loadbalancer.artifacts.uploads import CorruptedUploadError, compute_blob
 from loadbalancer.util import private_files
 
+PERSISTENT_DIRECTORY = "persistent"
+
 _LINK_UNSUPPORTED_ERRNOS = (errno.EMLINK, errno.EPERM, errno.EOPNOTSUPP)
 """The file system does not support hard links, or the file has reached its link limit."""
 
@@ -44,6 +49,25 @@ class FolderStore:
         """Whether a version folder exists and has its manifest file, which is written last."""
         return self._get_manifest_path(name).exists() and (self.root / name).is_dir()
 
+    def pin(self, name: str) -> None:
+        """Record that a folder holds persistent data. It is then neither removed nor deduplicated."""
+        private_files.write_atomically(self.root / f"{name}.pinned", b"")
+
+    def _is_pinned(self, name: str) -> bool:
+        return (self.root / f"{name}.pinned").exists()
+
+    def mark_built(self, name: str) -> None:
+        (self.root / f"{name}.built").touch()
+
+    def read_build_time(self, name: str) -> int:
+        """Return when a folder was built, or else when it was created, in nanoseconds."""
+        marker = self.root / f"{name}.built"
+        return (marker if marker.exists() else self._get_manifest_path(name)).stat().st_mtime_ns
+
+    def is_unchanged(self, name: str, entry: ManifestEntry) -> bool:
+        """Return whether a file of a version folder still has its uploaded contents."""
+        return filecmp.cmp(self.root / name / entry.path, self._get_content_path(entry), shallow=False)
+
     def find_missing(self, entries: Sequence[ManifestEntry]) -> list[int]:
         """Return the indices of the manifest entries whose contents are not stored yet. Identical files are
         reported only once.
@@ -55,7 +79,7 @@ class FolderStore:
 
     def matches(self, name: str, entries: Sequence[ManifestEntry]) -> bool:
         """Return whether a version folder was created with the same files as `entries` list."""
-        stored = {(entry.path, entry.kind, entry.digest) for entry in self._read_entries(name)}
+        stored = {(entry.path, entry.kind, entry.digest) for entry in self.read_entries(name)}
         return stored == {(entry.path, entry.kind, entry.digest) for entry in entries if entry.is_file}
 
     def find_content(self, sha256: str) -> str | None:
@@ -134,7 +158,7 @@ class FolderStore:
         """Save disk space by replacing a version folder's unmodified files with hard links to the copies in
         `contents/`.
         """
-        if self.is_shared(name) or not self.has(name):
+        if self.is_shared(name) or self._is_pinned(name) or not self.has(name):
             return
         private_files.write_atomically(self._get_marker_path(name), b"")
         for entry, path, status in self._list_files(name):
@@ -163,8 +187,12 @@ class FolderStore:
         self._get_marker_path(name).unlink()
 
     def remove(self, name: str) -> None:
-        """Remove a folder, including the files that programs created in it."""
+        """Remove a folder, including the files that programs created in it, unless it is pinned."""
+        if self._is_pinned(name):
+            return
         for file in (
+            self.root / f"{name}.built",
+            self.root / f"{name}.linked",
             self._get_manifest_path(name),
             self._get_marker_path(name),
             self._reserve_temp_path(name),
@@ -178,16 +206,16 @@ class FolderStore:
 
     def collect_garbage(self) -> None:
         """Remove the stored file contents that no version folder lists. If no version folder is left, remove
-        the whole root directory.
+        the whole root directory, unless it holds persistent data.
         """
-        if not (names := self.list_names()):
+        if not (names := self.list_names()) and not (self.root / PERSISTENT_DIRECTORY).exists():
             shutil.rmtree(self.root)
             return
         referenced = {
             self._get_content_path(entry)
             for name in names
             if self.has(name)
-            for entry in self._read_entries(name)
+            for entry in self.read_entries(name)
         }
         for content in self._contents.glob("*"):
             if str(content) not in referenced:
@@ -201,7 +229,7 @@ class FolderStore:
         if not names:
             return {}
         latest = max(names, key=lambda name: self._get_manifest_path(name).stat().st_mtime_ns)
-        return {(entry.path, entry.digest): entry.mtime_ns for entry in self._read_entries(latest)}
+        return {(entry.path, entry.digest): entry.mtime_ns for entry in self.read_entries(latest)}
 
     def _copy(self, entry: ManifestEntry, path: str) -> bool:
         with open(self._get_content_path(entry), "rb") as file:
@@ -222,7 +250,7 @@ class FolderStore:
         with open(path, "rb") as file:
             return compute_blob(read_blocks(file, entry.size + 1)).digest == entry.digest
 
-    def _read_entries(self, name: str) -> Iterator[ManifestEntry]:
+    def read_entries(self, name: str) -> Iterator[ManifestEntry]:
         with self._get_manifest_path(name).open("rb") as file:
             yield from (entry for entry in read_manifest(file) if entry.is_file)
 
@@ -230,7 +258,7 @@ class FolderStore:
         """Yield (manifest entry, absolute path, `lstat` result) for each file of a version folder that still
         exists. Paths that now lead through a symlink are skipped.
         """
-        for entry in self._read_entries(name):
+        for entry in self.read_entries(name):
             path = f"{self.root}/{name}/{entry.path}"
             with suppress(FileNotFoundError, NotADirectoryError):
                 if stat.S_ISREG((status := os.lstat(path)).st_mode) and os.path.realpath(path) == path:

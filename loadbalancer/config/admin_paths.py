@@ -2,9 +2,13 @@
 
 With `--admin-paths lb`, requests for `/rep`, `/add` and `/rm` are forwarded to the replicas instead. Those
 admin endpoints are always available as `/lb/rep`, `/lb/add` and `/lb/rm`. With `--admin-paths none`, the
-client port has no admin paths at all.
+client port has no admin paths at all. On the host of a project, the three paths belong to the application
+unless the request has the admin token.
 """
 
+import hashlib
+import hmac
+from dataclasses import dataclass, field
 from urllib.parse import unquote_to_bytes
 
 _TOP_LEVEL_PATHS = frozenset({b"/rep", b"/add", b"/rm"})
@@ -27,3 +31,24 @@ def is_admin_target(target: bytes, *, lb_prefix_only: bool = False) -> bool:
     if 0x25 in path:  # a percent sign
         path = unquote_to_bytes(path)
     return path == b"/lb" or path.startswith(b"/lb/") or (not lb_prefix_only and path in _TOP_LEVEL_PATHS)
+
+
+@dataclass(frozen=True, slots=True)
+class AdminTokenMatcher:
+    """Recognizes requests with the admin token, without giving the token to proxy processes. It only routes
+    them, and the admin API still authenticates them.
+
+    Args:
+        digest: The SHA-256 digest of the token, or empty if there is none to compare with.
+        matches_any: Whether every bearer token counts. Otherwise a weak token could be guessed here, where
+            failures are not throttled.
+    """
+
+    digest: str = field(default="", repr=False)
+    matches_any: bool = False
+
+    def matches(self, authorization: bytes) -> bool:
+        scheme, _, token = authorization.partition(b" ")
+        if scheme.lower() != b"bearer":
+            return False
+        return self.matches_any or hmac.compare_digest(hashlib.sha256(token.strip()).hexdigest(), self.digest)

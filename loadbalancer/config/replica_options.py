@@ -119,12 +119,6 @@ class ReplicaOptions(BaseModel):
         HoldsPath("directory", base="docker-host"),
         NEEDS_CONTAINERS,
     ] = Field((), description="docker: volume or bind mount, as SOURCE:TARGET[:ro]")
-    shared_volume: Annotated[tuple[str, ...], BeforeValidator(split_lines), NEEDS_CONTAINERS, FileOnly()] = (
-        Field(
-            (),
-            description="docker: source of a volume to share with another service or project",
-        )
-    )
     tmpfs: Annotated[Tmpfs, Versioned(), NEEDS_CONTAINERS] = Field(
         (), description="docker: tmpfs mount, as PATH[:OPTIONS]"
     )

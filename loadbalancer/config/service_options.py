@@ -9,6 +9,7 @@ from loadbalancer.config.access_rules import (
     HiddenEndpoint,
 )
 from loadbalancer.config.cron_options import CronOptions, build_cron_specs
+from loadbalancer.config.data_options import DataOptions
 from loadbalancer.config.defaults import DEFAULT_REPLICAS, DEFAULT_RING, DEFAULT_START_TIMEOUT_SECONDS
 from loadbalancer.config.middleware_options import MiddlewareOptions
 from loadbalancer.config.option_traits import (
@@ -46,7 +47,13 @@ from loadbalancer.routing.own_ring import OwnRing
 
 
 class ServiceOptions(
-    MiddlewareOptions, UpstreamOptions, StaticOptions, VersionOptions, ReplicaOptions, UploadedOptions
+    MiddlewareOptions,
+    UpstreamOptions,
+    StaticOptions,
+    DataOptions,
+    VersionOptions,
+    ReplicaOptions,
+    UploadedOptions,
 ):
     """The options of one service, including those of its replicas and its middleware."""
 

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Protocol, Self
 
+from loadbalancer.config.admin_paths import AdminTokenMatcher
 from loadbalancer.config.defaults import DEFAULT_SERVICE as DEFAULT_SERVICE
 from loadbalancer.config.global_options import GlobalOptions
 from loadbalancer.config.middleware_options import to_key
@@ -72,6 +73,7 @@ class ServiceSettings:
             and no per-service option is set at the top level, or when `--empty` leaves out the sample.
         excluded_routes: Routes that are configured for this service, but that another service still serves.
         files: Maps field names to the files from which those options were read.
+        admin_matcher: If set, the service gets the requests for `/rep`, `/add` and `/rm` that do not match.
     """
 
     name: str
@@ -82,6 +84,7 @@ class ServiceSettings:
     has_replicas: bool = True
     excluded_routes: tuple[RouteKey, ...] = ()
     files: Mapping[str, FileSource] = field(default_factory=dict, compare=False)
+    admin_matcher: AdminTokenMatcher | None = None
 
     @property
     def routes(self) -> list[RouteKey]:

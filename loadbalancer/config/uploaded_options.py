@@ -21,6 +21,7 @@ class UploadedCode(BaseModel):
         folder: The name of the version folder.
         image: The name of the image.
         commit: The Git commit of the code.
+        is_static: Whether the code consists of static files, although the server runs containers.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -29,6 +30,7 @@ class UploadedCode(BaseModel):
     folder: str | None = Field(default=None, pattern=FOLDER_NAME_PATTERN)
     image: Annotated[str, AfterValidator(validators.check_image)] | None = None
     commit: str | None = Field(default=None, pattern=COMMIT_PATTERN)
+    is_static: bool = False
 
 
 class UploadedOptions(BaseModel):

@@ -8,6 +8,7 @@ from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from loadbalancer.api.plan import Action, NoteCode, PlanNote, ServiceChange, list_keys
+from loadbalancer.artifacts.folder_manager import FolderData
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import DEFAULT_SERVICE
@@ -49,6 +50,7 @@ class ObservedService:
         runs_sample: Whether it runs the sample program.
         has_other_code: The result of `VersionHistory.has_other_code`, if the request is forced.
         image: The image to which the requested tag points, if it was looked up.
+        data: What the request leaves behind in the running version's folder.
     """
 
     desired: DesiredFleet | None = None
@@ -56,6 +58,7 @@ class ObservedService:
     runs_sample: bool = False
     has_other_code: bool = False
     image: ImageRecord | None = None
+    data: FolderData = field(default_factory=FolderData)
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +105,10 @@ def plan_change(
             before = previous.get(name) if service.is_settled else active.get(name)
             keys = before.diff(entry) if before else []
             notes += data_notes.list_shared_volumes(entry, previous.get(name), writers, owners, dropped)
+            notes += data_notes.list_detached_paths(entry, previous.get(name), service.data)
             if service.desired is None:
+                if request.project:
+                    notes += data_notes.list_renamed_paths(entry, [previous[other] for other in dropped])
                 changes.append(_make_change(name, "add", keys))
                 continue
             spec = request.specs[name]

@@ -22,6 +22,7 @@ from loadbalancer.api.plan import (
     format_changes,
     format_note,
 )
+from loadbalancer.artifacts.folder_manager import FolderData
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
 from loadbalancer.config.loader.sources import EMPTY_CONFIG_MESSAGE, check_services
@@ -334,7 +335,10 @@ class ConfigCommands:
         controller = self._manager.controllers.get(service.name)
         if code is None or controller is None:
             return service
-        code = projects.find_deployed_code(controller.fleet.desired, code.digest) or code
+        deployed = projects.find_deployed_code(controller.fleet.desired, code.digest)
+        if deployed is None or (deployed.folder and not controller.fleet.folders().has(deployed.folder)):
+            return service
+        code = deployed.model_copy(update={"is_static": code.is_static})
         return replace(service, settings=service.settings.model_copy(update={"code": code}))
 
     async def _plan(self, request: ChangeRequest) -> ChangePlan:
@@ -366,6 +370,12 @@ async def _observe(controller: ServiceController, request: ChangeRequest) -> Obs
             image = ImageRecord(spec.container_template.image_id)
         elif spec.image and not spec.code and projects.list_rolled_back(fleet.desired):
             image = await fleet.history.find_image(spec)
+    data = FolderData()
+    running = fleet.running_spec
+    if spec is not None and request.project and running.files and spec.files != running.files:
+        entry = index_by_name(request.services)[controller.active.name]
+        static = [directory for _, directory in running.static]
+        data = await fleet.folders().find_data(running.files, entry.persistent_paths, static)
     change = controller.change
     return ObservedService(
         desired=fleet.desired if controller.has_version else None,
@@ -373,6 +383,7 @@ async def _observe(controller: ServiceController, request: ChangeRequest) -> Obs
         runs_sample=controller.runs_sample,
         has_other_code=has_other_code,
         image=image,
+        data=data,
     )
 
 

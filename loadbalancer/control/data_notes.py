@@ -4,15 +4,20 @@ If the user has edited the mount in question, the note is a warning. If the step
 else, the note asks the client for a confirmation.
 """
 
+import json
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from pathlib import PurePosixPath
 from posixpath import normpath
 
 from loadbalancer.api.plan import PlanNote, make_data_note
+from loadbalancer.artifacts.folder_manager import FolderData
 from loadbalancer.config.mounts import Mount, list_data_mounts
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.control.desired_state import ServiceEntry, describe_owner
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import ConflictError
+
+MAX_LISTED_PATHS = 10
 
 
 def list_detached_volumes(
@@ -86,3 +91,46 @@ def index_writers(services: Sequence[ServiceEntry]) -> dict[str, list[ServiceEnt
             if is_writable:
                 writers.setdefault(source, []).append(entry)
     return writers
+
+
+def list_detached_paths(
+    entry: ServiceEntry, previous: ServiceEntry | None, data: FolderData
+) -> Iterator[PlanNote]:
+    """Yield notes about the files of process replicas that the next folder will not have."""
+    for path in previous.persistent_paths if previous else ():
+        if not any(map(PurePosixPath(path).is_relative_to, entry.persistent_paths)):
+            message = (
+                f"persist no longer has {path}, so new code starts without it; its data stays on the server"
+            )
+            is_edited = not entry.project or (previous or entry).project == entry.project
+            yield make_data_note(entry.name, "detaches_data", message, is_edited=is_edited)
+    for path in data.diverged:
+        message = (
+            f"the running version has its own {path}, but the new one gets what persist has kept earlier; "
+            "`loadbalancer versions` shows the folder from which to copy it"
+        )
+        yield make_data_note(entry.name, "detaches_data", message, is_edited=False)
+    if data.written:
+        listed = data.written[:MAX_LISTED_PATHS]
+        rest = f" and {len(data.written) - len(listed)} more" if listed != data.written else ""
+        kept = [
+            path
+            for path in entry.persistent_paths
+            if not any(map(PurePosixPath(path).is_relative_to, listed))
+        ]
+        message = (
+            f"the new version starts without what the running one has written: {', '.join(listed)}{rest}; "
+            f"to keep that, set persist = {json.dumps([*kept, *listed], ensure_ascii=False)}; if the new "
+            "version already runs, first run `loadbalancer rollback`"
+        )
+        yield PlanNote(service=entry.name, code="leaves_files", message=message)
+
+
+def list_renamed_paths(entry: ServiceEntry, dropped: Sequence[ServiceEntry]) -> Iterator[PlanNote]:
+    """Yield a note if a new service seems to be a renamed one, whose persistent paths it does not get."""
+    for other in dropped:
+        if common := sorted({*entry.persistent_paths} & {*other.persistent_paths}):
+            message = (
+                f"starts without the data in {', '.join(common)}, which stays with the service {other.name}"
+            )
+            yield make_data_note(entry.name, "detaches_data", message, is_edited=False)

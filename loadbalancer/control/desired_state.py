@@ -100,6 +100,10 @@ class ServiceEntry(BaseModel):
         written = {mount.source for mount in mounts if mount.is_writable}
         return {mount.source: mount.source in written for mount in mounts if mount.source}
 
+    @property
+    def persistent_paths(self) -> list[str]:
+        return [*self.options.get("persist", ())]
+
     def compute_fingerprint(self) -> str:
         """Return a hash of the routes and options, by which a service recognizes an unchanged entry."""
         described = [self.options, self.hosts, self.paths, self.strip_path, self.without]

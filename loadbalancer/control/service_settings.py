@@ -1,11 +1,14 @@
 """Turns a stored service entry into the settings of its proxy, its replicas and its heartbeats."""
 
+import hashlib
 import random
 from dataclasses import replace
 
 import structlog
 
+from loadbalancer.admin.auth.exposure_warning import STRONG_TOKEN_LENGTH
 from loadbalancer.config.access_controls import replace_access
+from loadbalancer.config.admin_paths import AdminTokenMatcher
 from loadbalancer.config.global_options import GlobalOptions
 from loadbalancer.config.option_types import parse_weights
 from loadbalancer.config.service_options import ServiceOptions
@@ -29,7 +32,17 @@ def build_active_service(entry: ServiceEntry, global_settings: GlobalOptions) ->
     are in effect.
     """
     enforced = entry.with_options(replace_access(entry.options, entry.access), entry.access)
-    return resolve_service(enforced, global_settings)
+    service = resolve_service(enforced, global_settings)
+    if entry.project and entry.hosts:
+        return replace(service, admin_matcher=_build_admin_matcher(global_settings))
+    return service
+
+
+def _build_admin_matcher(settings: GlobalOptions) -> AdminTokenMatcher:
+    token = settings.admin_token.get_secret_value() if settings.admin_token else ""
+    if len(token) < STRONG_TOKEN_LENGTH:
+        return AdminTokenMatcher(matches_any=bool(token))
+    return AdminTokenMatcher(hashlib.sha256(token.encode()).hexdigest())
 
 
 def build_fleet_options(settings: Settings, rng: random.Random) -> FleetOptions:
@@ -44,6 +57,7 @@ def build_fleet_options(settings: Settings, rng: random.Random) -> FleetOptions:
         before=settings.before or "",
         build_command=settings.build_command or "",
         release_command=settings.release_command or "",
+        persist=settings.persist,
         keep_versions=settings.keep_versions,
         copies_state=bool(settings.members_path),
         start_first=settings.start_first_types,

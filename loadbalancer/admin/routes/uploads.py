@@ -28,6 +28,8 @@ from loadbalancer.artifacts.folder_manager import FolderUpload
 from loadbalancer.artifacts.image import ImageUpload
 from loadbalancer.artifacts.uploads import Blob, UploadStore
 from loadbalancer.config.settings import get_state_folder
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import BadRequestError
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.model.external import check_own_replicas
 
@@ -122,7 +124,13 @@ def add_upload_routes(app: Quart) -> None:
     @document_response(FolderRootResponse)
     async def root() -> Response:
         """Get the directory that contains the uploaded folders."""
-        return success_response(FolderRoot(root=str(_get_deployable_fleet().folders().root)))
+        fleet = _get_deployable_fleet()
+        if fleet.running_spec.image:  # `deploy --folder` asks here first, and could not use its upload.
+            raise BadRequestError(
+                "container replicas get their files from their image; deploy an image instead",
+                code=ErrorCode.UNSUPPORTED_BY_BACKEND,
+            )
+        return success_response(FolderRoot(root=str(fleet.folders().root)))
 
     @app.post("/lb/folders")
     @document_request(FolderUpload)

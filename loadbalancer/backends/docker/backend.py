@@ -18,6 +18,7 @@ from aiodocker import Docker
 from aiodocker.containers import DockerContainer
 from aiodocker.exceptions import DockerError
 
+from loadbalancer.artifacts.folder_manager import FolderManager
 from loadbalancer.backends.docker import client, compose_labels, network
 from loadbalancer.backends.docker.anonymous_volumes import AnonymousVolumes, find_anonymous_mounts
 from loadbalancer.backends.docker.api_errors import explain_api_error
@@ -86,8 +87,10 @@ from loadbalancer.backends.docker.ulimits import raise_open_files
 from loadbalancer.backends.interrupted_jobs import log_interrupted_job
 from loadbalancer.backends.procfs import are_leaves_stopped
 from loadbalancer.backends.replica_env import check_env_size
+from loadbalancer.config.defaults import get_state_folder
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.config.uploaded_options import FOLDER_NAME_PATTERN
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.fleet.model import exit_reasons
@@ -172,6 +175,8 @@ class DockerBackend(Backend):
         """Tasks that stop the containers of jobs that are left over from an earlier run."""
         self._start_cleanup = FailedStartCleanup(self._remove_failed_start)
         self.log_folder = get_log_folder(fleet)
+        self._folders = FolderManager(get_state_folder() / "folders" / fleet, in_use=tuple)
+        """The files of a static site, which needs no image."""
         self._closed: asyncio.Future[None]
 
     # Backend interface
@@ -220,6 +225,7 @@ class DockerBackend(Backend):
         """Wait until leftover containers have been removed, remove the fleet's own network if it is unused,
         and disconnect from the Docker Engine.
         """
+        await self._folders.close()
         await self._exit_stack.aclose()
 
     async def _remove_networks(self) -> None:
@@ -244,6 +250,8 @@ class DockerBackend(Backend):
 
     async def resolve(self, spec: ServiceSpec, kept: ImageRecord | None = None) -> ImageRecord:
         """Resolve the networks and volumes, and pull the image according to `--pull`."""
+        if spec.files:
+            raise _make_no_image_error()
         check_env_size(dict(spec.env))
         async with engine_call("use Docker"):
             await self._get_network(spec)
@@ -263,6 +271,9 @@ class DockerBackend(Backend):
     async def find_image(self, spec: ServiceSpec) -> ImageRecord | None:
         template = spec.container_template
         return await find_image(self._docker, template.image_id if template else spec.image)
+
+    def folders(self) -> FolderManager:
+        return self._folders
 
     def image_loader(self) -> ImageLoader:
         return self._image_loader
@@ -327,6 +338,8 @@ class DockerBackend(Backend):
 
     async def start(self, instance: Instance) -> None:
         """Create and start a container, and look up its address."""
+        if instance.version.spec.files:
+            raise _make_no_image_error()
         if (replica := instance.runs_in) is not None and instance.attachment is not None:
             container = self._docker.containers.container(replica.id)
             attached = instance.attachment
@@ -429,10 +442,13 @@ class DockerBackend(Backend):
         self._invalidate_unused_networks()
 
     async def retain_artifacts(self, names: Collection[str]) -> None:
-        """Tag the images to protect them from pruning."""
-        await self._retainer.retain(names)
+        """Tag the images to protect them from pruning, and keep the folders."""
+        folders = {name for name in names if re.fullmatch(FOLDER_NAME_PATTERN, name)}
+        self._folders.retain(folders)
+        await self._retainer.retain({*names} - folders)
 
     async def remove_artifacts(self) -> None:
+        await self._folders.remove_all()
         await self._retainer.protect(())
         await self._retainer.retain(())
         await remove_uploaded_images(self._docker, self._fleet)
@@ -676,3 +692,10 @@ def _find_adoption_problem(details: dict[str, Any], healthy_images: Container[st
     if parse_health(details).status == UNHEALTHY and details["Image"] in healthy_images:
         return exit_reasons.UNHEALTHY_REASON  # A check that passes nowhere proves nothing.
     return ""
+
+
+def _make_no_image_error() -> BackendError:
+    return BackendError(
+        "a static site has no image to run a command in; add build or image",
+        code=ErrorCode.UNSUPPORTED_BY_BACKEND,
+    )

@@ -105,8 +105,9 @@ async def list_local_parts(docker: Docker, folder: Path, fleet: str) -> list[Fle
             for name in get_tags(image)
             if (match := _IMAGE_NAME.fullmatch(name)) and belongs_to(match[1], fleet)
         )
-    logs = [path for path in sorted((folder / "logs").glob("*")) if belongs_to(path.name, fleet)]
-    return [*parts, *map(make_file_part, logs), *list_static_caches(folder, fleet, None)]
+    stored = sorted(path for kind in ("logs", "folders") for path in (folder / kind).glob("*"))
+    files = [path for path in stored if belongs_to(path.name, fleet)]
+    return [*parts, *map(make_file_part, files), *list_static_caches(folder, fleet, None)]
 
 
 async def _list_containers(docker: Docker, fleet: str, grace: float) -> list[FleetPart]:

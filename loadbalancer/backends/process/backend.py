@@ -309,6 +309,14 @@ class ProcessBackend(Backend):
         if self._folders is not None:
             self._folders.retain(names)
 
+    async def remove_artifacts(self) -> None:
+        if self._folders is not None:
+            await self._folders.remove_all()
+
+    async def persist(self, paths: Sequence[str], current: ServiceSpec) -> None:
+        if self._folders is not None:
+            await self._folders.persist(paths, current.files)
+
     async def free_space(self, retained: Collection[str]) -> bool:
         return await self.folders().remove_others(retained)
 

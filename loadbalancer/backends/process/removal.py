@@ -1,10 +1,12 @@
 """Lists the kept processes and the files of a fleet of process replicas, for `loadbalancer destroy`."""
 
+import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
 
+from loadbalancer.artifacts.persistent_paths import choose_archive_path
 from loadbalancer.backends.fleet_parts import (
     FleetPart,
     list_static_caches,
@@ -67,7 +69,15 @@ def _list_parts(
             and (last_good := get_last_good_path(Path(config))).exists()
         ):
             yield make_file_part(last_good)
-        yield from map(make_file_part, list_slot_files(folder, fleet, slot.name))
+        yield from map(_make_slot_part, list_slot_files(folder, fleet, slot.name))
+
+
+def _make_slot_part(path: Path) -> FleetPart:
+    if (archive := choose_archive_path(path)) is None:
+        return make_file_part(path)
+    return FleetPart(
+        f"{path}, keeping its persistent data in {archive}", lambda: asyncio.to_thread(path.rename, archive)
+    )
 
 
 def _get_port(slot: StateSlot) -> int:

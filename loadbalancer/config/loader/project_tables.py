@@ -91,7 +91,7 @@ def load_project(request: ProjectRequest, settings: GlobalOptions) -> Generator[
         location = f"[service.{name}] of {request.file}"
         provided = sources[-1][1]
         try:
-            _check_code(sent, provided, settings.effective_backend() == "process", location)
+            _check_code(sent, provided, settings.effective_backend(), location)
             service = load_named_service(name, sources, settings, {}, notices, warnings, is_alone=True)
             services.append(_add_uploads(service, sent, location))
         except SettingsError as error:
@@ -139,9 +139,7 @@ def _spell_as_keys(message: str) -> str:
     return re.sub(r"""\B'[^']*'|"[^"]*"|`[^`]*`|--([a-z0-9-]+)""", respell, message)
 
 
-def _check_code(
-    sent: ProjectService, provided: Mapping[str, Any], runs_processes: bool, location: str
-) -> None:
+def _check_code(sent: ProjectService, provided: Mapping[str, Any], backend: str, location: str) -> None:
     """Reject code that the backend cannot run, and a table that would start the sample service."""
     if "container_template" in provided:  # `load_named_service` checks the backend and the other options.
         if sent.source or sent.code:
@@ -151,7 +149,10 @@ def _check_code(
             )
         return
     key = sent.source or ("image" if "image" in provided else "")
-    if key and runs_processes != (key in ("folder", "static")):
+    runs_processes = backend == "process"
+    # The managers of a Swarm share no disk, so static files must reach them in an image.
+    is_static_site = key == "static" and backend == "docker"
+    if key and not is_static_site and runs_processes != (key in ("folder", "static")):
         problem = (
             "the server runs processes; use folder"
             if runs_processes
@@ -178,6 +179,8 @@ def _check_code(
 
 def _add_uploads(service: ServiceSettings, sent: ProjectService, location: str) -> ServiceSettings:
     update: dict[str, Any] = {"code": sent.code, "error_page_contents": sent.error_pages}
+    if sent.code and sent.source == "static" and service.settings.effective_backend() == "docker":
+        update["code"] = sent.code.model_copy(update={"is_static": True})
     if sent.upstream_ca:
         key = f"upstream-ca in {location}"
         check_https_upstream(service.settings, key)

@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Sequence
 import structlog
 
 from loadbalancer.config.procfile import describe_postdeploy
-from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.api_views import PreDeployState
@@ -133,6 +133,7 @@ class VersionPreparation:
             BackendError: The code or the static files are missing, or a command has not succeeded.
         """
         base = desired.baseline[1]
+        await self._backend.persist(options.persist, get_spec(desired.current_version))
         # A first version or a fresh copy of `--folder` has no dependencies installed yet.
         needs_setup = base is None or (new.cause == "config" and new.spec.needs_folder_copy)
         before = before or (options.before if needs_setup else "")
@@ -202,6 +203,8 @@ class VersionPreparation:
                         prefix += "on the server "
                     suffix = " (--before-timeout)" if result.status is JobStatus.TIMED_OUT else ""
                     raise BackendError(result.reason.wrap(prefix, suffix), code=ErrorCode.PRE_DEPLOY_FAILED)
+                if request.kind is JobKind.BUILD:
+                    await self._backend.folders().mark_built(version.spec.files)
             ending = "done"
         finally:
             self._command_state = ending

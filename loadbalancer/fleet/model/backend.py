@@ -140,12 +140,16 @@ class Backend(Protocol):
 
     def folders(self) -> FolderManager:
         """Return the manager of the folders that hold each version's files. Raise `BadRequestError` if the
-        backend runs containers, which have no such folders.
+        backend stores no folders.
         """
         raise BadRequestError(
             "container replicas get their files from their image; deploy an image instead",
             code=ErrorCode.UNSUPPORTED_BY_BACKEND,
         )
+
+    async def persist(self, paths: Sequence[str], current: ServiceSpec) -> None:
+        """Keep `paths` across version folders, starting with the data of the `current` version."""
+        return
 
     async def copy_from_image(self, version: ServiceVersion, path: str, archive: IO[bytes]) -> str | None:
         """Write a file or directory of a version's image to `archive` in tar format. The names in the archive
@@ -257,5 +261,9 @@ async def resolve_version(
         files = await backend.folders().copy(Path(spec.folder), is_idle=spec.is_static_only)
         spec = spec.model_copy(update={"files": files})
     image_override = {"image": version.image_id, "pull": "never"} if version.image_id else {}
-    image = await backend.resolve(spec.model_copy(update=image_override), kept)
+    if spec.files and spec.is_static_only:
+        backend.folders().check_exists(spec.files)
+        image = None
+    else:
+        image = await backend.resolve(spec.model_copy(update=image_override), kept)
     return await resolve_procfile(backend, version.model_copy(update={"spec": spec}).with_image(image))

@@ -28,6 +28,7 @@ class FleetOptions:
         build_command: Command that runs once in each new folder. May be empty.
         release_command: Command that runs once for each new version. May be empty. It is not part of a
             version, so that a rollback cannot make later deployments skip it.
+        persist: The paths that all version folders share. A rollback keeps them, so it detaches no data.
         request_headers: The configured `--request-header` values.
         copies_state: Whether the replicas hold replicated state in memory.
         keep_versions: How many of the versions that have served are retained, including the current one.
@@ -53,6 +54,7 @@ class FleetOptions:
     keep_versions: int = 10
     build_command: str = ""
     release_command: str = ""
+    persist: tuple[str, ...] = ()
     log_size: int = 0
     start_first: frozenset[str] = frozenset()
     request_headers: tuple[str, ...] = field(default=(), repr=False)

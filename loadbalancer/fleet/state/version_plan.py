@@ -24,7 +24,8 @@ class VersionRequest:
         resolves_image: Whether to deploy the image to which the tag points now. Otherwise an unchanged tag
             keeps its image, so that an unrelated change never deploys another build.
         image_id: That image, if the client has uploaded it.
-        copies_folder: Whether to copy `folder` again although its path is unchanged.
+        copies_folder: Whether to copy `folder` again although its path is unchanged, or to use the
+            uploaded folder although its digest is.
         commit: The Git commit of the code in `spec`.
         deployed_variables: The names of the variables that this `deploy` sets or removes.
     """
@@ -71,6 +72,9 @@ def plan_version(desired: DesiredFleet, request: VersionRequest) -> VersionPlan:
         if request.copies_folder and spec.folder and spec.files:
             spec = spec.model_copy(update={"files": ""})
             fields.append("folder")
+        if request.copies_folder and spec.code and "code" not in fields:
+            spec = spec.model_copy(update={"files": request.spec.files})
+            fields.append("code")
         if not fields and request.cause == "config":
             return VersionPlan(base, is_new=False)
     version = ServiceVersion(

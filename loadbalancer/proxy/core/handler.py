@@ -60,7 +60,7 @@ def handle_request(session: DownstreamSession, request: ProxyRequest) -> Handler
         ClientDisconnectedError: The client has disconnected.
     """
     session.start_request(request)
-    if request.is_admin:
+    if request.is_admin and not session.context.route_table.is_for_application(request):
         yield from _handle_admin_request(session, request)
         return
     context = session.context

@@ -78,6 +78,8 @@ class RegisteredService:
             middleware = build_middleware_chain(service, self._middleware)
             if not is_unchanged or middleware is not self._middleware:
                 self._proxied, self._middleware = {}, middleware
+        if service.admin_matcher != self.service.admin_matcher:
+            self._proxied = {}
         self.service = service
 
     def get_proxied(self, path: str, recorder: RequestRecorder | None) -> ProxiedService:
@@ -102,6 +104,7 @@ class RegisteredService:
                 StripPrefix(stripped) if stripped else None,
                 self._middleware,
                 self._static,
+                self.service.admin_matcher,
             )
         return self._proxied[stripped]
 

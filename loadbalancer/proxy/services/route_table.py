@@ -13,7 +13,7 @@ from typing import Final, Self
 from urllib.parse import unquote_to_bytes
 
 from loadbalancer.config.access_controls import ACCESS_CONTROLS, list_requirements
-from loadbalancer.config.admin_paths import is_admin_target
+from loadbalancer.config.admin_paths import AdminTokenMatcher, is_admin_target
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
 from loadbalancer.config.settings import Settings
 from loadbalancer.errors import LoadBalancerError, NoReplicaError
@@ -37,7 +37,7 @@ from loadbalancer.proxy.message.path_normalization import (
     to_lowercase,
 )
 from loadbalancer.proxy.message.private_paths import PrivatePathError, PrivatePaths
-from loadbalancer.proxy.message.raw_head import HeaderFilter
+from loadbalancer.proxy.message.raw_head import HeaderFilter, get_header
 from loadbalancer.proxy.message.rejected_request import UNKNOWN_REQUEST, RejectedRequest
 from loadbalancer.proxy.message.request import ProxyRequest
 from loadbalancer.proxy.message.strip_prefix import StripPrefix
@@ -70,6 +70,7 @@ class ProxiedService:
         admission_rules: The values of the access controls that apply regardless of the path, such as
             `--allow`. The value of an unused option is falsy.
         static: Provides the static files that the load balancer serves itself.
+        admin_matcher: See `ServiceSettings`.
     """
 
     name: str
@@ -83,6 +84,7 @@ class ProxiedService:
     access_controls: tuple[object, ...] = ()
     admission_rules: tuple[object, ...] = ()
     static: SiteLoader = field(default_factory=SiteLoader)
+    admin_matcher: AdminTokenMatcher | None = None
     key: KeyFinder | None = field(init=False)
     """The function that extracts the consistent hashing key from a request, or None if the key is simply the
     request ID.
@@ -151,6 +153,7 @@ class ProxiedService:
         strip_prefix: StripPrefix | None = None,
         middleware: MiddlewareChain | None = None,
         static: SiteLoader | None = None,
+        admin_matcher: AdminTokenMatcher | None = None,
     ) -> Self:
         """Build a `ProxiedService` from a service's settings. If `middleware` is None, the middleware chain
         is also built from the settings.
@@ -167,6 +170,7 @@ class ProxiedService:
             tuple([getattr(settings, option) for option in ACCESS_CONTROLS]),
             list_requirements(vars(settings)),
             static or SiteLoader(),
+            admin_matcher,
         )
 
 
@@ -238,6 +242,15 @@ class RouteTable:
             return self.only_service
         paths = self._hosts.get(host) or self._get_host_routes(host)  # Most Host values need no parsing.
         return paths.catch_all or paths.find(target)
+
+    def is_for_application(self, request: ProxyRequest) -> bool:
+        """Return whether a request for an admin path goes to a project's application instead."""
+        if is_admin_target(request.target, lb_prefix_only=True):
+            return False
+        service = self.find(request.info.host, request.target)
+        if service is None or service.admin_matcher is None:
+            return False
+        return not service.admin_matcher.matches(get_header(request.head, b"authorization"))
 
     def check_path(self, host: bytes, target: bytes) -> None:
         """Raise `AmbiguousPathError` if the reason that `find` matches no service is that the path is

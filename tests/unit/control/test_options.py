@@ -34,6 +34,7 @@ TESTED_SEPARATELY = {
 TESTED_SEPARATELY |= {"code", "error_page_contents"}  # See `tests/e2e/deploy/test_up.py`.
 TESTED_SEPARATELY |= {"container_template"}  # See `test_container_templates`.
 TESTED_SEPARATELY |= {"shared_volume"}  # See `test_volume_owners`.
+TESTED_SEPARATELY |= {"persist"}  # See `tests/e2e/deploy/test_persist.py`.
 TESTED_SEPARATELY |= {"depends_on"}  # See `test_dependencies`.
 TESTED_SEPARATELY |= {"static", "spa", "asset_path"}  # See `test_static_files`.
 TESTED_SEPARATELY |= {"process", "web", "update_order"}  # See `test_process_types`.

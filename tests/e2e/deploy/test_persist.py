@@ -1,0 +1,134 @@
+"""The data that process replicas write into their folder, and a folder that is lost."""
+
+import os
+import re
+import shutil
+import signal
+import sqlite3
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+from threading import Event
+
+import pytest
+
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.log_codes import LogCode
+from tests.support.deployments import assert_succeeds, url_of
+from tests.support.folders import write_files
+from tests.support.harness import PYTHON, CommandResult, LoadBalancer, eventually, loadbalancer
+from tests.support.shop_project import describe, get, run_in
+
+APP = """
+import json, os, sqlite3
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+database = sqlite3.connect("db.sqlite3", isolation_level=None, timeout=60)
+database.execute("pragma journal_mode = MODE")
+database.execute("create table if not exists rows (number integer primary key)")
+
+class Handler(BaseHTTPRequestHandler):
+    def do_GET(self):
+        if self.path[1:].isdigit():
+            database.execute("insert or ignore into rows values (?)", [int(self.path[1:])])
+            os.makedirs("media", exist_ok=True)
+            open("media" + self.path, "w").close()
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(json.dumps([row[0] for row in database.execute("select * from rows")]).encode())
+
+HTTPServer(("127.0.0.1", int(os.environ["PORT"])), Handler).serve_forever()
+"""
+
+TABLE = f"""
+[service.shop]
+host = "shop.test"
+folder = "."
+command = '{PYTHON} -S app.py'
+build-command = "touch bundle.js"
+replicas = 1
+keep-versions = 2
+skew-window = 0
+"""
+
+PERSIST = 'persist = ["db.sqlite3", "media"]'
+
+
+def up(
+    lb: LoadBalancer, shop: Path, number: int, options: str, *flags: str, mode: str = "wal"
+) -> CommandResult:
+    write_files(shop, {"app.py": f"{APP.replace('MODE', mode)}# {number}", "lb.toml": TABLE + options})
+    return run_in(shop, lb, "up", *flags)
+
+
+def roll_back(lb: LoadBalancer) -> None:
+    assert_succeeds(loadbalancer("rollback", "--service", "shop", "--url", url_of(lb)))
+
+
+def find_folder(lb: LoadBalancer) -> Path:
+    return Path(next(row["folder"] for row in describe(lb, "versions")["versions"] if row["current"]))
+
+
+@pytest.mark.parametrize(
+    ("mode", "deployments"),
+    [("wal", 2), *(pytest.param(mode, 12, marks=pytest.mark.long) for mode in ("wal", "delete"))],
+)
+def test_no_acknowledged_row_is_lost(tmp_path: Path, mode: str, deployments: int) -> None:
+    acknowledged: list[int] = []
+    stop = Event()
+
+    def insert() -> None:
+        while not stop.wait(0.02):
+            assert get(lb, f"/{len(acknowledged)}").status == 200
+            acknowledged.append(len(acknowledged))
+
+    with LoadBalancer(replicas=1) as lb, ThreadPoolExecutor(1) as pool:
+        assert_succeeds(up(lb, tmp_path, 0, "", mode=mode))
+        writer = pool.submit(insert)
+        try:
+            eventually(lambda: len(acknowledged) > 3, "rows are written")
+            for number in range(deployments):
+                assert_succeeds(up(lb, tmp_path, number + 1, PERSIST, mode=mode))
+            roll_back(lb)
+        finally:
+            stop.set()
+        writer.result()
+        assert get(lb, "/").json == acknowledged
+
+        assert_succeeds(run_in(tmp_path, lb, "down"))
+        assert lb.call("DELETE", "/lb/retired/shop").status == 200
+        kept = Path(lb.wait_for(LogCode.PERSISTENT_DATA_KEPT)["folder"]) / "persistent"
+        assert sorted(int(path.name) for path in (kept / "media").iterdir()) == acknowledged
+        with closing(sqlite3.connect(kept / "db.sqlite3")) as database:
+            assert database.execute("pragma integrity_check").fetchall() == [("ok",)]
+            assert database.execute("select count(*) from rows").fetchone() == (len(acknowledged),)
+
+
+def test_following_the_warning_recovers_the_files(tmp_path: Path) -> None:
+    with LoadBalancer(replicas=1) as lb:
+        assert_succeeds(up(lb, tmp_path, 0, ""))
+        get(lb, "/7")
+        assert re.findall(r"persist = \[.*\]", up(lb, tmp_path, 1, "").stderr) == [PERSIST]
+        roll_back(lb)
+        assert "db.sqlite3" not in up(lb, tmp_path, 1, PERSIST).stderr
+        assert get(lb, "/").json == [7]
+
+        folder = find_folder(lb)
+        (folder / "media").unlink()
+        get(lb, "/8")
+        assert up(lb, tmp_path, 2, PERSIST).error_code is ErrorCode.CONFIRMATION_REQUIRED
+        assert find_folder(lb) == folder
+        assert_succeeds(up(lb, tmp_path, 2, PERSIST, "--yes"))
+
+
+def test_up_replaces_a_lost_folder(tmp_path: Path) -> None:
+    options = f'{PERSIST}\nrelease-command = "mktemp -p media"'
+    with LoadBalancer(replicas=1) as lb:
+        assert_succeeds(up(lb, tmp_path, 0, options))
+        get(lb, "/7")
+        shutil.rmtree(find_folder(lb))
+        os.kill(int(describe(lb, "replicas")["replicas"][0]["id"]), signal.SIGKILL)
+        assert_succeeds(up(lb, tmp_path, 0, options))
+        assert (find_folder(lb) / "bundle.js").exists()
+        assert len([*find_folder(lb).glob("media/tmp.*")]) == 2
+        assert get(lb, "/").json == [7]
