@@ -40,7 +40,7 @@ DEPLOYMENTS = (
 SINCE_1_0 = (("versions", "current"), ("services", "default"), ("get /lb/scaling", '"state": "off"'))
 SINCE_1_1 = (
     ("run echo marker", "marker"),
-    ("jobs list", "echo"),
+    ("jobs list", "succeeded"),
     ("scale 2", ""),
     ("restart Server-1", "Server-1"),
 )
