@@ -124,7 +124,9 @@ def plan_change(
             applied, running = service.desired.baseline
             if planned is not None and running is not None:
                 configured = applied if previous.get(name, entry).project == entry.project else None
-                if not request.project:  # `apply` changes only what was edited, or what --force asks for.
+                # `apply` changes only what was edited, or what --force asks for. A Compose project gets this
+                # plan after its other services have changed, which is too late for a question.
+                if not request.project or spec.container_template is not None:
                     configured = running.spec
                 notes += data_notes.list_detached_volumes(
                     name, running.spec, planned.version.spec, configured
