@@ -36,9 +36,9 @@ def status(once: bool, as_json: bool, client: AdminClient) -> None:
     from loadbalancer.cli.output import status as live_status
 
     scope = get_scope()
-    names = scope.services if scope else []
+    names = scope.services if scope and not scope.is_server_empty else []
     is_service_named = bool(client.service) or len(names) == 1
-    if scope is not None:
+    if scope is not None and names:
         in_file = [name for name in scope.project.services if name in names]
         client = client.for_service((in_file or names)[0])
         with suppress(CommandError):  # The other services have a status even if the application is missing.

@@ -74,6 +74,8 @@ def _guess_procfile(directory: Path) -> Guess | None:
         return None
     build = [*_list_node_steps(directory), *_find_installer(directory, _PYTHON_INSTALLERS)]
     steps = [] if build else ["set `build-command` in lb.toml if the program has dependencies to install"]
+    if re.search(r"(?m)^web\s*:(?!.*PORT)", read_text(directory / "Procfile")):
+        steps.append("make sure that the Procfile's web command listens on $PORT")
     options = {**_describe_folder(build), "procfile": "Procfile"}
     return Guess("a Procfile", options, [*steps, *_list_django_steps(directory)])
 
@@ -147,7 +149,11 @@ def _describe_python(directory: Path, framework: str, command: str) -> Guess:
 def _list_django_steps(directory: Path) -> list[str]:
     if not (directory / "manage.py").is_file():
         return []
+    files = [*directory.glob("*/settings.py"), *directory.glob("*/settings/*.py")]
+    source = "\n".join(read_text(file, is_python=True) for file in files)
+    names = sorted({*re.findall(r"""(?:getenv|environ|environ\.get)[(\[]["'](\w+)""", source)})
     return [
+        *([f"set the variables that the site needs in an `env-file`: {', '.join(names)}"] if names else []),
         "add the site's host to Django's ALLOWED_HOSTS",
         "add `python manage.py collectstatic --noinput` to `build-command` if the site has static files",
         'add persist = ["db.sqlite3"] to lb.toml if the site uses SQLite',

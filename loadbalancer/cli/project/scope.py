@@ -23,6 +23,7 @@ class ProjectScope:
         self.project = project
         self._server = server
         self._running = [row["service"] for row in listed["services"]]
+        self.is_server_empty = not self._running
         self._stores_origins = "owners" in listed  # An earlier release does not.
         owners = listed.get("owners", {})
         self._projects = {row["service"]: row.get("project") or "" for row in listed["services"]}

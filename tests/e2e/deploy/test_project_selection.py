@@ -135,6 +135,7 @@ def test_following_the_hints_deploys_the_application(tmp_path: Path, lb: LoadBal
     file = app / "lb.toml"
     assert_mentions(run(app, lb, "up").stderr, "loadbalancer init")
     assert_succeeds(run(app, lb, "init --host shop.test"))
+    assert_succeeds(run(app, lb, "status"))
     assert_mentions(run(app, lb, "rollback").stderr, "loadbalancer up")
     assert_succeeds(run(app, lb, "up"))
     assert get(lb, "/").body == b"mine"

@@ -45,6 +45,12 @@ def test_init_writes_a_valid_file_once(files: dict[str, str], key: str, value: o
     assert not [*list_option_errors(service.options, "")]
 
 
+def test_init_names_what_the_user_must_supply() -> None:
+    files = {"Procfile": "web: serve", "manage.py": "", "a/settings.py": "os.environ['DATABASE_URL']"}
+    write_files(Path.cwd(), files)
+    assert_mentions(loadbalancer("init").stdout, "$PORT", "DATABASE_URL", "ALLOWED_HOSTS")
+
+
 def test_destination_refers_only_to_its_own_services() -> None:
     base = '[service.app]\ndepends-on = "db"\nenv = {URL = "pg://u:p@db/a", A = "1"}\n[service.db]'
     with expect_error(CommandError, ErrorCode.INVALID_OPTION, "URL", "db-test"):
