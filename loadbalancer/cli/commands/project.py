@@ -160,6 +160,7 @@ def up(
         service.extras |= scope.describe_origin()
     for warning in (warning for service in services for warning in service.warnings):
         print(f"warning: {warning}", file=sys.stderr)
+    announce_change(client, *(service.name for service in services))
     deployment = ProjectDeployment(project.name, services, all_names, client)
     notes = deployment.print_plan(builds=not dry_run)
     if not dry_run:
