@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any
 
 from loadbalancer.artifacts.dockerignore import is_in_build_context
-from loadbalancer.config.secret_paths import list_secret_paths, list_tables
 from loadbalancer.config.text_file import read_toml
 
 _CONFIG_NAME = re.compile(r"lb(\..+)?\.toml")
@@ -79,6 +78,9 @@ class WithheldFiles:
                 )
 
     def _inspect(self, file: Path) -> None:
+        # This loads every option, which a directory without a TOML file does not need.
+        from loadbalancer.config.secret_paths import list_secret_paths, list_tables
+
         table = _read_table(file)
         services = list_tables(table.get("service"))
         if has_config_name(file.name) or any(_PROJECT_KEYS & service.keys() for service in services):

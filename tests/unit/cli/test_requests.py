@@ -144,7 +144,7 @@ def test_apply_prints_added_and_removed_services(
 def test_apply_prints_the_typed_plan(call: mock.Mock, tmp_path: Path) -> None:
     (file := tmp_path / "lb.toml").write_text("port = 1")
     change = {"service": "shop", "action": "update", "keys": ["host"]}
-    call.side_effect = [{**RESPONSE, "plan": {"changes": [change]}}]
+    call.side_effect = [{**RESPONSE, "plan": {"changes": [change], "notes": []}}]
     assert loadbalancer("apply", str(file), "--url", URL).stdout.splitlines()[0] == "shop: host"
 
 

@@ -238,7 +238,7 @@ async def test_changed_options_wake_service() -> None:
     ):
         await wait_until(lambda: not backend.engine.running, within=22)
         backend.engine.never_ready = lambda container: container.version.image == "bad"
-        await configure(fleet, service=ServiceSpec(image="bad"))
+        await configure(fleet, service=ServiceSpec(image="bad", start_timeout=5.0))
         await wait_until(lambda: fleet.describe_deployment().state == "rolled-back", within=60)
         assert fleet.running_spec.image != "bad"
         assert list_missing_fields(fleet) == ["image"]

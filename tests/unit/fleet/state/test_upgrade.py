@@ -17,7 +17,7 @@ from loadbalancer.fleet.state.reconfiguration import ConfigRequest
 from loadbalancer.fleet.state.upgrade import SavedFleet, upgrade_state
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
-SPEC = ServiceSpec(image="shop:1", heartbeat_path="/up", upstream_protocol="h2c")
+SPEC = ServiceSpec(image="shop:1", heartbeat_path="/up", upstream_protocol="h2c", start_timeout=8)
 OPTIONS = FleetOptions(mock.Mock(), SPEC, controls={"allow_ip": ["10.0.0.0/8"]}, fingerprint="abc")
 VERSIONS = [{"number": number, "spec": {"image": f"shop:{number}"}} for number in (1, 2)]
 
