@@ -152,7 +152,8 @@ check: $(VENV)/.installed-dev ## run the static checks: format, lint, types, imp
 	@mkdir -p build/wheel-tree && cp -r loadbalancer build/wheel-tree && mkdir build/wheel-tree/loadbalancer/_bundled
 	@cp -r server analysis build/wheel-tree/loadbalancer/_bundled
 	@mkdir build/wheel-tree/loadbalancer/_bundled/image
-	@cp Dockerfile.lb docker-entrypoint.sh requirements.lock requirements-uv.lock build/wheel-tree/loadbalancer/_bundled/image
+	@cp Dockerfile.lb docker-entrypoint.sh hatch_build.py LICENSE pyproject.toml README.md \
+		requirements.lock requirements-compile.lock requirements-uv.lock build/wheel-tree/loadbalancer/_bundled/image
 	LOADBALANCER_COMPILE=0 $(BIN)/python -m pip wheel --quiet --no-index --no-deps --no-build-isolation --wheel-dir build/wheel .
 	$(BIN)/check-wheel-contents --package build/wheel-tree/loadbalancer build/wheel
 

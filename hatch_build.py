@@ -39,8 +39,11 @@ PACKAGE = "loadbalancer/__init__.py"
 VERSION = re.compile(r'(?<=^__version__ = ")[^"]+', re.MULTILINE)
 EXTENSION = "loadbalancer.net._speedups"
 
-IMAGE_FILES = ("Dockerfile.lb", "docker-entrypoint.sh", "requirements.lock", "requirements-uv.lock")
-"""An installation builds its own image from these files; see `loadbalancer/cli/compose/image.py`."""
+BUILD_FILES = (
+    *("Dockerfile.lb", "docker-entrypoint.sh", "hatch_build.py", "LICENSE", "pyproject.toml", "README.md"),
+    *("requirements.lock", "requirements-compile.lock", "requirements-uv.lock"),
+)
+"""An installation needs these files to build its own image, and to install itself on a server."""
 
 MAX_COMPILER_JOBS = 8
 """A container may see many more cores than it has memory for."""
@@ -115,8 +118,8 @@ class WheelHook(BuildHookInterface[Any]):
         for path in built.rglob("*"):
             if path.is_file():
                 build_data["force_include"][str(path)] = str(path.relative_to(built))
-        for name in IMAGE_FILES:
-            if (ROOT / name).exists():  # The wheel in the image itself is built without them.
+        for name in BUILD_FILES:
+            if (ROOT / name).exists():  # The wheel in the image itself is built without some.
                 build_data["force_include"][str(ROOT / name)] = f"loadbalancer/_bundled/image/{name}"
 
     def _try_compile(self, built: Path) -> bool:

@@ -26,6 +26,7 @@ from loadbalancer.config.option_types import format_listen_url, parse_listen
 from loadbalancer.config.services import Configuration
 from loadbalancer.config.settings import IN_IMAGE_VARIABLE, Settings
 from loadbalancer.control.process_context import BalancerProcessContext
+from loadbalancer.control.stop_timeout import protect_shutdown
 from loadbalancer.control_session import open_control_session
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
@@ -164,6 +165,7 @@ async def _run(
 
         # Files and ports come first, so that a mistake in them stops the start before any replica changes.
         context = await stack.enter_async_context(_open_context(configuration, settings, shutdown))
+        await stack.enter_async_context(protect_shutdown(context))
         plain_listeners = await stack.enter_async_context(_serve_plain_port(settings, shutdown))
         admin_listener = stack.enter_context(_open_admin_port(settings))
         sockets = [*filter(None, [*port.listeners, port.lock, *plain_listeners, admin_listener])]

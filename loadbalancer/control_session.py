@@ -54,6 +54,7 @@ from loadbalancer.standby.leader_client import LeaderClient
 from loadbalancer.standby.leader_server import LeaderServer
 from loadbalancer.standby.local_admin import create_local_admin
 from loadbalancer.standby.peer_server import PeerServer
+from loadbalancer.util import systemd
 from loadbalancer.util.clock_and_random import new_token
 from loadbalancer.util.tasks import run_supervised
 
@@ -98,6 +99,8 @@ async def _run_standalone(
     balancer.
     """
     inherited = strip_option_variables(os.environ)
+    for variable in systemd.PRIVATE_VARIABLES:
+        inherited.pop(variable, None)
 
     def on_start_failure(reason: str) -> None:
         if len(context.registry.services) == 1:
@@ -144,7 +147,7 @@ async def _run_standalone(
             yield ControlSession(
                 control_plane.admin, begin_shutdown, lambda: control_plane, update_keep_time, location.slot
             )
-            await update_keep_time()
+            await supervisor.keep_for(_get_keep_seconds(context) if context.keeps_replicas else 0.0)
         finally:
             try:
                 await control_plane.close()
@@ -154,7 +157,7 @@ async def _run_standalone(
 
 def _get_keep_seconds(context: BalancerProcessContext) -> float:
     """Return for how long replica processes must outlive the control plane."""
-    if context.settings.on_exit == "keep":
+    if context.settings.keeps_processes_on_crash:
         return math.inf
     return MAX_HANDOVER_SECONDS if context.is_handing_over else 0.0
 

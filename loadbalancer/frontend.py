@@ -148,7 +148,9 @@ class Frontend:
         shutdown: ShutdownController,
     ) -> None:
         # If the replicas exit with the control plane, its proxy processes must exit too, without a handoff.
-        are_replicas_kept = self.settings.effective_backend() != "process" or self.settings.on_exit == "keep"
+        are_replicas_kept = (
+            self.settings.effective_backend() != "process" or self.settings.keeps_processes_on_crash
+        )
         handoff_socket = get_socket_name(port_lock) if are_replicas_kept else ""
         context = WorkerContext(self.registry, self.settings, admin, handoff_socket, self.certificate)
         async with supervise_workers(context, listeners) as supervisor, AsyncExitStack() as stack:

@@ -141,3 +141,4 @@ services:
       LB_LOG_FORMAT:
       LB_BUFFERING:
       LB_CONNECTION_REUSE:
+      LB_ADMIN_PUBLIC:

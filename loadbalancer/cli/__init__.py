@@ -1,7 +1,8 @@
 """The command-line interface.
 
 `commands` parses the command line, `client` calls the admin API, and `output` shows the results. `project`
-and `compose` implement `up` for a project with an `lb.toml` and for a Compose project.
+and `compose` implement `up` for a project with an `lb.toml` and for a Compose project. `server` implements
+`setup`.
 
 The modules, in reading order:
 

@@ -25,6 +25,7 @@ from loadbalancer.config.option_types import (
     SecretUrl,
     StrictCommandLine,
 )
+from loadbalancer.util.systemd import is_in_unit
 
 IN_IMAGE_VARIABLE = "LOADBALANCER_IN_IMAGE"
 """The environment variable that the load balancer's container image sets to 1, so that `--backend auto`
@@ -175,6 +176,9 @@ class GlobalOptions(BaseModel):
         "default: the "
         "client port",
     )
+    admin_public: Annotated[bool, NeedsOption("admin_token")] = Field(
+        False, description="with --admin-listen, also serve the admin API on the client port"
+    )
     webhook: SecretUrl | None = Field(
         None, description="URL that receives replica and deployment events as JSON"
     )
@@ -206,6 +210,16 @@ class GlobalOptions(BaseModel):
         if self.backend != "auto":
             return self.backend
         return "docker" if os.environ.get(IN_IMAGE_VARIABLE) == "1" else "process"
+
+    @property
+    def keeps_processes_on_crash(self) -> bool:
+        """Whether replica processes outlive a killed load balancer, so that the next one can adopt them."""
+        return self.on_exit == "keep" or is_in_unit()
+
+    @property
+    def serves_admin_publicly(self) -> bool:
+        """Whether the client port serves the admin API."""
+        return not self.admin_listen or self.admin_public
 
     @property
     def uses_https(self) -> bool:

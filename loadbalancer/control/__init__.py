@@ -17,4 +17,5 @@ The modules, in reading order:
 - `service_settings`: turns a stored entry into the settings of the proxy and the fleet.
 - `process_context`: the state that a load balancer has both as leader and as standby.
 - `failure_causes`: codes for why a configuration was not applied.
+- `stop_timeout`: extends systemd's stop timeout during a shutdown.
 """

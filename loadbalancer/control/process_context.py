@@ -20,6 +20,7 @@ from loadbalancer.errors import BadRequestError
 from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.services.registry import ServiceRegistry
 from loadbalancer.tls.manager import CertificateManager
+from loadbalancer.util import systemd
 from loadbalancer.util.clock_and_random import wall_time
 from loadbalancer.util.shutdown import ShutdownController
 from loadbalancer.util.subscribers import Subscribers
@@ -79,6 +80,7 @@ class BalancerProcessContext:
         """The configuration and secret files that no service may publish. A file stays in this set when the
         configuration drops it, because it still holds the secret.
         """
+        self._is_machine_stopping = False
         self._reload_lock = asyncio.Lock()
         self._reload_tasks = BackgroundTasks()
         self._stack = AsyncExitStack()
@@ -86,7 +88,14 @@ class BalancerProcessContext:
     @property
     def keeps_replicas(self) -> bool:
         """Whether a control plane that closes now must leave the replicas and jobs running."""
-        return self.is_handing_over or self.settings.on_exit == "keep"
+        return self.is_handing_over or (self.settings.on_exit == "keep" and not self._is_machine_stopping)
+
+    async def check_machine_shutdown(self) -> None:
+        """Give up `--on-exit keep` if the machine is stopping, because systemd would then signal all replicas
+        at once, without regard to their dependencies and timeouts. A Swarm outlives the machine.
+        """
+        if systemd.is_in_unit() and self.settings.on_exit == "keep" and self.settings.backend != "swarm":
+            self._is_machine_stopping = await asyncio.to_thread(systemd.is_machine_stopping)
 
     async def open(self) -> None:
         """Record the startup configuration, and install the SIGHUP handler that reloads it."""

@@ -79,6 +79,7 @@ class ProcessLifecycle:
     async def begin_shutdown(self) -> None:
         """Let a hot restart in progress fail, and then stop the workers and jobs."""
         await self._restarter.wait_until_settled()
+        await self._context.check_machine_shutdown()
         await self._switch.begin_shutdown()
 
     async def wait_for_predecessor(self) -> None:

@@ -14,4 +14,6 @@ The modules, in reading order:
 - `private_files`: atomic writes of files that contain secrets.
 - `waiting`: waits for the first of several events.
 - `printable`: escapes untrusted text for a terminal.
+- `capabilities`: keeps children from inheriting Linux capabilities.
+- `systemd`: talks to the service manager.
 """

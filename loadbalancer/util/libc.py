@@ -29,25 +29,25 @@ def tune_malloc() -> None:
     ):
         return
     with suppress(OSError):
-        _call("mallopt", _M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES)
-        _call("mallopt", _M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)
+        call_libc("mallopt", _M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES)
+        call_libc("mallopt", _M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)
 
 
 def create_memory_file(name: str) -> int:
     """Open a new file that exists only in memory (memfd_create(2)). May raise `OSError`."""
     if hasattr(os, "memfd_create"):
         return os.memfd_create(name)
-    return _call("memfd_create", name.encode(), _MFD_CLOEXEC)
+    return call_libc("memfd_create", name.encode(), _MFD_CLOEXEC)
 
 
 def open_pidfd(pid: int) -> int:
     """Return a descriptor that becomes readable when a process exits (pidfd_open(2)). May raise `OSError`."""
     if hasattr(os, "pidfd_open"):
         return os.pidfd_open(pid)
-    return _call("syscall", *map(ctypes.c_long, (_SYS_PIDFD_OPEN, pid, 0)))
+    return call_libc("syscall", *map(ctypes.c_long, (_SYS_PIDFD_OPEN, pid, 0)))
 
 
-def _call(name: str, *arguments: object) -> int:
+def call_libc(name: str, *arguments: object) -> int:
     """Call a function of Linux's C library that returns -1 and sets `errno` when it fails."""
     function = getattr(ctypes.CDLL(None, use_errno=True), name, None) if sys.platform == "linux" else None
     result, error = (-1, errno.ENOSYS) if function is None else (function(*arguments), ctypes.get_errno())

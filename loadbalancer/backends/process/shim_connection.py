@@ -12,6 +12,7 @@ from contextlib import ExitStack
 
 from loadbalancer.backends.process import shim
 from loadbalancer.backends.process.shim import Message
+from loadbalancer.util.capabilities import withhold_capabilities
 
 
 class ShimConnection:
@@ -135,7 +136,7 @@ def start_shim(address: str) -> "tuple[socket.socket, subprocess.Popen[bytes]]":
     """
     connection, shim_end = socket.socketpair()
     try:
-        with shim_end, socket.socket(socket.AF_UNIX) as listener:
+        with shim_end, socket.socket(socket.AF_UNIX) as listener, withhold_capabilities():
             fds = [shim_end.fileno()]
             if address:
                 listener.bind(address)

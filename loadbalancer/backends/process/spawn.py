@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from loadbalancer.backends.process.shim import start_process
+from loadbalancer.util.capabilities import withhold_capabilities
 from loadbalancer.util.libc import open_pidfd
 
 POLL_INTERVAL_SECONDS = 0.05
@@ -31,14 +32,15 @@ class ChildProcess:
     def __init__(
         self, argv: Sequence[str], environ: Mapping[str, str], output: int, folder: Path | None = None
     ) -> None:
-        self._process = start_process(
-            argv,
-            environ,
-            str(folder) if folder else None,
-            stdin=subprocess.DEVNULL,
-            stdout=output,
-            stderr=output,
-        )
+        with withhold_capabilities():
+            self._process = start_process(
+                argv,
+                environ,
+                str(folder) if folder else None,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+            )
         self.pid = self._process.pid
 
     async def wait(self) -> int:

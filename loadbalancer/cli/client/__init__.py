@@ -7,7 +7,9 @@ The modules, in reading order:
 - `connection`: sends requests, and explains why they got no response.
 - `response`: chooses the error of a response by its code.
 - `address`: the kinds of address, and the connector of each.
-- `docker_exec`: connects to the admin API in a container.
+- `ssh`: runs commands on a server.
+- `dashboard_proxy`: serves the dashboard of any address on loopback.
+- `relay_connector`: connects to the admin API in a container or on a server.
 - `relay`: carries those connections over the pipes of `docker exec`.
 - `upload`: uploads an image or a folder.
 - `resumable_transfer`: chunked uploads that survive connection failures.

@@ -1,4 +1,4 @@
-"""The addresses of an admin API: an HTTP URL, `unix:PATH` or `docker://CONTAINER`.
+"""The addresses of an admin API: an HTTP URL, `unix:PATH`, `ssh://USER@HOST` or `docker://CONTAINER`.
 
 Any of them may end with `/lb/services/NAME`, which selects a service.
 """
@@ -17,6 +17,12 @@ CONTAINER_SCHEME = "docker://"
 """`docker://CONTAINER` is the URL of an admin API that listens on `CONTAINER_SOCKET` in that container."""
 
 CONTAINER_SOCKET = "/tmp/admin.sock"  # noqa: S108 (the container has its own /tmp)
+
+SSH_SCHEME = "ssh://"
+"""`ssh://USER@HOST` is the URL of an admin API that listens on `SERVER_SOCKET` on that server."""
+
+SERVER_FOLDER = "/opt/loadbalancer"
+"""Where `loadbalancer setup` installs the program."""
 
 SERVER_SOCKET = "/run/loadbalancer/admin.sock"
 """The admin API of a server that `loadbalancer setup` has prepared."""
@@ -43,6 +49,8 @@ def redact_url(url: str) -> str:
 
     url = strip_service(url)
     try:
+        if url.startswith(SSH_SCHEME):  # The user is part of this address, and is no secret.
+            return str(URL(url).with_password(None))
         return str(URL(url).with_user(None)) if "@" in url else url
     except ValueError:
         return "the given URL"
@@ -53,10 +61,14 @@ def create_connector(url: str) -> tuple[aiohttp.BaseConnector, str]:
     import aiohttp
 
     if url.startswith(CONTAINER_SCHEME):
-        from loadbalancer.cli.client.docker_exec import DockerExecConnector
+        from loadbalancer.cli.client.relay_connector import DockerExecConnector
 
         container = url.removeprefix(CONTAINER_SCHEME).rstrip("/")
         return DockerExecConnector(container, CONTAINER_SOCKET), "http://localhost"
+    if url.startswith(SSH_SCHEME):
+        from loadbalancer.cli.client.relay_connector import create_ssh_connector
+
+        return create_ssh_connector(url, SERVER_SOCKET), "http://localhost"
     if url.startswith("unix:"):
         path = url.removeprefix("unix:")
         return aiohttp.UnixConnector(path), "http://localhost"

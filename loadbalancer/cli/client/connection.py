@@ -19,6 +19,7 @@ import click
 
 from loadbalancer.cli.client.address import (
     CONTAINER_SCHEME,
+    SSH_SCHEME,
     build_service_url,
     create_connector,
     parse_service_name,
@@ -126,7 +127,7 @@ class AdminConnection:
         """
         import aiohttp
 
-        from loadbalancer.cli.client.docker_exec import ExecError, NotListeningError
+        from loadbalancer.cli.client.relay_connector import ExecError, NotListeningError
 
         url = self._url
         if self._service:
@@ -144,10 +145,8 @@ class AdminConnection:
                 code=ErrorCode.INVALID_URL,
             ) from None
         except ExecError as error:
-            container = url.removeprefix(CONTAINER_SCHEME)
             raise (NotRunningError if isinstance(error, NotListeningError) else AdminUnavailableError)(
-                f"cannot connect to the container {container} ({make_printable(str(error))}); see `docker "
-                f"logs {container}`, or start it with `loadbalancer up`"
+                _describe_relay_error(make_printable(str(error)), url)
             ) from None
         except (aiohttp.ClientError, OSError) as error:
             error_class = _classify_connection_error(error)
@@ -220,6 +219,19 @@ def _classify_connection_error(error: Exception) -> type[AdminUnavailableError]:
         error, aiohttp.ServerDisconnectedError | aiohttp.ClientPayloadError | aiohttp.ClientOSError
     )
     return ConnectionLostError if is_lost else AdminUnavailableError
+
+
+def _describe_relay_error(reason: str, url: str) -> str:
+    if url.startswith(SSH_SCHEME):
+        return (
+            f"cannot connect to {url} ({reason}); `loadbalancer setup {url.removeprefix(SSH_SCHEME)}` "
+            "installs and starts the load balancer, and gives this user access"
+        )
+    container = url.removeprefix(CONTAINER_SCHEME)
+    return (
+        f"cannot connect to the container {container} ({reason}); see `docker logs {container}`, or start it "
+        "with `loadbalancer up`"
+    )
 
 
 def _describe_connection_error(error: Exception, url: str) -> str:

@@ -1,9 +1,9 @@
 """Carries connections to a Unix socket over a pair of pipes, one connection after another.
 
-`docker_exec` passes this file to the Python of a container, and imports `forward` for its own end. The file
-therefore uses only the standard library, and the two ends always have the same version.
+`relay_connector` passes this file to the Python of a container or a server, and imports `forward` for its own
+end. The file therefore uses only the standard library, and the two ends always have the same version.
 
-The client sends `CONNECT`, and the container answers `CONNECTED` or `REFUSED`. After `CONNECTED`, each end
+The client sends `CONNECT`, and the other end answers `CONNECTED` or `REFUSED`. After `CONNECTED`, each end
 sends frames, which consist of a length and that many bytes. An empty frame closes the connection. When both
 ends have sent one, the pipes are free for the next `CONNECT`.
 """
@@ -82,6 +82,8 @@ def _serve(path: str) -> None:
                 connection.connect(path)
             except (FileNotFoundError, ConnectionRefusedError):
                 os.write(1, REFUSED)
+            except PermissionError:
+                sys.exit(f"this user may not open {path}")
             else:
                 os.write(1, CONNECTED)
                 forward(connection, 0, 1)

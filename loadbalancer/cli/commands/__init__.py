@@ -21,4 +21,6 @@ The modules, in reading order:
 - `cron`: the command `cron`.
 - `connection_options`: the options that select a load balancer and a service.
 - `process_targets`: resolves arguments of the form `SERVICE.TYPE`.
+- `setup`: the `setup` command.
+- `dashboard`: the `dashboard` command.
 """

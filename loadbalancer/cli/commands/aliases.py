@@ -31,7 +31,7 @@ ENV_HINT = (
 )
 
 _COMMAND_HINTS = {
-    ("start", "boot", "setup"): "`loadbalancer serve` runs the load balancer and its replicas",
+    ("start", "boot"): "`loadbalancer serve` runs the load balancer and its replicas",
     ("stop", "kill"): (
         "stop `loadbalancer serve` with Ctrl-C, SIGTERM, `systemctl stop` or `docker compose down`; "
         "`loadbalancer scale 0` stops only the replicas"

@@ -10,6 +10,7 @@ import functools
 import inspect
 import os
 import re
+import sys
 from collections.abc import Callable
 from contextlib import chdir, nullcontext
 from pathlib import Path
@@ -18,7 +19,14 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
-from loadbalancer.cli.client.address import build_service_url, parse_service_name, redact_url, strip_service
+from loadbalancer.cli.client.address import (
+    SERVER_FOLDER,
+    SERVER_SOCKET,
+    build_service_url,
+    parse_service_name,
+    redact_url,
+    strip_service,
+)
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.compose import connection
 from loadbalancer.cli.errors import CommandError, EndpointNotFoundError
@@ -239,15 +247,21 @@ def _check_detach(project: lookup.Project, options: dict[str, Any]) -> None:
         raise click.UsageError(f"-d means --detach here; write --destination {word}")
 
 
+def _get_default_url() -> str:
+    is_installed_by_setup = sys.prefix.startswith(f"{SERVER_FOLDER}/")
+    default = SERVER_SOCKET if is_installed_by_setup else f"{DEFAULT_HOST}:{DEFAULT_PORT}"
+    return format_listen_url(os.environ.get("LB_ADMIN_LISTEN") or default)
+
+
 def _add_options(command: CommandFunction) -> CommandFunction:
     token = click.option("--token", **env_option_kwargs("ADMIN_TOKEN", "Admin token of the load balancer."))
     url = click.option(
         "--url",
-        default=lambda: format_listen_url(
-            os.environ.get("LB_ADMIN_LISTEN") or f"{DEFAULT_HOST}:{DEFAULT_PORT}"
-        ),
+        default=_get_default_url,
         show_default=f"LB_ADMIN_LISTEN, or http://{DEFAULT_HOST}:{DEFAULT_PORT}",
-        **env_option_kwargs("URL", "URL of the load balancer, unix:PATH, or docker://CONTAINER."),
+        **env_option_kwargs(
+            "URL", "URL of the load balancer, ssh://USER@HOST, unix:PATH, or docker://CONTAINER."
+        ),
     )
     insecure = click.option(
         "--insecure",

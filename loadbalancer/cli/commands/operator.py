@@ -11,6 +11,7 @@ import click
 _COMMANDS_BY_MODULE = {
     "config": ("apply", "forget"),
     "cron": ("cron",),
+    "dashboard": ("dashboard",),
     "deploy": ("deploy", "rollback", "versions"),
     "destroy": ("destroy",),
     "hot_restart": ("hot-restart",),
@@ -20,6 +21,7 @@ _COMMANDS_BY_MODULE = {
     "project": ("down", "env", "up"),
     "replicas": ("add", "rep", "restart", "rm", "scale"),
     "ring": ("ring",),
+    "setup": ("setup",),
     "traffic": ("client", "get", "pause", "resume"),
 }
 

@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 
 COMMAND_GROUPS = {
     "Deploy": ("init", "up", "down", "rollback", "deploy"),
-    "Inspect": ("status", "logs", "services", "versions", "env", "certificates"),
+    "Inspect": ("status", "dashboard", "logs", "services", "versions", "env", "certificates"),
     "Operate": ("restart", "scale", "run", "exec", "jobs", "cron", "pause", "resume"),
-    "Server": ("serve", "unit", "apply", "hot-restart", "forget", "destroy"),
+    "Server": ("setup", "serve", "unit", "apply", "hot-restart", "forget", "destroy"),
 }
 """The commands by their heading in `--help`. All other commands follow them."""
 

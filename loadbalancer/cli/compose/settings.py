@@ -26,7 +26,7 @@ _REFUSED_KEYS = {
     **dict.fromkeys(
         (
             *("admin_listen", "admin_paths", "admin_token", "acme_folder", "backend", "empty", "fleet"),
-            *("fresh", "on_exit", "standby", "web"),
+            *("admin_public", "fresh", "on_exit", "standby", "web"),
         ),
         "`up` sets this for a Compose project; remove it",
     ),

@@ -5,13 +5,13 @@ Unit files are world-readable, so secrets go into an environment file. If there 
 start without that file.
 """
 
-import math
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from pathlib import PurePosixPath
 from typing import Any
 
-from loadbalancer.config.dependencies import compute_stop_order
+from loadbalancer.cli.client.address import SERVER_SOCKET
 from loadbalancer.config.services import Configuration
 from loadbalancer.config.settings import (
     ENV_PREFIX,
@@ -20,6 +20,7 @@ from loadbalancer.config.settings import (
     to_env_name,
     to_option_name,
 )
+from loadbalancer.util.systemd import STOP_TIMEOUT_SECONDS, UNIT_VARIABLE
 
 ENV_FILE_PATH = "/etc/loadbalancer.env"
 
@@ -36,16 +37,14 @@ INHERITED_VARIABLES = (
 programs, its saved state and the Docker Engine.
 """
 
-STOP_MARGIN_SECONDS = 30
-"""Time that is added to the configured drain and stop timeouts to get the unit's `TimeoutStopSec`."""
-
 _UNIT_TEMPLATE = """\
 # Save as /etc/systemd/system/loadbalancer.service, then:
 #   systemctl daemon-reload && systemctl enable --now loadbalancer
 [Unit]
 Description=Load balancer on port {port}
 Wants={dependencies}
-After={dependencies}
+# At shutdown, the load balancer asks over D-Bus whether the machine is stopping.
+After={dependencies} dbus.service
 StartLimitIntervalSec=0
 
 [Service]
@@ -58,10 +57,13 @@ ExecReload=/bin/sh -c "kill -HUP $$MAINPID"
 SyslogIdentifier=loadbalancer
 Restart=always
 RestartSec=2
+NoNewPrivileges=yes
 # The load balancer drains and stops its replicas, and replaces one that runs out of memory.
 KillMode={kill_mode}
 OOMPolicy=continue
+# It extends this timeout for as long as its services may take to stop.
 TimeoutStopSec={stop_timeout}
+NotifyAccess=all
 
 [Install]
 WantedBy=multi-user.target"""
@@ -121,9 +123,9 @@ class SystemdUnit:
             folder=self.folder.replace("%", "%%"),
             environment="\n".join(self._render_environment()),
             command=" \\\n    ".join((program, *self._render_arguments())),
-            # With `mixed`, systemd would kill the kept replicas once the load balancer has exited.
-            kill_mode="process" if settings.on_exit == "keep" and not engine else "mixed",
-            stop_timeout=math.ceil(compute_stop_seconds(self.configuration)) + STOP_MARGIN_SECONDS,
+            # With `mixed`, systemd would kill the replica processes when the load balancer crashes.
+            kill_mode="mixed" if engine else "process",
+            stop_timeout=STOP_TIMEOUT_SECONDS,
         )
 
     def _render_environment(self) -> Iterator[str]:
@@ -132,9 +134,13 @@ class SystemdUnit:
             is_option = name.startswith(ENV_PREFIX) and name != to_env_name("url")
             if value and (is_option or name in INHERITED_VARIABLES) and name not in secrets:
                 yield "Environment=" + _quote(f"{name}={value}")
+        yield f"Environment={UNIT_VARIABLE}=1"
         yield f"EnvironmentFile={'' if secrets else '-'}{ENV_FILE_PATH}"
         if any(0 < port < 1024 for port in (settings.port, settings.http_port)):
             yield "AmbientCapabilities=CAP_NET_BIND_SERVICE"
+        if settings.admin_listen.removeprefix("unix:") == SERVER_SOCKET:
+            yield f"RuntimeDirectory={PurePosixPath(SERVER_SOCKET).parent.name}"
+            yield "RuntimeDirectoryPreserve=yes"
 
     def _render_arguments(self) -> Iterator[str]:
         for name, provided in self.options.items():
@@ -143,24 +149,6 @@ class SystemdUnit:
             elif provided is not None and name not in SECRET_OPTIONS - {"env"}:
                 for value in provided if isinstance(provided, tuple) else (provided,):
                     yield f"{to_option_name(name)} {_quote(str(value)).replace('$', '$$')}"
-
-
-def compute_stop_seconds(configuration: Configuration) -> float:
-    """Return how long a graceful shutdown can take, which is the sum of its consecutive steps."""
-    background = {}
-    web_replicas = {}
-    for service in configuration.services:
-        settings = service.settings
-        workers = [process.stop_timeout or 0 for process in settings.process.values()]
-        background[service.name] = max([settings.stop_timeout, *workers])
-        web_replicas[service.name] = settings.drain_timeout + settings.stop_timeout
-    first, *later = compute_stop_order({**dict.fromkeys(background, ()), **configuration.dependencies})
-    seconds = max(background[name] for name in first)
-    seconds += configuration.settings.drain_timeout
-    seconds += max(web_replicas[name] for name in first)
-    for group in later:  # A service that others depend on stops all its replicas in one step.
-        seconds += max(max(background[name], web_replicas[name]) for name in group)
-    return seconds
 
 
 def _is_secret(variable: str) -> bool:

@@ -482,6 +482,11 @@ def _check_combinations(settings: Settings, origin: DescribeOrigin) -> None:
             code=ErrorCode.CONFLICTING_OPTIONS,
         )
     _check_https(settings, origin)
+    if settings.admin_paths == "none" and settings.admin_public:
+        raise SettingsError(
+            f"{origin('admin_public')}: conflicts with --admin-paths none; use --admin-paths lb",
+            code=ErrorCode.CONFLICTING_OPTIONS,
+        )
     if settings.admin_paths == "none" and not settings.admin_listen:
         raise SettingsError(
             f"{origin('admin_paths')}: 'none' requires --admin-listen, or the admin API would be unreachable",

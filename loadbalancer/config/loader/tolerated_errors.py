@@ -127,13 +127,13 @@ def check_service(
     ]
     yield from _check_commands(settings, origin, origins)
     # With --admin-listen, /add, /rm and /rep are off this port, and `private` may mean paths below them.
-    is_lb_only = settings.admin_paths == "lb" or bool(settings.admin_listen)
+    is_lb_only = settings.admin_paths == "lb" or not settings.serves_admin_publicly
     for path in settings.private if settings.admin_paths != "none" else ():
         if is_admin_target(path.encode(), lb_prefix_only=is_lb_only):
             yield ConfigWarning(
                 f"{origin('private')}: {path} belongs to the admin API and cannot be private; use "
                 "--admin-listen to move it off this port",
-                is_unprotected=not settings.admin_listen,
+                is_unprotected=settings.serves_admin_publicly,
             )
     for option, paths in (("path", service.paths), ("asset_path", settings.asset_path)):
         for path in paths:

@@ -105,7 +105,7 @@ class ProxyContext(CoarseClock):
         self.admin_pool = Http1Pool(
             "the admin application", admin_socket, 0, UPSTREAM_IDLE_SECONDS, self, self.limits, self.batch
         )
-        self.serves_admin = not settings.admin_listen
+        self.serves_admin = settings.serves_admin_publicly
         """Whether the admin API is reachable through this server."""
         self.admin_limits = replace(self.limits, response_timeout=math.inf)
         """The limits for admin requests. These requests have no response timeout, because starting and

@@ -87,3 +87,10 @@ def test_cli_reaches_unix_socket_after_kill(tmp_path: Path) -> None:
     result = loadbalancer("rep", env=env)
     assert (result.returncode, result.error_code) == (1, ErrorCode.NOT_RUNNING)
     assert f"unix:{path}" in result.stderr
+
+
+@pytest.mark.parametrize("options", [(), ("--admin-token", TOKEN, "--admin-paths", "none")])
+def test_public_admin_api_needs_a_token_and_paths(options: tuple[str, ...]) -> None:
+    refused = loadbalancer("unit", "--admin-listen", "unix:/run/lb.sock", "--admin-public", *options)
+    assert refused.returncode == 2
+    assert "--admin-public" in refused.stderr

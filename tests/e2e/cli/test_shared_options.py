@@ -303,6 +303,12 @@ ROWS = {
     "admin_paths": Row("lb", lambda run: run.lb.call("GET", "/rep").json.get("target"), "/rep"),
     "admin_token": Row("sesame", lambda run: run.status("/lb/replicas"), 401),
     "admin_listen": Row("127.0.0.1:{spare}", lambda run: request(run.spare, "GET", "/rep").status, 200),
+    "admin_public": Row(
+        True,
+        lambda run: run.status("/lb/replicas"),
+        401,
+        {"admin_listen": "127.0.0.1:{spare}", "admin_token": "sesame"},
+    ),
     # What it tells
     "webhook": Row("http://127.0.0.1:{spare}/hook", Run.first_posted_target, b"/hook"),
     "otlp": Row(OTLP["otlp"], Run.first_posted_target, b"/v1/traces"),

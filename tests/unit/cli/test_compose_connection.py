@@ -17,7 +17,7 @@ from pathlib import Path
 import click
 import pytest
 
-from loadbalancer.cli.client import address, docker_exec
+from loadbalancer.cli.client import address, relay_connector
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.client.connection import AdminConnection
 from loadbalancer.cli.commands.connection_options import add_load_balancer_options, add_service_options
@@ -260,7 +260,7 @@ def test_ended_process_is_replaced(docker: FakeDocker) -> None:
     docker.answer("exec")
     with expect_error(NotRunningError, ErrorCode.NOT_RUNNING, "shop-web-1"):
         get(URL, "/")
-    process = docker_exec._idle[-1]._process
+    process = relay_connector._idle[-1]._process
     process.kill()
     process.wait()
     with serve(docker):

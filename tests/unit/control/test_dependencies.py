@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.cli.output.systemd import compute_stop_seconds
 from loadbalancer.config.dependencies import compute_stop_order
 from loadbalancer.config.loader.sources import SettingsError, load_configuration
+from loadbalancer.control.stop_timeout import compute_stop_seconds
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.fleet.model.exit_reasons import describe_exit
 from loadbalancer.fleet.model.instance import Instance

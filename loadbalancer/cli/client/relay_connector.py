@@ -1,7 +1,7 @@
-"""Connects to the unpublished admin API of a container, through `docker exec`.
+"""Connects to an admin API on a remote Unix socket, by running `relay` through `docker exec` or `ssh`.
 
-The `docker` CLI knows the user's contexts and `DOCKER_HOST=ssh://…`. Each `docker exec` may cost an SSH
-login, and firewalls limit their rate. A process is therefore kept, and carries one connection after another.
+The `docker` CLI knows the user's contexts and `DOCKER_HOST=ssh://…`. Each process may cost an SSH login, and
+firewalls limit their rate. A process is therefore kept, and carries one connection after another.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ import aiohttp
 from aiohttp.client_proto import ResponseHandler
 
 from loadbalancer.cli.client import relay
+from loadbalancer.cli.client.ssh import SshDestination, prepare_command
 
 CONNECT_TIMEOUT_SECONDS = 60.0
 """This includes an SSH login and the start of a process on a busy server."""
@@ -35,22 +36,22 @@ CONTAINER_USER = "65532"
 
 
 class ExecError(Exception):
-    """The socket in the container cannot be reached. The message gives the reason.
+    """The remote socket cannot be reached. The message gives the reason.
 
     This is no `OSError`, because aiohttp would replace that with an error of its own.
     """
 
 
 class NotListeningError(ExecError):
-    """The container runs, but nothing listens on the socket."""
+    """The relay runs, but nothing listens on the socket."""
 
 
-class DockerExecConnector(aiohttp.BaseConnector):
-    """An aiohttp connector for the Unix socket `path` in `container`."""
+class RelayConnector(aiohttp.BaseConnector):
+    """An aiohttp connector for the socket of the relay that `command` runs."""
 
-    def __init__(self, container: str, path: str) -> None:
+    def __init__(self, command: tuple[str, ...]) -> None:
         super().__init__()
-        self._command = build_command(container, path)
+        self._command = command
 
     async def _create_connection(self, *args: Any, **kwargs: Any) -> ResponseHandler:
         connected: Future[None] = Future()
@@ -64,20 +65,36 @@ class DockerExecConnector(aiohttp.BaseConnector):
         except BaseException as error:
             ours.close()
             if isinstance(error, TimeoutError):
-                raise ExecError(f"docker exec did not answer within {CONNECT_TIMEOUT_SECONDS:g} s") from None
+                raise ExecError(f"no answer within {CONNECT_TIMEOUT_SECONDS:g} s") from None
             raise
         _, protocol = await self._loop.create_connection(self._factory, sock=ours)
         return protocol
 
 
+class DockerExecConnector(RelayConnector):
+    """An aiohttp connector for the Unix socket `path` in `container`."""
+
+    def __init__(self, container: str, path: str) -> None:
+        super().__init__(build_command(container, path))
+
+
+def create_ssh_connector(url: str, path: str) -> RelayConnector:
+    """Log in to a server, and return a connector for its Unix socket `path`. May raise `CommandError`."""
+    return RelayConnector(prepare_command(SshDestination.parse(url), _build_program("python3", path)))
+
+
 def build_command(container: str, path: str) -> tuple[str, ...]:
     """Return the command that runs `relay` for the socket `path` in `container`."""
-    program = ("python", "-IS", "-c", Path(relay.__file__).read_text("utf-8"), path)
+    program = _build_program("python", path)
     return ("docker", "exec", "--interactive", "--user", CONTAINER_USER, "--", container, *program)
 
 
+def _build_program(python: str, path: str) -> tuple[str, ...]:
+    return (python, "-IS", "-c", Path(relay.__file__).read_text("utf-8"), path)
+
+
 class _RelayProcess:
-    """One `docker exec` that runs `relay`. Its lock is held while it carries a connection."""
+    """One process that runs `relay`. Its lock is held while it carries a connection."""
 
     def __init__(self, command: tuple[str, ...]) -> None:
         self.command = command
@@ -94,7 +111,7 @@ class _RelayProcess:
             )
         except OSError as error:
             self._resources.close()
-            raise ExecError(f"cannot run docker: {error.strerror}") from None
+            raise ExecError(f"cannot run {command[0]}: {error.strerror}") from None
         self._resources.enter_context(self._process)
         assert self._process.stdin and self._process.stdout  # noqa: S101, PT018
         self._input_fd = self._process.stdout.fileno()
@@ -117,7 +134,7 @@ class _RelayProcess:
         self._errors.seek(0)
         reason = " ".join((answer + self._errors.read()).decode(errors="replace").split())
         self.close()
-        raise ExecError(reason or "docker exec ended without a message")
+        raise ExecError(reason or f"{self.command[0]} ended without a message")
 
     def forward(self, connection: socket.socket) -> None:
         try:
@@ -154,7 +171,7 @@ def _carry(command: tuple[str, ...], connection: socket.socket, connected: Futur
 def _connect(command: tuple[str, ...]) -> _RelayProcess:
     """Return a locked relay that is connected to the socket."""
     while process := _take_idle(command):
-        with suppress(ExecError):  # The container may have restarted since the last connection.
+        with suppress(ExecError):  # The other end may have restarted since the last connection.
             is_connected = process.connect()
             break
     else:
@@ -164,7 +181,7 @@ def _connect(command: tuple[str, ...]) -> _RelayProcess:
     if not is_connected:
         process.lock.release()
         _idle.append(process)
-        raise NotListeningError("the load balancer in it is not listening")
+        raise NotListeningError("the load balancer there is not listening")
     return process
 
 

@@ -1,0 +1,47 @@
+"""The `dashboard` command."""
+
+import asyncio
+import tempfile
+import threading
+from pathlib import Path
+
+import click
+
+from loadbalancer.cli.client.address import build_service_url, redact_url
+from loadbalancer.cli.client.admin_client import AdminClient
+from loadbalancer.cli.client.connection import AdminConnection
+from loadbalancer.cli.commands.connection_options import add_target_options
+
+
+@click.command(short_help="Open the dashboard in a browser.")
+@click.option("--no-browser", is_flag=True, help="Only print the address.")
+@add_target_options
+def dashboard(no_browser: bool, client: AdminClient) -> None:
+    """Open the dashboard through a private address on this machine, until you press Ctrl-C.
+
+    This also reaches a load balancer without a public admin API, at ssh://, docker:// or unix:.
+    """
+    from loadbalancer.cli.client.dashboard_proxy import serve_dashboard
+
+    async def serve(admin: AdminConnection) -> None:
+        await admin.call("GET", "/lb/status")  # A wrong address or token should fail here, not in the page.
+        async with serve_dashboard(admin.for_service("")) as origin:
+            url = f"{build_service_url(origin, client.service)}/" if client.service else f"{origin}/lb/"
+            print(url, flush=True)
+            click.echo(f"Serving the dashboard of {redact_url(client.url)}. Press Ctrl-C to stop.", err=True)
+            with tempfile.TemporaryDirectory() as folder:
+                if not no_browser:
+                    _open_browser(url, Path(folder))
+                await asyncio.Event().wait()
+
+    client.use_connection(serve)
+
+
+def _open_browser(url: str, private_folder: Path) -> None:
+    """Open a secret URL through a file, because other users can read the browser's command line."""
+    import webbrowser
+
+    page = private_folder / "dashboard.html"
+    page.write_text(f'<!doctype html><meta http-equiv="refresh" content="0; url={url}">')
+    # For some browsers, the call returns only when they exit.
+    threading.Thread(target=webbrowser.open, args=(page.as_uri(),), daemon=True).start()

@@ -1,0 +1,63 @@
+"""The `setup` command."""
+
+import os
+import sys
+
+import click
+
+from loadbalancer.cli.client.address import SERVER_SOCKET, SSH_SCHEME
+from loadbalancer.cli.errors import CommandError
+
+
+@click.command(short_help="Install or upgrade the load balancer on a server.")
+@click.argument("server", metavar="[USER@HOST]", required=False)
+@click.option("--acme-email", metavar="EMAIL", help="Serve HTTPS, and accept the CA's terms of service.")
+@click.option("--acme-directory", metavar="URL", help="ACME directory of the CA; default: Let's Encrypt.")
+@click.option(
+    "--acme-root", metavar="FILE", help="Root certificate of a private CA, as a path on the server."
+)
+@click.option(
+    "--backend", type=click.Choice(["docker", "process"]), help="Where replicas run; default: docker."
+)
+@click.option("--dry-run", is_flag=True, help="Print the commands for a new server, without connecting.")
+@click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")
+def setup(server: str | None, dry_run: bool, yes: bool, **options: str | None) -> None:
+    """Install this release on a Debian or Ubuntu server over SSH, or on this machine if you name none.
+
+    Run it again to upgrade the server without downtime. Options that you leave out keep their values.
+    """
+    from loadbalancer.cli.client.ssh import SshDestination
+    from loadbalancer.cli.server.plan import NEW_SERVER, check_options, make_plan
+    from loadbalancer.cli.server.release import pack_release
+    from loadbalancer.cli.server.shell import ServerShell, render_install_script
+
+    # An empty argument, as from an unset variable, is an error and must not select this machine.
+    destination = None if server is None else SshDestination.parse(server)
+    given = check_options(options)
+    release = pack_release(is_compiled=os.environ.get("LOADBALANCER_COMPILE") != "0")
+    if dry_run:
+        print(render_install_script(make_plan(NEW_SERVER, release, given)), end="")
+        return
+
+    shell = ServerShell.open(destination)
+    facts = shell.inspect()
+    plan = make_plan(facts, release, given)
+    if not plan.steps:
+        print(f"Release {release.name} is already serving on {shell.name}. Nothing was changed.")
+        return
+    print(f"On {shell.name}, setup will:", *(f"  {step}" for step in plan.steps), sep="\n", flush=True)
+    if not yes:
+        _confirm()
+    shell.install(plan)
+    print(f"Release {release.name} is serving on {shell.name}.")
+    if not facts.release:
+        address = f"{SSH_SCHEME}{destination}" if destination else f"unix:{SERVER_SOCKET}"
+        first = "" if destination or facts.has_access else "log in again, and "
+        print(f"To deploy a project, {first}run in its directory: loadbalancer init --server {address}")
+
+
+def _confirm() -> None:
+    if not sys.stdin.isatty():
+        raise CommandError("nothing was changed; to go ahead without a terminal, pass --yes")
+    if not click.confirm("Continue?", err=True):
+        raise CommandError("nothing was changed")
