@@ -93,10 +93,12 @@ def complete_version(
     """Give a stored version, or one from an instance's label, the settings that were not yet part of a
     version when it was created.
     """
-    stored_specs = [stored.spec for stored in desired.versions if stored.number == version.number]
-    for spec in (*stored_specs, desired.applied or configured, configured):
-        version = version.with_defaults(spec)
-    return version
+    # A stored spec may lack the same settings, so it is completed before it serves as a source.
+    defaults = (desired.applied or configured).with_defaults(configured)
+    for stored in desired.versions:
+        if stored.number == version.number:
+            defaults = stored.spec.with_defaults(defaults)
+    return version.with_defaults(defaults)
 
 
 def _add_members(desired: DesiredFleet, sources: _Sources) -> DesiredFleet:
