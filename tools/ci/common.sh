@@ -8,7 +8,8 @@ CACHE=${XDG_CACHE_HOME:-$HOME/.cache}/loadbalancer-ci
 # The servers keep their data, sockets and logs here. The path of a socket must be short.
 RUNTIME=${CI_RUNTIME_DIR:-/var/tmp/loadbalancer-ci}
 BASE_IMAGE=python:3.13-slim
-PATH=$PATH:/usr/sbin
+# The cache comes last, so that its newest Python does not become the default of uv.
+PATH=$PATH:/usr/sbin:$CACHE/bin
 
 log() { echo "${0##*/}: $*" >&2; }
 
