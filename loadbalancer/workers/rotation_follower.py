@@ -238,7 +238,8 @@ class RotationFollower:
         for lease_id in leaving:
             if (lease := self._leases.get(lease_id)) is not None:  # Absent if renewed under a new ID.
                 lease.upstream.retire()
-        for lease_id in rotation.overdue:
+        # A leader that shuts down expires all its upstreams, but those in rotation keep serving a standby.
+        for lease_id in sorted({*rotation.overdue} - usable):
             if (lease := self._leases.get(lease_id)) is not None and not lease.upstream.overdue:
                 lease.upstream.expire()
         for lease_id in rotation.silent:

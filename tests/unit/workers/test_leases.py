@@ -173,6 +173,20 @@ async def test_protocol_comes_from_snapshot_or_options() -> None:
         assert [one.http2 for one in follower.publisher.snapshot.upstreams] == expected
 
 
+def test_shutdown_of_the_leader_spares_the_streams_of_a_standby() -> None:
+    async def body() -> None:
+        pair = WorkerRig()
+        serving = Upstream("Server-1", 1, "fake", 1)
+        pair.fleet.snapshot = pair.fleet.make((serving,))
+        pair.send_rotation()
+        serving.expire()
+        pair.send_rotation()
+        (seen,) = pair.follower.publisher.snapshot.upstreams
+        assert not seen.overdue
+
+    run(body())
+
+
 def test_tunnels_close_after_drain_timeout() -> None:
     async def body() -> None:
         pair = WorkerRig()
