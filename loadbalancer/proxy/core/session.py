@@ -263,7 +263,9 @@ class DownstreamSession(HandlerRunner):
         """Return a spool for the response. From now on, the request handler controls the reading of the
         response, and is resumed with None whenever it may be able to send more.
         """
-        self.response_spool = Spool(self.context.spool_storage, partial(self.resume, None), self.fail)
+        self.response_spool = Spool(
+            self.context.spool_storage, partial(self.resume, None), self.fail, is_response=True
+        )
         return self.response_spool
 
     def close_spools(self) -> None:

@@ -76,8 +76,10 @@ class SpoolStorage:
         self._large_spools += 1
         return True
 
-    def try_reserve_block(self) -> bool:
-        if self.used_bytes + BLOCK_BYTES > self.max_bytes:
+    def try_reserve_block(self, *, is_response: bool) -> bool:
+        # Responses leave half of the space to requests, because only a response can always stream instead.
+        limit = self.max_bytes // 2 if is_response else self.max_bytes
+        if self.used_bytes + BLOCK_BYTES > limit:
             return False
         self.used_bytes += BLOCK_BYTES
         return True
@@ -152,13 +154,19 @@ class Spool:
     """
 
     def __init__(
-        self, storage: SpoolStorage, on_change: Callable[[], None], on_error: Callable[[BaseException], None]
+        self,
+        storage: SpoolStorage,
+        on_change: Callable[[], None],
+        on_error: Callable[[BaseException], None],
+        *,
+        is_response: bool = False,
     ) -> None:
         self.size = 0
         """The number of bytes that have been appended and not taken."""
         self.overflow: LoadBalancerError | None = None
         """Why the file cannot grow anymore, or None if it can. The spool then still works as a queue."""
         self._storage = storage
+        self._is_response = is_response
         self._on_change = on_change
         self._on_error = on_error
         self._loop = asyncio.get_running_loop()
@@ -241,11 +249,11 @@ class Spool:
         storage = self._storage
         if self._file_bytes >= storage.max_file_bytes:
             self.overflow = BodyTooLargeError(storage.max_file_bytes)
-        elif storage.try_reserve_block():
+        elif storage.try_reserve_block(is_response=self._is_response):
             self._free.append(self._file_bytes)
             self._file_bytes += BLOCK_BYTES
         else:
-            self.overflow = storage.report_full(f"bodies already take up {storage.max_bytes >> 20} MiB")
+            self.overflow = storage.report_full(f"bodies already take up {storage.used_bytes >> 20} MiB")
 
     def _on_written(self, offsets: list[int], data: bytearray, writing: "asyncio.Future[None]") -> None:
         self._is_writing = False

@@ -7,6 +7,7 @@ import random
 import threading
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -92,3 +93,9 @@ async def test_short_read_is_an_error(tmp_path: Path, monkeypatch: pytest.Monkey
     with pytest.raises(LoadBalancerError) as caught:
         await pass_through(SpoolStorage(tmp_path, 1 << 30, FdBudget.from_rlimit()), 1)
     assert caught.value.code is ErrorCode.STORAGE_ERROR
+
+
+async def test_responses_leave_half_of_the_space_to_requests(tmp_path: Path) -> None:
+    storage = SpoolStorage(tmp_path, 4 * BLOCK_BYTES, mock.Mock())
+    for is_response in (True, False):
+        assert [storage.try_reserve_block(is_response=is_response) for _ in range(3)] == [True, True, False]
