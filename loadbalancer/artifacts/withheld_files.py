@@ -10,7 +10,6 @@ import re
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 from loadbalancer.artifacts.dockerignore import is_in_build_context
 from loadbalancer.config.text_file import read_toml
@@ -25,14 +24,6 @@ def has_config_name(path: str) -> bool:
     return bool(_CONFIG_NAME.fullmatch(os.path.basename(path)))
 
 
-def _read_table(file: Path) -> dict[str, Any]:
-    """Return the contents of a TOML file, or nothing if it is invalid or is no regular file."""
-    with suppress(ValueError):
-        if os.path.isfile(file):
-            return read_toml(file)
-    return {}
-
-
 class WithheldFiles:
     """The files to leave out of one directory.
 
@@ -41,6 +32,8 @@ class WithheldFiles:
     """
 
     def __init__(self, directory: Path, known: Iterable[Path] = ()) -> None:
+        self.errors: dict[Path, str] = {}
+        """A message for each configuration that cannot be read, and whose secret files are thus unknown."""
         self._top = directory.resolve()
         self._configs: set[Path] = set()
         self._secrets = {*known}
@@ -55,8 +48,9 @@ class WithheldFiles:
     def select(self, names: Iterable[str]) -> set[str]:
         """Return those of the directory's files, given by their relative paths, that must be withheld."""
         names = [*names]
-        for name in filter(has_config_name, names):
-            self._inspect(self._top / name)
+        # A configuration counts even if it is not among the names, for example because Git ignores it.
+        for directory in sorted({os.path.dirname(name) for name in names}):
+            self._inspect_directory(self._top / directory)
         prefixes = tuple(f"{name}/" for name in self.list_names())
         # A file has further names through a hard link, or a file system that ignores case.
         identities = {*map(_identify, self._configs | self._secrets)} - {None}
@@ -70,6 +64,16 @@ class WithheldFiles:
 
     def check_build_context(self, dockerfile: Path) -> None:
         """Raise `ValueError` if a build of the directory could copy a secret file into the image."""
+        for directory, subdirectories, _ in os.walk(self._top):
+            self._inspect_directory(Path(directory))
+            relative = Path(directory).relative_to(self._top)
+            subdirectories[:] = [
+                name
+                for name in subdirectories
+                if is_in_build_context(self._top, dockerfile, (relative / name).as_posix())
+            ]
+        if self.errors:
+            raise ValueError("\n".join(self.errors.values()))
         for name in self._to_names(self._secrets):
             if is_in_build_context(self._top, dockerfile, name):
                 raise ValueError(
@@ -77,11 +81,20 @@ class WithheldFiles:
                     f"add that line to {self._top}/.dockerignore"
                 )
 
+    def _inspect_directory(self, directory: Path) -> None:
+        for name in filter(has_config_name, glob.glob("*.toml", root_dir=directory)):
+            self._inspect(directory / name)
+
     def _inspect(self, file: Path) -> None:
         # This loads every option, which a directory without a TOML file does not need.
         from loadbalancer.config.secret_paths import list_secret_paths, list_tables
 
-        table = _read_table(file)
+        try:
+            table = read_toml(file) if os.path.isfile(file) else {}
+        except ValueError as error:
+            table = {}
+            if has_config_name(file.name):
+                self.errors[file] = f"cannot tell which files are secret: {error}; fix or remove that file"
         services = list_tables(table.get("service"))
         if has_config_name(file.name) or any(_PROJECT_KEYS & service.keys() for service in services):
             self._configs.add(file)

@@ -297,6 +297,8 @@ def select_files(
         BadRequestError: The folder cannot be uploaded completely.
     """
     selection = file_selection.select_files(folder, include, exclude, withheld)
+    if selection.config_errors:
+        raise BadRequestError("\n".join(selection.config_errors), code=ErrorCode.INVALID_OPTION)
     if selection.missing_submodules:
         raise BadRequestError(
             "\n".join(

@@ -10,6 +10,8 @@ import pytest
 from loadbalancer.artifacts.file_selection import select_files
 from loadbalancer.artifacts.static_tree import read_archive, read_directory
 from loadbalancer.artifacts.withheld_files import WithheldFiles
+from loadbalancer.cli.client import upload
+from loadbalancer.errors import BadRequestError
 from tests.support.folders import write_files
 
 PUBLIC = {"index.html": "", "settings.toml": "[service.db]\nport = 1", "broken.toml": "["}
@@ -58,3 +60,18 @@ def test_an_image_gets_no_secret_and_serves_no_configuration(tmp_path: Path) -> 
     tree = read_archive(archive, "/app", lambda _: b"")
     assert tree is not None
     assert [*tree.files] == [b"/app/index.html"]
+
+
+def test_an_unreadable_configuration_stops_uploads_and_builds(tmp_path: Path) -> None:
+    write_files(tmp_path, {"lb.staging.toml": '<<<<<<< HEAD\nenv-file = "secrets"', "secrets": ""})
+    with pytest.raises(BadRequestError, match=r"lb\.staging\.toml"):
+        upload.select_files(tmp_path, (), ())
+    with pytest.raises(ValueError, match=r"lb\.staging\.toml"):
+        WithheldFiles(tmp_path).check_build_context(tmp_path / "Dockerfile")
+
+
+def test_a_nested_configuration_counts_although_it_is_not_selected(tmp_path: Path) -> None:
+    write_files(tmp_path, {"deploy/lb.toml": 'env-file = "secrets"', "deploy/secrets": "", "app.py": ""})
+    assert [entry.path for entry in select_files(tmp_path, exclude=["*.toml"]).entries] == ["app.py"]
+    with pytest.raises(ValueError, match="deploy/secrets"):
+        WithheldFiles(tmp_path).check_build_context(tmp_path / "Dockerfile")
