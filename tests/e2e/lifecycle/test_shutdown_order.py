@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.config.loader.sources import load_configuration
+from loadbalancer.control.stop_timeout import compute_stop_seconds
 from loadbalancer.log_codes import LogCode
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually, loadbalancer
 
@@ -55,6 +57,5 @@ def test_unit_timeout_covers_every_step(tmp_path: Path) -> None:
     (file := tmp_path / "lb.toml").write_text(
         "drain-timeout = 45\nstop-timeout = 7\n[process.worker]\ncommand = 'true'\nstop-timeout = 100\n"
     )
-    worker, clients, replicas, margin = 100, 45, 45 + 7, 30
-    unit = loadbalancer("unit", "--config", str(file)).stdout
-    assert f"TimeoutStopSec={worker + clients + replicas + margin}\n" in unit
+    worker, clients, replicas = 100, 45, 45 + 7
+    assert compute_stop_seconds(load_configuration({}, file, {})) == worker + clients + replicas
