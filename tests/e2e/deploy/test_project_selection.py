@@ -76,6 +76,10 @@ def test_no_command_reaches_another_project(
         ids = [[replica["id"] for replica in process["replicas"]] for process in processes]
         return ids, len(describe(lb, "versions", service)["versions"]), describe(lb, "jobs", service)
 
+    def read_output(line: str) -> str:
+        result = run(shop / "src", lb, line)
+        return assert_succeeds(result) + result.stdout
+
     lines = random.Random(1).sample(QUICK_COMMANDS, len(QUICK_COMMANDS))
     lines += [*further, "down"]
     before = observe("web")
@@ -84,10 +88,10 @@ def test_no_command_reaches_another_project(
     production = observe("shop")
     for line in (*lines, "forget shop"):
         staged = re.sub(r"^\w+( list)?", r"\g<0> --destination staging", line)
-        assert "blog" not in assert_succeeds(run(shop / "src", lb, staged)), line
+        assert "blog" not in read_output(staged), line
         assert (observe("web"), observe("shop")) == (before, production), line
     for line in lines:
-        assert not re.search("blog|staging", assert_succeeds(run(shop / "src", lb, line))), line
+        assert not re.search("blog|staging", read_output(line)), line
         assert observe("web") == before, line
     assert run(blog, lb, "forget shop").error_code is ErrorCode.SERVICE_IN_USE
     assert get(lb, "/", "blog.test").body == b"blog"

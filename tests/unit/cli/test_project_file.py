@@ -77,3 +77,58 @@ def test_errors_of_paths_and_keys_are_reported_together() -> None:
     with pytest.raises(CommandError) as raised:
         read({"lb.toml": '[service.a]\nbuild = "."\nenv-file = "absent"\ndomain = "a.test"'})
     assert_mentions(raised.value.message, "env-file", "build", "domain")
+
+
+@pytest.mark.parametrize(
+    ("files", "hint", "remedy"),
+    [
+        ({}, "web: COMMAND", {"Procfile": "web: serve $PORT"}),
+        ({"Dockerfile": "FROM a", ".env": ""}, ".dockerignore", {".dockerignore": ".env"}),
+        ({"app.py": "app = Flask()"}, "list the dependencies", {"requirements.txt": "flask"}),
+    ],
+)
+def test_file_that_init_asks_for_ends_the_hint(
+    files: dict[str, str], hint: str, remedy: dict[str, str]
+) -> None:
+    write_files(Path.cwd(), files)
+    first = loadbalancer("init")
+    assert_mentions(first.stdout + first.stderr, hint)
+    Path("lb.toml").unlink(missing_ok=True)
+    write_files(Path.cwd(), remedy)
+    second = loadbalancer("init")
+    assert second.returncode == 0
+    assert hint not in second.stdout
+
+
+@pytest.mark.parametrize(
+    ("names", "key", "value"),
+    [
+        (["Dockerfile"], "replica-port", "8000"),
+        (["requirements.txt"], "command", '"serve $PORT"'),
+        (["Procfile"], "build-command", '"make"'),
+        (["Procfile", ".env.example"], "env-file", '".env"'),
+        (["manage.py", "a/wsgi.py"], "persist", '["db.sqlite3"]'),
+    ],
+)
+def test_key_that_init_asks_for_can_be_appended(names: list[str], key: str, value: str) -> None:
+    write_files(Path.cwd(), dict.fromkeys(names, ""))
+    assert_mentions(loadbalancer("init").stdout.partition("Before you deploy")[2], key)
+    service = read({"lb.toml": f"{Path('lb.toml').read_text()}{key} = {value}", ".env": "A=1"})
+    assert not [*list_option_errors(service.options, "")]
+
+
+@pytest.mark.parametrize(
+    ("wrong", "hint", "corrected"),
+    [
+        ("", "[service.shop]", "[service.shop]"),
+        ('name = "a"\n[service.shop]', "[project]", '[project]\nname = "a"\n[service.shop]'),
+        ('host = "a"\n[service.shop]', "[service.shop]", '[service.shop]\nhost = "a"'),
+        ("port = 80\n[service.shop]", "replica-port", "[service.shop]\nreplica-port = 80"),
+        ('[service.shop]\nenv = ["UNSET"]', "UNSET=VALUE", '[service.shop]\nenv = ["UNSET=1"]'),
+    ],
+)
+def test_edit_that_up_asks_for_ends_the_error(wrong: str, hint: str, corrected: str) -> None:
+    with pytest.raises(CommandError) as raised:
+        read({"lb.toml": wrong})
+    assert_mentions(raised.value.message, hint)
+    assert not [*list_option_errors(read({"lb.toml": corrected}).options, "")]

@@ -1,5 +1,6 @@
 """Volumes belong to a project, and the plan marks the steps that detach or share them."""
 
+from itertools import permutations
 from typing import Any
 
 import pytest
@@ -47,6 +48,36 @@ async def test_volume_keeps_its_owner_until_the_project_is_forgotten(world: Cont
     assert world.last_error_code is ErrorCode.VOLUME_IN_USE
     await world.admin_request("DELETE", "/lb/retired/one")
     assert list_marks(await up(world, "blog", "two", volume="data:/db")) == []
+
+
+@pytest.mark.parametrize("order", [*permutations(("shop", "shop.staging", "blog"))], ids="-".join)
+@scenario
+async def test_clashing_volume_stays_with_the_first_project(
+    world: ControlPlaneRig, order: tuple[str, ...]
+) -> None:
+    owner, *others = order
+    await world.start("")
+    await up(world, owner, "first", volume="data:/db")
+    for project, name in zip(others, ("second", "third"), strict=True):
+        assert list_marks(await up(world, project, name, volume=f"{name}:/db")) == []
+        before = world.running_images()
+        for volume in ("data:/db", "data:/db:ro"):
+            assert f"project {owner};" in await up(world, project, name, volume=volume, image="other:2")
+            assert world.last_error_code is ErrorCode.VOLUME_IN_USE
+        assert world.running_images() == before
+        await world.restart("kill")
+    assert list_marks(await up(world, owner, "first", volume="data:/db")) == []
+
+
+@scenario
+async def test_removing_a_renamed_service_ends_the_sharing(world: ControlPlaneRig) -> None:
+    await world.start("")
+    await up(world, "shop", "one", volume="data:/db")
+    body = {"services": {"two": {"options": {"image": "two:1", "volume": "data:/db"}}}, "names": ["two"]}
+    _, result = await world.admin_request("PUT", "/lb/projects/shop?check=true", body)
+    assert "loadbalancer down one" in result["plan"]["notes"][0]["message"]
+    await world.admin_request("DELETE", "/lb/projects/shop?services=one")
+    assert list_marks(await up(world, "shop", "two", volume="data:/db")) == []
 
 
 def test_sharing_in_the_state_of_an_earlier_release_only_warns() -> None:
