@@ -11,13 +11,19 @@ import click
 
 from loadbalancer.api.plan import read_plan
 from loadbalancer.cli.client.admin_client import AdminClient
-from loadbalancer.cli.commands.connection_options import add_connection_options, announce_change, find_scope
+from loadbalancer.cli.commands.connection_options import (
+    add_connection_options,
+    announce_change,
+    find_scope,
+    get_project,
+)
 from loadbalancer.cli.commands.deploy import print_drift
 from loadbalancer.cli.errors import CommandError, NotRunningError
 from loadbalancer.cli.output import job_output
 from loadbalancer.cli.output.change_progress import describe_change, follow_changes
 from loadbalancer.cli.output.plan_notes import print_notes
 from loadbalancer.cli.project.dates import reject_dates
+from loadbalancer.cli.project.lookup import locate_destination
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
 
@@ -43,6 +49,7 @@ def apply(file: Path, check: bool, force: bool, client: AdminClient) -> None:
         table = read_toml(file)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
+    _reject_destination_file(file, check=check)
     if "project" in table:
         command = f"loadbalancer up --config {shlex.quote(str(file))}{' --dry-run' if check else ''}"
         raise CommandError(f"{file} describes a project; run: {command}", code=ErrorCode.UNKNOWN_OPTION)
@@ -71,6 +78,18 @@ def apply(file: Path, check: bool, force: bool, client: AdminClient) -> None:
     print_drift(applied.get("drift", {}))
     if failures:
         raise CommandError("\n".join(failures))
+
+
+def _reject_destination_file(file: Path, *, check: bool) -> None:
+    """Refuse a project's files with `--destination`, because their tables name production's services."""
+    project = get_project()
+    if project is None or not project.destination:
+        return
+    if file.samefile(project.file) or file.samefile(locate_destination(project.file, project.destination)):
+        raise CommandError(
+            f"`apply` cannot deploy a destination; run: loadbalancer up{' --dry-run' if check else ''}",
+            code=ErrorCode.UNKNOWN_OPTION,
+        )
 
 
 def _send(file: Path, table: dict[str, Any], query: dict[str, str], client: AdminClient) -> ApplyResult:

@@ -30,6 +30,7 @@ from loadbalancer.cli.client.address import (
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.compose import connection
 from loadbalancer.cli.errors import CommandError, EndpointNotFoundError
+from loadbalancer.cli.output.hints import set_destination
 from loadbalancer.cli.project import known_servers, lookup
 from loadbalancer.cli.shared_options import env_option_kwargs
 from loadbalancer.config.defaults import (
@@ -212,7 +213,7 @@ def _connect(
     """Take the connection options out of `options`. Return a client that is closed when the command ends."""
     context = click.get_current_context()
     context.meta[_PROJECT_KEY] = project
-    del options["destination"]
+    set_destination(options.pop("destination"))
     url = options.pop("url")
     token = options.pop("token")
     if project is not None and project.server:

@@ -17,6 +17,7 @@ from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.connection_options import add_service_options, get_project
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output import deploy_progress
+from loadbalancer.cli.output.hints import add_destination
 from loadbalancer.cli.shared_options import ArtifactOptions
 from loadbalancer.config.defaults import (
     DEFAULT_BAKE_SECONDS,
@@ -195,10 +196,9 @@ def deploy(
 def _warn_about_local_code(service: str) -> None:
     project = get_project()
     if project is not None and project.services.get(service, {}).keys() & {"build", "folder", "static"}:
+        hint = add_destination("to deploy this directory, run: loadbalancer up")
         print(
-            "warning: `deploy` uploads nothing, and reuses the code on the server; to deploy this "
-            f"directory, run: {project.format_command('up')}",
-            file=sys.stderr,
+            f"warning: `deploy` uploads nothing, and reuses the code on the server; {hint}", file=sys.stderr
         )
 
 
@@ -223,7 +223,7 @@ def rollback(version: int | None, client: AdminClient) -> int:
             file=sys.stderr,
         )
     keys = history.get("unversioned_keys", ()) if history else ()
-    print(deploy_progress.describe_unversioned_keys(keys), file=sys.stderr)
+    print(add_destination(deploy_progress.describe_unversioned_keys(keys)), file=sys.stderr)
     if history is None:
         return 0
     drift = {client.service: history.get("drift", [])}

@@ -18,6 +18,7 @@ from loadbalancer.cli.commands.connection_options import (
 )
 from loadbalancer.cli.commands.process_targets import find_process_target, find_replica_service
 from loadbalancer.cli.errors import CommandError, EndpointNotFoundError
+from loadbalancer.cli.output.hints import add_destination
 from loadbalancer.cli.output.stdout import write_output
 
 if TYPE_CHECKING:
@@ -107,11 +108,8 @@ def services(client: AdminClient) -> None:
 
     message = client.list_services()
     if retired := ", ".join(message.get("retired", ())):
-        print(
-            "removed services with saved versions (to delete them, run `loadbalancer forget NAME`): "
-            f"{retired}",
-            file=sys.stderr,
-        )
+        hint = add_destination("to delete them, run `loadbalancer forget NAME`")
+        print(f"removed services with saved versions ({hint}): {retired}", file=sys.stderr)
     if sys.stdout.isatty() and (report := _fetch_status(client)):
         Console().print(status_render.render_services(report))
         return
@@ -143,9 +141,8 @@ def certificates(retry: bool, client: AdminClient) -> int:
     for certificate in states:
         console.print(terminal.make_text(status_render.describe_certificate(certificate)), soft_wrap=True)
         if certificate["trouble"]:
-            console.print(
-                terminal.make_labeled_grid(("why:", certificate["trouble"]), ("fix:", certificate["remedy"]))
-            )
+            remedy = add_destination(certificate["remedy"] or "")
+            console.print(terminal.make_labeled_grid(("why:", certificate["trouble"]), ("fix:", remedy)))
     if not states:
         print("no certificates are configured; run `loadbalancer help https` to see the HTTPS options")
     return int(any(certificate["trouble"] for certificate in states))

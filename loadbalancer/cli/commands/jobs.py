@@ -16,6 +16,7 @@ from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.connection_options import add_service_options
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output import job_output
+from loadbalancer.cli.output.hints import add_destination
 from loadbalancer.config.command_line import find_shell_operator, is_assignment, mask_program
 from loadbalancer.error_codes import ErrorCode
 
@@ -105,7 +106,7 @@ def run_command(
         raise
     print(id)
     hint = cli_hint(f"jobs logs --follow {id}", client.service)
-    print(f"to see its output, run: {hint}", file=sys.stderr)
+    print(add_destination(f"to see its output, run: {hint}"), file=sys.stderr)
     return 0
 
 

@@ -214,7 +214,7 @@ def down(
         else:
             failures.append(f"{name}: the server has no such service")
     if not click.get_current_context().params["names"]:
-        print_dropped(filter(scope.owns, (row["service"] for row in listed["services"])), project.destination)
+        print_dropped(filter(scope.owns, (row["service"] for row in listed["services"])))
     if failures:
         raise CommandError("\n".join(failures))
 

@@ -5,6 +5,7 @@ The modules, in reading order:
 - `systemd`: generates a systemd unit.
 - `change_progress`: follows the changes that `apply` and `up` have started.
 - `plan_notes`: the notes of a plan, and their confirmation.
+- `hints`: adds `--destination` to the commands that a message suggests.
 - `job_output`: prints the output of jobs as it arrives.
 - `deploy_progress`: shows the progress of a deployment.
 - `status`: prints the status, once or live.

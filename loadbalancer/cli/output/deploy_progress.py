@@ -11,6 +11,7 @@ from loadbalancer.cli.client import waiting
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.errors import CommandError, DetachedError, OperationInProgressError
 from loadbalancer.cli.output import job_output
+from loadbalancer.cli.output.hints import add_destination
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.util.printable import make_printable
 
@@ -256,7 +257,7 @@ def describe_drift(service: str, fields: Sequence[str], *, is_project: bool = Fa
     """Return the sentences of `advise_on_drift` as lines for a terminal."""
     prefix = f"{service}: " if service else ""
     sentences = advise_on_drift(service, fields, is_project=is_project)
-    return [prefix + sentence.replace("`", "") for sentence in sentences]
+    return [prefix + add_destination(sentence, [service]).replace("`", "") for sentence in sentences]
 
 
 def _format_version(version: VersionState | None) -> str:

@@ -10,6 +10,7 @@ from rich.console import Group, RenderableType
 
 from loadbalancer.api.status import BufferingSummary
 from loadbalancer.cli.output import deploy_progress
+from loadbalancer.cli.output.hints import add_destination
 from loadbalancer.cli.output.terminal import LEVEL_STYLES, Cell, make_labeled_grid, make_table, make_text
 
 if TYPE_CHECKING:
@@ -136,13 +137,15 @@ def render_summary(status: StatusReport) -> Group:
     """Render the one-line overall status, then each problem with its cause and suggested fix. `status` is the
     report from `/lb/status`.
     """
-    parts: list[RenderableType] = [make_text(status["verdict"], f"bold {LEVEL_STYLES[status['level']]}")]
+    verdict = add_destination(status["verdict"])
+    parts: list[RenderableType] = [make_text(verdict, f"bold {LEVEL_STYLES[status['level']]}")]
     for problem in status["problems"]:
         title = make_text(
             problem["title"], "" if problem["level"] == "good" else LEVEL_STYLES[problem["level"]]
         )
+        remedy = add_destination(problem["remedy"] or "", problem["services"])
         lines = make_labeled_grid(
-            ("why:", problem["trouble"]), ("output:", problem["output"]), ("fix:", problem["remedy"])
+            ("why:", problem["trouble"]), ("output:", problem["output"]), ("fix:", remedy)
         )
         parts += ["", title, lines]
     return Group(*parts)
@@ -174,7 +177,10 @@ def render_services(status: StatusReport) -> Group:
             rows,
             NUMERIC_COLUMNS,
         ),
-        make_text("Counts cover the last minute. Use `status --service NAME` to see the replicas.", "dim"),
+        make_text(
+            add_destination("Counts cover the last minute. Use `status --service NAME` to see the replicas."),
+            "dim",
+        ),
         *map(make_text, list_drift(status["services"])),
         *(make_text(describe_certificate(certificate)) for certificate in status["certificates"]),
     )

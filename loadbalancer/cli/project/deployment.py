@@ -14,9 +14,11 @@ from loadbalancer.cli.client.resumable_transfer import MAX_UPLOAD_ATTEMPTS
 from loadbalancer.cli.errors import AdminUnavailableError, CommandError, EndpointNotFoundError
 from loadbalancer.cli.output import job_output
 from loadbalancer.cli.output.change_progress import describe_change, follow_changes
+from loadbalancer.cli.output.hints import add_destination
 from loadbalancer.cli.output.plan_notes import print_notes
 from loadbalancer.cli.project.code import Code, ImageCode
 from loadbalancer.cli.project.file import ServiceTable
+from loadbalancer.cli.project.lookup import locate_destination
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
 
@@ -79,7 +81,7 @@ class ProjectDeployment:
         if "plan" not in result:
             notes = [{"service": None, "code": "notice", "message": text} for text in result["notes"]]
         print_notes(notes)
-        print_dropped(result["dropped"], self._services[0].destination)
+        print_dropped(result["dropped"])
         return notes
 
     def run(self) -> None:
@@ -111,13 +113,21 @@ class ProjectDeployment:
             raise CommandError("\n".join(failures), code=ErrorCode.DEPLOYMENT_FAILED)
 
     def _send(self, *, check: bool) -> ProjectResult:
+        first = self._services[0]
         request = {
-            "file": self._services[0].file.name,
+            "file": first.file.name,
             "services": {service.name: service.to_request() for service in self._services},
             "names": self._names,
         }
         with explain_project_errors():
-            return self._client.update_project(self._project, request, check=check)
+            try:
+                return self._client.update_project(self._project, request, check=check)
+            except CommandError as error:
+                # Another volume in lb.toml would detach production from its data.
+                if error.code is ErrorCode.VOLUME_IN_USE and first.destination:
+                    file = locate_destination(first.file, first.destination)
+                    raise CommandError(f"{error}; make that change in {file}", code=error.code) from None
+                raise
 
     def _upload(self, service: ServiceTable, code: Code) -> None:
         print(f"{service.name}: uploading the code", file=sys.stderr, flush=True)
@@ -146,7 +156,7 @@ class ProjectDeployment:
             return problems[0] if problems else "it is still starting"
         print(f"{service.name}: version {row['version']} {_describe_state(row)}", flush=True)
         for problem in problems:
-            print(f"warning: {service.name}: {problem}", file=sys.stderr)
+            print(f"warning: {service.name}: {add_destination(problem)}", file=sys.stderr)
         return ""
 
 
@@ -187,10 +197,7 @@ def explain_project_errors() -> Iterator[None]:
         ) from None
 
 
-def print_dropped(names: Iterable[str], destination: str) -> None:
-    option = f" --destination {destination}" if destination else ""
+def print_dropped(names: Iterable[str]) -> None:
     for name in names:
-        print(
-            f"{name}: is no longer in the file; to remove it, run: loadbalancer down {name}{option}",
-            file=sys.stderr,
-        )
+        hint = add_destination(f"to remove it, run: loadbalancer down {name}")
+        print(f"{name}: is no longer in the file; {hint}", file=sys.stderr)

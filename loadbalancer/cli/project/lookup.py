@@ -65,10 +65,6 @@ class Project:
         is_qualified = name.endswith(f"-{self.destination}") and self.qualify(name) not in self.services
         return name if is_qualified else self.qualify(name)
 
-    def format_command(self, arguments: str) -> str:
-        option = f" --destination {self.destination}" if self.destination else ""
-        return f"loadbalancer {arguments}{option}"
-
 
 def find_project_directory() -> Path:
     """Return the nearest directory with an `lb.toml` or a Compose file, or else the current one.
@@ -117,6 +113,7 @@ def read_project(file: Path, destination: str = "", name: str | None = None) -> 
         overlay = _read_file(
             locate_destination(file, destination), f"create it with the keys that differ from {file.name}"
         )
+        _remove_shared_volumes(table)
         table = merge_tables(table, overlay)
         own_name = overlay.get("project", {}).get("name", full_name)
         if name or own_name == full_name:
@@ -166,6 +163,15 @@ def find_project_key_error(key: str, value: object) -> str:
     if isinstance(value, str) and re.fullmatch(pattern, value, re.ASCII) and SERVICES_PREFIX not in value:
         return ""
     return f"must be {description}"
+
+
+def _remove_shared_volumes(table: dict[str, Any]) -> None:
+    """Keep a destination from inheriting `shared-volume`, which would let it write to production's data."""
+    services = table.get("service")
+    for service in services.values() if isinstance(services, dict) else ():
+        if isinstance(service, dict):
+            service.pop("shared-volume", None)
+            service.pop("shared_volume", None)
 
 
 def _read_file(file: Path, remedy: str) -> dict[str, Any]:

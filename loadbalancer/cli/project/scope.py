@@ -56,7 +56,7 @@ class ProjectScope:
         if not names:
             raise CommandError(
                 f"the project {project.name} is not deployed on {self._server}; run "
-                f"`{project.format_command('up')}`, or select another service with --service",
+                "`loadbalancer up`, or select another service with --service",
                 code=ErrorCode.UNKNOWN_SERVICE,
             )
         return names
@@ -88,7 +88,7 @@ class ProjectScope:
                     return deployed
                 raise CommandError(
                     f"{names[0]} is not deployed on {self._server}; run "
-                    f"`{self.project.format_command('up')}`, or pass {format_service_options(running)}",
+                    f"`loadbalancer up`, or pass {format_service_options(running)}",
                     code=ErrorCode.UNKNOWN_SERVICE,
                 )
         return running

@@ -1,0 +1,86 @@
+"""A suggested command or key removes the error, and stays in the destination."""
+
+import re
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from loadbalancer.error_codes import ErrorCode
+from tests.support.assertions import assert_mentions
+from tests.support.deployments import assert_succeeds, url_of
+from tests.support.fake_engine import FakeEngine
+from tests.support.folders import write_files
+from tests.support.harness import CommandResult, LoadBalancer, loadbalancer
+from tests.support.shop_project import describe, get
+
+SITE = '[service.web]\nhost = "shop.test"\nstatic = "public"\n'
+
+STAGING = '[service.web]\nhost = "staging.test"\n'
+
+
+@pytest.fixture
+def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    files = {"lb.toml": SITE, "lb.staging.toml": STAGING, "public/index.html": "old"}
+    monkeypatch.chdir(write_files(tmp_path / "shop", files))
+    return Path.cwd()
+
+
+@pytest.fixture
+def lb() -> Iterator[LoadBalancer]:
+    with LoadBalancer("--backend", "process", "--empty", replicas=None) as server:
+        yield server
+
+
+def run(lb: LoadBalancer, line: str) -> CommandResult:
+    return loadbalancer(*shlex.split(line), env={"LB_URL": url_of(lb)})
+
+
+def follow(lb: LoadBalancer, line: str) -> str:
+    """Run a command, and then the one that it suggests. Return the output of the latter."""
+    (hint,) = re.findall(r"loadbalancer ([^`\n]+)", run(lb, line).stderr)
+    result = run(lb, hint)
+    assert_succeeds(result)
+    return result.stdout
+
+
+def test_suggested_commands_stay_in_the_destination(lb: LoadBalancer, shop: Path) -> None:
+    assert_succeeds(run(lb, "up"))
+    follow(lb, "rollback -d staging")
+    write_files(shop, {"public/index.html": "new"})
+    follow(lb, "apply lb.toml -d staging")
+    follow(lb, "rollback -d staging")
+    assert get(lb, "/", "staging.test").body == b"new"
+
+    assert_succeeds(run(lb, "rollback -d staging"))
+    assert "rejected" in follow(lb, "rollback -d staging")
+    follow(lb, "status -d staging")
+    assert get(lb, "/", "staging.test").body == b"new"
+
+    assert_succeeds(run(lb, "pause --maintenance -d staging"))
+    assert "resume --destination staging" in " ".join(run(lb, "status -d staging").stderr.split())
+    (option,) = re.findall(r"--project-name \S+", run(lb, "up -d staging -p other").stderr)
+    assert_succeeds(run(lb, f"up -d staging {option}"))
+
+    write_files(shop, {"lb.toml": '[service.other]\nstatic = "public"', "lb.staging.toml": ""})
+    follow(lb, "up --dry-run -d staging")
+    assert "web-staging" not in assert_succeeds(run(lb, "up --dry-run -d staging"))
+    assert get(lb, "/").body == b"old"
+    assert len(describe(lb, "versions", "web")["versions"]) == 1
+
+
+def test_destination_shares_a_volume_only_if_its_own_file_says_so(tmp_path: Path, shop: Path) -> None:
+    sharing = 'shared-volume = "data"'
+    table = f'[service.web]\nhost = "shop.test"\nimage = "a:1"\nreplicas = 1\nvolume = "data:/db"\n{sharing}'
+    with FakeEngine(tmp_path) as engine, engine.load_balancer("--empty", replicas=None) as lb:
+        write_files(shop, {"lb.toml": f"{table}\nreplica-port = {engine.replica_port}"})
+        assert_succeeds(run(lb, "up"))
+        containers = {*engine.containers}
+        refused = run(lb, "up -d staging")
+        assert refused.error_code is ErrorCode.VOLUME_IN_USE
+        assert_mentions(refused.stderr, sharing, "lb.staging.toml")
+        assert {*engine.containers} == containers
+        for line in (sharing, 'volume = "trial:/db"'):
+            write_files(shop, {"lb.staging.toml": STAGING + line})
+            assert_succeeds(run(lb, "up --dry-run -d staging"))
