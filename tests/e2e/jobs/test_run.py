@@ -52,6 +52,8 @@ def test_run_is_guarded_attached_and_logged_without_secrets() -> None:
 @pytest.mark.parametrize("serve", [("--lane", "asgi"), ("--workers", "2", "--tls-local")], ids=" ".join)
 def test_run_works_on_other_front_ends(serve: tuple[str, ...]) -> None:
     with LoadBalancer(*serve, replicas=1) as lb:
+        if "--workers" in serve:
+            lb.wait_for(LogCode.WORKERS_READY)
         is_tls = "--tls-local" in serve
         options = ("--insecure", "--url", f"https://localhost:{lb.port}") if is_tls else get_options(lb)
         run_checks.check_pipes(options)
