@@ -6,7 +6,7 @@ The modules, in reading order:
 - `waiting`: the retry policy, and polling.
 - `connection`: sends requests, and explains why they got no response.
 - `response`: chooses the error of a response by its code.
-- `address`: the kinds of address, and the connector of each.
+- `address`: the kinds of address.
 - `ssh`: runs commands on a server.
 - `dashboard_proxy`: serves the dashboard of any address on loopback.
 - `relay_connector`: connects to the admin API in a container or on a server.

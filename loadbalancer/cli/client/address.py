@@ -3,13 +3,7 @@
 Any of them may end with `/lb/services/NAME`, which selects a service.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
 from urllib.parse import quote, unquote
-
-if TYPE_CHECKING:
-    import aiohttp
 
 SERVICES_PREFIX = "/lb/services/"
 
@@ -54,22 +48,3 @@ def redact_url(url: str) -> str:
         return str(URL(url).with_user(None)) if "@" in url else url
     except ValueError:
         return "the given URL"
-
-
-def create_connector(url: str) -> tuple[aiohttp.BaseConnector, str]:
-    """Return the aiohttp connector for an address without a service, and the base URL for requests."""
-    import aiohttp
-
-    if url.startswith(CONTAINER_SCHEME):
-        from loadbalancer.cli.client.relay_connector import DockerExecConnector
-
-        container = url.removeprefix(CONTAINER_SCHEME).rstrip("/")
-        return DockerExecConnector(container, CONTAINER_SOCKET), "http://localhost"
-    if url.startswith(SSH_SCHEME):
-        from loadbalancer.cli.client.relay_connector import create_ssh_connector
-
-        return create_ssh_connector(url, SERVER_SOCKET), "http://localhost"
-    if url.startswith("unix:"):
-        path = url.removeprefix("unix:")
-        return aiohttp.UnixConnector(path), "http://localhost"
-    return aiohttp.TCPConnector(), url.rstrip("/")

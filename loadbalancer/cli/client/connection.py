@@ -17,11 +17,11 @@ from typing import TYPE_CHECKING, Any, Self
 
 import click
 
+from loadbalancer.cli.client import address
 from loadbalancer.cli.client.address import (
     CONTAINER_SCHEME,
     SSH_SCHEME,
     build_service_url,
-    create_connector,
     parse_service_name,
     redact_url,
     strip_service,
@@ -53,6 +53,25 @@ LOOKUP_FAILURE_KEY = "loadbalancer.lookup_failure"
 """Key in Click's `Context.meta` for the reason why Docker could not tell if this is a Compose project."""
 
 _NOT_LISTENING_ERRORS = (ConnectionRefusedError, FileNotFoundError)
+
+
+def create_connector(url: str) -> tuple[aiohttp.BaseConnector, str]:
+    """Return the aiohttp connector for an address without a service, and the base URL for requests."""
+    import aiohttp
+
+    if url.startswith(CONTAINER_SCHEME):
+        from loadbalancer.cli.client.relay_connector import DockerExecConnector
+
+        container = url.removeprefix(CONTAINER_SCHEME).rstrip("/")
+        return DockerExecConnector(container, address.CONTAINER_SOCKET), "http://localhost"
+    if url.startswith(SSH_SCHEME):
+        from loadbalancer.cli.client.relay_connector import create_ssh_connector
+
+        return create_ssh_connector(url, address.SERVER_SOCKET), "http://localhost"
+    if url.startswith("unix:"):
+        path = url.removeprefix("unix:")
+        return aiohttp.UnixConnector(path), "http://localhost"
+    return aiohttp.TCPConnector(), url.rstrip("/")
 
 
 async def _read_response(response: aiohttp.ClientResponse) -> AdminResponse:
