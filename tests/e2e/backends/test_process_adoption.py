@@ -134,4 +134,4 @@ def test_replicas_keep_their_shared_secret(tmp_path: Path) -> None:
 
 def test_unit_does_not_kill_kept_processes() -> None:
     assert "KillMode=process\n" in loadbalancer("unit", *KEEP).stdout
-    assert "KillMode=mixed\n" in loadbalancer("unit").stdout
+    assert "KillMode=process\n" in loadbalancer("unit").stdout, "a crash must spare the replicas too"
