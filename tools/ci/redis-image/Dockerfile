@@ -4,4 +4,6 @@ RUN apt-get update -qq && apt-get install -qq --yes --no-install-recommends redi
 WORKDIR /data
 VOLUME /data
 EXPOSE 6379
-CMD ["redis-server", "--protected-mode", "no"]
+# The real image has no protected mode, even if its command is replaced.
+ENTRYPOINT ["sh", "-c", "exec \"$@\" --protected-mode no", "sh"]
+CMD ["redis-server"]
