@@ -149,7 +149,7 @@ check: $(VENV)/.installed-dev ## run the static checks: format, lint, types, imp
 	$(BIN)/vulture loadbalancer server analysis --exclude 'analysis/bench/,analysis/chaos/,analysis/harness/,analysis/product_simulation/'
 	$(BIN)/vulture
 	$(BIN)/deptry .
-	@rm -rf build
+	@rm -rf build/wheel build/wheel-tree
 	@mkdir -p build/wheel-tree && cp -r loadbalancer build/wheel-tree && mkdir build/wheel-tree/loadbalancer/_bundled
 	@cp -r server analysis build/wheel-tree/loadbalancer/_bundled
 	@mkdir build/wheel-tree/loadbalancer/_bundled/image
