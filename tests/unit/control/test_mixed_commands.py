@@ -12,6 +12,7 @@ from unittest import mock
 
 import pytest
 
+from loadbalancer.artifacts.folder_manager import FolderData
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.fleet.deploy import deployer
 from tests.support.control.rig import ControlPlaneRig, ServiceBackend, scenario
@@ -83,6 +84,12 @@ class FakeFolders:
 
     async def matches(self, name: str, folder: Path) -> bool:
         return self.contents[name] == folder.name
+
+    def has(self, name: str) -> bool:
+        return name in self.contents
+
+    async def find_data(self, name: str, persistent: object, ignored: object) -> FolderData:
+        return FolderData()
 
 
 class Operator:
