@@ -57,6 +57,7 @@ def shop(images: None, tmp_path: Path) -> Iterator[TutorialProject]:
 
 @pytest.mark.timeout(1200)
 @pytest.mark.skipif(not INSTALLED, reason=SKIP_REASON)
+@pytest.mark.long
 def test_django_tutorial_with_docker(shop: TutorialProject) -> None:
     shop.create()
     shop.write(
