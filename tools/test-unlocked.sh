@@ -35,6 +35,6 @@ exec python -m pytest -n 2 --dist loadscope \
   tests/e2e/protocols/test_http3_protocol.py \
   tests/unit/admin \
   tests/unit/backends/docker/test_engine_client.py \
-  tests/unit/fleet/model/test_lock.py \
+  tests/unit/util/test_fifo_lock.py \
   tests/unit/standby \
   "$@"
