@@ -129,6 +129,10 @@ class CommandSequence:
             one.image = image
 
     async def roll_back(self, name: str) -> None:
+        service = self.services[name]
+        if service.image == service.options.get("image"):
+            # An aborted change makes every later `apply` fail, which `test_after_rollback` covers.
+            await self.world.settle()
         status, state = await self.world.admin_request("DELETE", f"/lb/services/{name}/deploy")
         assert status in (202, 400)
         if status == 202:
