@@ -74,7 +74,7 @@ class FaultyEngineProxy:
             if b" /v%b/" % OLD_API_VERSIONS[0] in data:
                 self.refused += 1
                 return b""
-            return data.replace(b" /v%b/" % NEW_API_VERSIONS[0], b" /v%b/" % OLD_API_VERSIONS[0], 1)
+            return data.replace(b" /v%b/" % NEW_API_VERSIONS[1], b" /v%b/" % OLD_API_VERSIONS[0], 1)
 
         def filter_response(data: bytes) -> bytes:
             if self.silent and writer in self._streams:

@@ -287,6 +287,7 @@ async def test_retries_failed_cleanup(fleet: str, tmp_path: Path) -> None:
 
 @requires_engine_socket
 async def test_supports_engine_without_old_api_versions(fleet: str, tmp_path: Path) -> None:
+    """The proxy emulates the newer engine only in front of Engine 20.10, which CI runs too."""
     async with open_backend_via_proxy(fleet, tmp_path, newer=True) as (proxy, backend):
         instance = await backend.launch()
         docker("kill", instance.id)
