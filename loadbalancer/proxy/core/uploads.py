@@ -21,7 +21,7 @@ from loadbalancer.proxy.upstream.channel import HandlerSteps, UpstreamChannel
 from loadbalancer.routing.server_kind import is_buffered
 from loadbalancer.routing.upstream import Upstream
 
-log = structlog.get_logger("loadbalancer.proxy")
+log = structlog.get_logger(__name__)
 
 
 def buffers_for(session: DownstreamSession, upstream: Upstream) -> bool:

@@ -55,7 +55,7 @@ MIN_FREE_BYTES = 512 << 20
 
 _disk_threads = ThreadPoolExecutor(max_workers=4, thread_name_prefix="spool")
 
-log = structlog.get_logger("loadbalancer.proxy")
+log = structlog.get_logger(__name__)
 
 
 class SpoolStorage:
