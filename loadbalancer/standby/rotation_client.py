@@ -213,7 +213,7 @@ async def connect_to_leader(leader: Peer, connect_timeout: float) -> AsyncIterat
 
     Raises:
         aiohttp.ClientError: The leader is unreachable, or has rejected the connection.
-        TimeoutError: The leader has not answered the handshake within twice `connect_timeout` seconds.
+        TimeoutError: The leader has not completed the handshake within twice `connect_timeout` seconds.
     """
     url = f"http://{leader.address}{FOLLOW_PATH}"
     timeout = aiohttp.ClientTimeout(total=None, sock_connect=connect_timeout)

@@ -298,7 +298,7 @@ def summarize_status(
 
     # A severe problem that names no service, such as an invalid file, leaves every service running.
     broken = {name for problem in problems if problem.level is Severity.BAD for name in problem.services}
-    # These states are no failures, but no replica answers a client while they last.
+    # These states are not failures, but no replica serves clients while they last.
     idle = (ServiceStatus.STARTING, ServiceStatus.STOPPED, ServiceStatus.PAUSED, ServiceStatus.MAINTENANCE)
     broken.update(row.service for row in rows if row.state in idle)
     suffix = "" if level is Severity.GOOD else ", but something needs attention"

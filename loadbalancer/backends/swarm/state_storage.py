@@ -65,6 +65,6 @@ async def open_config_storage(
     """Yield a storage that has its own connection to the Swarm manager."""
     async with client.connect(fence) as docker:
         async with swarm_call("use Docker Swarm"):
-            await docker.nodes.list()  # Only a manager answers.
+            await docker.nodes.list()  # This call succeeds only on a manager.
             details = await inspect_own_container(docker) if in_container else None
         yield ConfigStorage(docker, name, OwnTask(docker, details))

@@ -1,6 +1,6 @@
 """Serves the dashboard of any admin API on a loopback port, for the user's browser.
 
-Every local user and every web page can connect to such a port. The proxy therefore answers only requests for
+Every local user and every web page can connect to such a port. The proxy therefore accepts only requests for
 a secret host name below `.localhost`, which browsers resolve by themselves (RFC 6761, section 6.3). A cookie
 would be no secret, because browsers send it to all ports of a host.
 """

@@ -3,7 +3,7 @@
 `relay_connector` passes this file to the Python of a container or a server, and imports `forward` for its own
 end. The file therefore uses only the standard library, and the two ends always have the same version.
 
-The client sends `CONNECT`, and the other end answers `CONNECTED` or `REFUSED`. After `CONNECTED`, each end
+The client sends `CONNECT`, and the other end returns `CONNECTED` or `REFUSED`. After `CONNECTED`, each end
 sends frames, which consist of a length and that many bytes. An empty frame closes the connection. When both
 ends have sent one, the pipes are free for the next `CONNECT`.
 """

@@ -39,12 +39,12 @@ def is_interrupted(error: CommandError) -> bool:
 
 
 def is_unavailable(error: CommandError) -> bool:
-    """The condition for a request to a load balancer that has answered before."""
+    """The condition for a request to a load balancer that has responded before."""
     return isinstance(error, AdminUnavailableError)
 
 
 def is_restarting(error: CommandError) -> bool:
-    """The condition for following a change. A new leader may answer before it has started the service."""
+    """The condition for following a change. A new leader may respond before it has started the service."""
     return is_unavailable(error) or error.code is ErrorCode.SERVICE_NOT_STARTED
 
 

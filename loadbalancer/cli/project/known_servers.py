@@ -1,6 +1,6 @@
 """The servers that may get the admin token when a project's file names them.
 
-The file may come from a stranger's repository, so the user accepts each address once.
+The file may come from an untrusted repository, so the user accepts each address once.
 """
 
 import hashlib
