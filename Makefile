@@ -7,6 +7,8 @@ NEWEST_PYTHON ?= 3.15
 WHEEL_PYTHONS ?= 3.11 3.12 3.13 3.14
 VENV   := .venv
 BIN    := $(VENV)/bin
+# The site generator has its own environment, so that `make test` does not install it.
+DOCS_VENV := build/docs-venv
 # Tests mostly wait, so they use more processes than there are cores.
 TEST_PROCESSES ?= 4
 PYTEST := $(BIN)/python -m pytest
@@ -33,7 +35,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 .PHONY: help run load quick test test-extended test-all long test-long coverage fuzz fuzz-compiled fuzz-speedups fuzz-history fuzz-changes
 .PHONY: test-unlocked test-newest test-lowest
-.PHONY: chaos soak compiled compile test-compiled wheels release bench analysis check hooks format lock clean
+.PHONY: chaos soak compiled compile test-compiled wheels release bench analysis docs check hooks format lock clean
 
 help: ## list all targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## /\t/' | expand -t 16
@@ -136,10 +138,16 @@ bench: $(VENV)/.installed-dev ## benchmark against nginx and HAProxy (needs wrk;
 analysis: $(VENV)/.installed-dev ## run the experiments, and write analysis/results/report/README.md and its plots (up to 30 minutes; only one: ARGS=a3)
 	$(BIN)/python -m analysis report $(ARGS)
 
+docs: $(DOCS_VENV)/.installed ## build the manual as a site in build/site; a warning is an error
+	rm -rf build/site
+	$(DOCS_VENV)/bin/sphinx-build --quiet --fail-on-warning --fresh-env --conf-dir docs --doctree-dir build/doctrees . build/site
+	@echo "Open build/site/index.html in a browser."
+
 check: $(VENV)/.installed-dev ## run the static checks: format, lint, types, imports, project rules, unused code, dependencies, wheel
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/mypy
+	$(BIN)/mypy docs/conf.py
 	$(BIN)/lint-imports --no-logo
 	$(BIN)/python -m tools.lint.chance
 	$(BIN)/python -m tools.lint.timeouts
@@ -180,6 +188,8 @@ lock: $(VENV)/.installed-dev ## resolve the dependencies of pyproject.toml into 
 		--constraint requirements-server.lock --constraint requirements-build.lock pyproject.toml --output-file requirements-dev.lock
 	printf 'hatchling\nmypy[mypyc]\n' | $(UV) pip compile --quiet --universal --python-version 3.11 --generate-hashes \
 		--no-header --no-annotate --constraint requirements-dev.lock - --output-file requirements-compile.lock
+	printf 'furo\nmyst-parser\nsphinx\n' | $(UV) pip compile --quiet --universal --fork-strategy fewest --python-version 3.11 \
+		--generate-hashes --no-header --no-annotate - --output-file requirements-docs.lock
 
 clean: ## remove the virtual environment and all caches
 	rm -rf $(VENV) build *.egg-info .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache .coverage
@@ -211,4 +221,10 @@ $(VENV)/.installed-server: requirements-server.lock $(VENV)/.installed
 
 $(VENV)/.installed-dev: requirements-dev.lock $(VENV)/.installed-server
 	@$(SYNC) --require-hashes -r requirements-dev.lock
+	@touch $@
+
+$(DOCS_VENV)/.installed: requirements-docs.lock $(VENV)/.created | $(UV)
+	@rm -rf $(DOCS_VENV)
+	@$(UV) venv --quiet --no-project --python $(BIN)/python $(DOCS_VENV)
+	@$(UV) pip install --quiet --python $(DOCS_VENV) --no-deps --require-hashes -r requirements-docs.lock
 	@touch $@

@@ -19,6 +19,7 @@ from loadbalancer.config.option_traits import FileOnly, HoldsPath, Versioned, fi
 from loadbalancer.config.process_options import ProcessOptions
 from loadbalancer.config.service_options import ServiceOptions
 from loadbalancer.config.settings import BACKEND_OPTIONS, RENAMED_OPTIONS, is_repeatable, to_option_name
+from tools.markdown import escape_prose
 
 PAGE = Path(__file__).parent.parent / "docs/reference/configuration.md"
 
@@ -80,10 +81,7 @@ def _format_table(title: str, fields: Fields) -> str:
 def _format_row(name: str, field: FieldInfo) -> str:
     if not field.description:
         raise ValueError(f"the declaration of {name} needs a description")
-    # Outside code spans, Markdown would interpret these characters.
-    parts = re.split(r"(`[^`]*`)", field.description)
-    parts[::2] = [re.sub(r"([*<|])", r"\\\1", part) for part in parts[::2]]
-    meaning = "".join(parts)
+    meaning = escape_prose(field.description)
     if get_origin(field.annotation) is Literal:
         meaning += ": " + ", ".join(f"`{choice}`" for choice in get_args(field.annotation))
     if is_repeatable(field):

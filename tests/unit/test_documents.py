@@ -14,7 +14,7 @@ from loadbalancer.config.loader.service_tables import ROUTE_FIELDS, SERVICE_FIEL
 from loadbalancer.config.process_options import ProcessOptions
 from loadbalancer.config.settings import FLAG_OPTIONS, GLOBAL_OPTIONS, list_env_names, resolve_field
 from tests.support.harness import LoadBalancer
-from tools import key_reference
+from tools import command_reference, key_reference
 
 ROOT = Path(__file__).parent.parent.parent
 PACKAGES = [
@@ -25,6 +25,11 @@ PACKAGES = [
     ),
     *("analysis", "analysis/simulation", "analysis/simulation/complete", "analysis/simulation/exercises"),
 ]
+
+
+def test_command_reference_is_current() -> None:
+    text = command_reference.PAGE.read_text(encoding="utf-8")
+    assert command_reference.format_page() == text, "run python -m tools.command_reference"
 
 
 def test_key_reference_is_current() -> None:
@@ -71,12 +76,6 @@ def test_package_docstring_lists_its_modules(package: str) -> None:
     modules = [module.stem for module in (ROOT / package).glob("*.py") if not module.name.startswith("__")]
     subpackages = {file.parent.name for file in (ROOT / package).glob("*/__init__.py")}
     assert sorted(name for name in listed if name not in subpackages) == sorted(modules)
-
-
-def test_readme_links_to_every_page() -> None:
-    readme = (ROOT / "README.md").read_text()
-    pages = [str(page.relative_to(ROOT)) for page in ROOT.glob("docs/**/*.md")]
-    assert [page for page in pages if f"]({page})" not in readme] == []
 
 
 def git_apply(diff: str, folder: Path) -> None:

@@ -62,10 +62,10 @@ def test_links_resolve(page: Path) -> None:
     assert not wrong
 
 
-def test_readme_lists_every_page() -> None:
-    readme = (ROOT / "README.md").read_text()
-    pages = {str(page.relative_to(ROOT)) for page in ROOT.glob("docs/**/*.md")}
-    assert pages == {page for page in pages if f"]({page})" in readme}
+def test_index_lists_every_page() -> None:
+    index = ROOT / "docs/README.md"
+    pages = [page.relative_to(index.parent) for page in ROOT.glob("docs/**/*.md") if page != index]
+    assert [page for page in pages if f"]({page})" not in index.read_text()] == []
 
 
 def test_code_references_existing_pages() -> None:
@@ -73,12 +73,6 @@ def test_code_references_existing_pages() -> None:
         for page, anchor in re.findall(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?", path.read_text()):
             assert (ROOT / page).exists(), f"{path}: {page}"
             assert not anchor or anchor in anchors(ROOT / page), f"{path}: {page}#{anchor}"
-
-
-def test_commands_page_lists_every_command() -> None:
-    told = re.findall(r"^\| (`[^|]+`) \|", (ROOT / "docs/reference/cli.md").read_text(), re.MULTILINE)
-    names = {name for row in told for name in re.findall(r"`([a-z-]+)`", row)}
-    assert set(commands.list_commands(click.Context(commands))) <= names
 
 
 def test_documented_options_exist() -> None:

@@ -39,6 +39,12 @@ COMMAND_GROUPS = {
 """The commands by their heading in `--help`. All other commands follow them."""
 
 
+def group_commands(names: list[str]) -> dict[str, tuple[str, ...]]:
+    """Return the names of all commands by their heading."""
+    grouped = {name for group in COMMAND_GROUPS.values() for name in group}
+    return {**COMMAND_GROUPS, "Others": tuple(name for name in names if name not in grouped)}
+
+
 def run(early_port: PreboundPort | None) -> None:
     """Run the command line and exit with its status.
 
@@ -138,10 +144,7 @@ class _LazyGroup(click.Group):
             name: command for name in self.list_commands(ctx) if (command := self.get_command(ctx, name))
         }
         formatter.write_paragraph()
-        others = tuple(
-            name for name in by_name if all(name not in names for names in COMMAND_GROUPS.values())
-        )
-        for title, names in {**COMMAND_GROUPS, "Others": others}.items():
+        for title, names in group_commands(list(by_name)).items():
             for name in names:
                 label = f"{title if name == names[0] else '':8}{name:13}"
                 description = by_name[name].get_short_help_str(limit=200)

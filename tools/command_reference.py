@@ -1,0 +1,103 @@
+"""Writes the command reference from the commands' help. Run it as `python -m tools.command_reference`."""
+
+import inspect
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import cast
+
+import click
+
+from loadbalancer.cli.commands.aliases import COMMAND_ALIASES
+from loadbalancer.cli.commands.root import commands, group_commands
+from loadbalancer.cli.commands.serve_options import ServeOptionsCommand
+from tools.markdown import escape_prose
+
+PAGE = Path(__file__).parent.parent / "docs/reference/commands.md"
+
+_INTRODUCTION = """\
+# Commands
+
+<!-- Do not edit this page. Change the command's help, and run `python -m tools.command_reference`. -->
+
+`loadbalancer help COMMAND` prints the same text. [The command line](cli.md) has the rules that all commands
+share."""
+
+_MIN_USES_OF_COMMON_OPTION = 8
+
+HelpRecord = tuple[str, str]
+
+
+def format_page() -> str:
+    root = click.Context(commands, info_name="loadbalancer")
+    groups = {
+        title: list(_walk_commands(root, names))
+        for title, names in group_commands(commands.list_commands(root)).items()
+    }
+    uses = Counter(
+        option for contexts in groups.values() for context in contexts for option in _list_options(context)
+    )
+    common = [option for option, count in uses.items() if count >= _MIN_USES_OF_COMMON_OPTION]
+    blocks = [_INTRODUCTION, "## Common options", _format_options(common)]
+    for title, contexts in groups.items():
+        blocks.append(f"## {title}")
+        for context in contexts:
+            blocks += _format_command(context, common)
+    return "\n\n".join(blocks) + "\n"
+
+
+def _walk_commands(parent: click.Context, names: Iterable[str]) -> Iterator[click.Context]:
+    """Yield a context for each named command, followed by those of its subcommands."""
+    group = cast(click.Group, parent.command)
+    for name in names:
+        command = group.get_command(parent, name)
+        if command is None:
+            raise ValueError(f"the help lists the command {name}, which does not exist")
+        context = click.Context(command, parent, name)
+        yield context
+        if isinstance(command, click.Group):
+            yield from _walk_commands(context, command.list_commands(context))
+
+
+def _list_options(context: click.Context) -> list[HelpRecord]:
+    if isinstance(context.command, ServeOptionsCommand):
+        return []
+    options = [option for option in context.command.params if isinstance(option, click.Option)]
+    return [record for option in options if (record := option.get_help_record(context))]
+
+
+def _format_command(context: click.Context, common: list[HelpRecord]) -> Iterator[str]:
+    command = context.command
+    yield f"### `{context.command_path}`"
+    yield f"```\n{context.command_path} {' '.join(command.collect_usage_pieces(context))}\n```"
+    for text in filter(None, (command.help, command.epilog)):
+        yield from map(_format_paragraph, inspect.cleandoc(text).partition("\f")[0].split("\n\n"))
+    if isinstance(command, ServeOptionsCommand):
+        yield "Its options are the [configuration keys](configuration.md), written as flags."
+    options = _list_options(context)
+    if own := [option for option in options if option not in common]:
+        yield _format_options(own)
+    if shared := [f"`{flags}`" for flags, meaning in common if (flags, meaning) in options]:
+        yield f"[Common options](#common-options): {', '.join(shared)}."
+    name = context.command_path.partition(" ")[2]
+    if aliases := [f"`{alias}`" for alias, target in COMMAND_ALIASES.items() if target == name]:
+        yield f"You can also type {' or '.join(aliases)}."
+
+
+def _format_paragraph(paragraph: str) -> str:
+    # Click keeps the line breaks of a paragraph that starts with a backspace character.
+    if paragraph.startswith(("\b", "loadbalancer ")):
+        return "\n".join(["```", paragraph.strip("\b\n"), "```"])
+    return escape_prose(" ".join(paragraph.split()))
+
+
+def _format_options(options: list[HelpRecord]) -> str:
+    rows = ["| option | meaning |", "|---|---|"]
+    for flags, meaning in options:
+        escaped_flags = flags.replace("|", r"\|")
+        rows.append(f"| `{escaped_flags}` | {escape_prose(' '.join(meaning.split()))} |")
+    return "\n".join(rows)
+
+
+if __name__ == "__main__":
+    PAGE.write_text(format_page(), encoding="utf-8")
