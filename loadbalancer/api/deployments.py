@@ -29,6 +29,31 @@ class PreDeployState(TypedDict):
     output: list[str]
 
 
+CheckOutcome = Literal["passed", "warning", "failed"]
+
+
+class PageCheckSchema(TypedDict):
+    """The result of requesting one of the `check-paths` from a new version.
+
+    Args:
+        path: The path as a client would request it.
+        outcome: `failed` rejects the version, and `warning` does not.
+        status: The new version's status, or null if it did not respond.
+        old_status: The old version's status, or null if it was not asked or did not respond.
+        message: The result in words, such as `GET / on version 5: 200`.
+        output: The replica's last output, or an empty string. It may contain secrets.
+        seconds: How long the check took.
+    """
+
+    path: str
+    outcome: CheckOutcome
+    status: int | None
+    old_status: int | None
+    message: str
+    output: str
+    seconds: float
+
+
 # `from` is a keyword, so a class cannot declare it.
 _PreviousVersion = TypedDict("_PreviousVersion", {"from": VersionState | None})
 
@@ -41,6 +66,7 @@ class DeploymentSchema(_PreviousVersion):
         cause: The stable code for the cause of a rollback.
         waiting: Why the rollout waits for the disk.
         baked: True while the rollout continues after its canaries have passed.
+        checks: The results of the page checks, once all have ended.
         jobs: The IDs of its commands in `/lb/jobs`.
         note: What the user should know about the deployment.
         outcome: Whether the command's change serves. It requires `id` or `key` in the query.
@@ -57,6 +83,7 @@ class DeploymentSchema(_PreviousVersion):
     cause: NotRequired[str]
     waiting: NotRequired[str]
     baked: NotRequired[bool]
+    checks: NotRequired[list[PageCheckSchema]]
     jobs: NotRequired[list[str]]
     note: NotRequired[str]
     outcome: NotRequired[Outcome]

@@ -37,6 +37,7 @@ from loadbalancer.config.option_types import (
 from loadbalancer.config.process_options import ProcessOptions, build_process_specs
 from loadbalancer.config.procfile import check_procfile_path
 from loadbalancer.config.replica_options import ReplicaOptions
+from loadbalancer.config.rollout_options import RolloutOptions
 from loadbalancer.config.service_spec import DEFAULT_HEARTBEAT_PATH, UpdateOrder
 from loadbalancer.config.static_options import StaticOptions
 from loadbalancer.config.uploaded_options import UploadedOptions
@@ -50,6 +51,7 @@ class ServiceOptions(
     MiddlewareOptions,
     UpstreamOptions,
     StaticOptions,
+    RolloutOptions,
     DataOptions,
     VersionOptions,
     ReplicaOptions,

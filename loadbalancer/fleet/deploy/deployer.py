@@ -53,6 +53,9 @@ RESPONSE_TIMEOUT_SECONDS = 3.0
 background.
 """
 
+IDLE_BAKE_SECONDS = 1.0
+"""The default bake time of a configuration change if there is neither a request nor a worker to judge."""
+
 log = structlog.get_logger(__name__)
 
 
@@ -210,8 +213,16 @@ class Deployer:
             instead_of_deployment=desired.running and desired.running.id,
         )
         desired = reconfiguration.begin_change(desired, request)
+        options = self._replica_set.options
         desired = self._begin(
-            desired, plan.version, is_config=True, options=request.spec, bake=DEFAULT_BAKE_SECONDS
+            desired,
+            plan.version,
+            is_config=True,
+            options=request.spec,
+            batch=options.batch,
+            canary=options.canary,
+            bake=DEFAULT_BAKE_SECONDS if options.bake is None else options.bake,
+            idle_bake=IDLE_BAKE_SECONDS if options.bake is None else None,
         )
         return desired.with_change(desired.change and desired.change.wait_for(desired.deployments[-1].id))
 

@@ -115,6 +115,7 @@ class RolloutStateMachine:
         """Message explaining why the deployment was rolled back or failed."""
         self._is_baked = False
         self._had_replicas = False
+        self._had_requests = False
         self._baking_since: float | None = None
         self._silent_canaries: set[str] = set()
         """The hostnames of the canaries that have been missing heartbeats ever since the bake time ended.
@@ -148,6 +149,10 @@ class RolloutStateMachine:
     def _roll_back(self, reason: str, cause: RollbackCause) -> None:
         self.stage, self.reason, self.cause = DeploymentStage.ROLLING_BACK, reason, cause
         self._retry_at.clear()
+
+    def record_traffic(self) -> None:
+        """Record that a client has sent a request during the rollout."""
+        self._had_requests = True
 
     def record_start_failure(self, hostname: str, version: int, reason: str, now: float) -> None:
         """Record that a replacement instance of `version` failed to start or was not ready in time.
@@ -284,11 +289,19 @@ class RolloutStateMachine:
             updated += canaries
         if self._baking_since is None:
             self._baking_since = now
-        is_over = now - self._baking_since >= self.rollout.bake
+        is_over = now - self._baking_since >= self._choose_bake_time(updated)
         silent = {replica.hostname for replica in updated if replica.is_silent}
         self._silent_canaries = self._silent_canaries & silent if is_over else silent
         self._is_baked = is_over and not self._silent_canaries
         self.stage = DeploymentStage.REPLACING if self._is_baked else DeploymentStage.BAKING
+
+    def _choose_bake_time(self, canaries: Iterable[ObservedReplica]) -> float:
+        """Return the bake time. Waiting reveals little about a web replica that gets no requests."""
+        rollout = self.rollout
+        has_workers = any(replica.process != WEB for replica in canaries)
+        if rollout.idle_bake is None or self._had_requests or has_workers:
+            return rollout.bake
+        return min(rollout.bake, rollout.idle_bake)
 
     def _plan_rollback(self, replicas: Sequence[ObservedReplica], now: float) -> list[RolloutAction]:
         rollout = self.rollout

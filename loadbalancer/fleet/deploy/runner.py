@@ -200,6 +200,8 @@ class RolloutRunner:
                 if replica.should_run or not (replica.identity.process in types or replica.stop_problem)
             }
             run.stats.observe(replicas.values())
+            if run.stats.has_traffic:
+                run.state_machine.record_traffic()
             old, new = run.stats.get_outcomes()
             observed = [_observe_replica(replica, types) for replica in replicas.values()]
             actions = run.state_machine.step(observed, old, new, asyncio.get_running_loop().time())

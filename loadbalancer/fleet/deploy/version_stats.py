@@ -29,6 +29,13 @@ class VersionStats:
         self._baseline: dict[int | None, RequestOutcomes] = {}
         """The requests from before both versions were serving, by version."""
         self._are_both_serving = False
+        self._initial: dict[int | None, RequestOutcomes] = {}
+        """The requests from before the rollout, by version."""
+
+    @property
+    def has_traffic(self) -> bool:
+        """Whether a request is in flight, or has finished since the first call of `observe`."""
+        return self._count_requests() != self._initial or any(one.in_flight for one in self._versions)
 
     def observe(self, replicas: Iterable[Replica]) -> None:
         """Start tracking any new upstreams of `replicas`. When an upstream has been removed and has finished
@@ -37,6 +44,7 @@ class VersionStats:
         current = {replica.upstream: replica.version.number for replica in replicas if replica.upstream}
         if not self._baseline:  # Requests made before the first call do not count.
             self._versions = dict(current)
+            self._initial = self._count_requests()
         if not self._are_both_serving:
             self._baseline = self._count_requests()
             self._are_both_serving = self._new in current.values()

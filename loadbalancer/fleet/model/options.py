@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from loadbalancer.config.access_controls import Controls
+from loadbalancer.config.defaults import DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.model.autoscale_policy import AutoscaleOptions
 from loadbalancer.fleet.model.timing import FleetTiming
@@ -40,6 +41,9 @@ class FleetOptions:
         is_leaving: Whether the configuration has dropped the service, so that it begins no change.
         project: The project whose `up` has set the options, or empty.
         commit: The Git commit of the code that `up` has uploaded.
+        canary: `Deployment.canary` for configuration changes.
+        bake: `Deployment.bake` for configuration changes, or None to let it depend on the traffic.
+        batch: `Deployment.batch` for configuration changes.
     """
 
     make_snapshot: Callable[[Sequence[Upstream]], Snapshot]
@@ -63,6 +67,9 @@ class FleetOptions:
     is_leaving: bool = False
     project: str = ""
     commit: str | None = None
+    canary: int = DEFAULT_CANARY_PERCENT
+    bake: float | None = None
+    batch: int = DEFAULT_BATCH_SIZE
 
     @property
     def size(self) -> int:

@@ -51,6 +51,8 @@ class RollbackCause(StrEnum):
     PREPARATION_FAILED = "preparation_failed"
     """The image could not be pulled, or the pre-deploy command failed."""
     START_FAILED = "start_failed"
+    CHECK_FAILED = "check_failed"
+    """A page of `check-paths` failed, so the version got no requests from clients."""
     REPLICA_DOWN = "replica_down"
     REPLICA_EJECTED = "replica_ejected"
     ERROR_RATE = "error_rate"
@@ -93,6 +95,7 @@ class Deployment(BaseModel):
         batch: Maximum number of replicas replaced concurrently.
         canary: Percentage of the replicas that are canaries. There is always at least one.
         bake: Seconds that the canaries serve before the rollout continues.
+        idle_bake: A shorter bake time for a service without requests and workers, or None if there is none.
         cause: A `RollbackCause`. It is a string so that a cause from a later release can be read.
         is_config: Whether a change to the configuration started the deployment.
         options: The value that `DesiredFleet.applied` gets when the deployment ends, unless it fails.
@@ -112,6 +115,7 @@ class Deployment(BaseModel):
     batch: int = DEFAULT_BATCH_SIZE
     canary: int = DEFAULT_CANARY_PERCENT
     bake: float = DEFAULT_BAKE_SECONDS
+    idle_bake: float | None = None
     reason: str | None = None
     cause: str | None = None
     is_config: bool = False
