@@ -7,9 +7,10 @@ echo "system_version=$VERSION_ID"
 [ -d /run/systemd/system ] || exit 0
 echo systemd
 command -v dockerd >/dev/null && echo docker
-if [ "${SUDO_USER:-root}" = root ] || id -nG "$SUDO_USER" | tr ' ' '\n' | grep -qx loadbalancer; then
-  echo access
-fi
+is_member() { [ "${SUDO_USER:-root}" = root ] || id -nG "$SUDO_USER" | tr ' ' '\n' | grep -qx "$1"; }
+is_member loadbalancer && echo access
+is_member docker && echo docker_access
+[ -e /proc/net/if_inet6 ] && echo ipv6
 # The state 0A is LISTEN, and the ports are hexadecimal.
 cat /proc/net/tcp /proc/net/tcp6 2>/dev/null | awk '$4 == "0A" { sub(/.*:/, "", $2); print "port=" $2 }'
 
@@ -24,5 +25,5 @@ home=$(getent passwd loadbalancer | cut -d: -f6)
 [ -e "$PREFIX/last-good" ] && echo "release=$(basename "$(readlink "$PREFIX/last-good")")"
 systemctl is-active --quiet loadbalancer && echo running
 [ -e "$CONFIG.before-setup" ] && echo interrupted
-[ -e "$CONFIG" ] && sed 's/^/config=/' "$CONFIG"
+[ -r "$CONFIG" ] && sed 's/^/config=/' "$CONFIG"
 exit 0

@@ -63,7 +63,9 @@ create_user() {
     useradd --system --gid loadbalancer --home-dir "$STATE" --shell /usr/sbin/nologin loadbalancer
   install -d -m 700 -o loadbalancer -g loadbalancer "$STATE"
   [ "$DOCKER" = 0 ] || usermod --append --groups docker loadbalancer
-  [ "${SUDO_USER:-root}" = root ] || usermod --append --groups loadbalancer "$SUDO_USER"
+  [ "${SUDO_USER:-root}" != root ] || return 0
+  usermod --append --groups loadbalancer "$SUDO_USER"
+  [ "$DOCKER" = 0 ] || usermod --append --groups docker "$SUDO_USER"
 }
 
 install_release() {

@@ -19,12 +19,13 @@ OLDEST_SYSTEMS = {"debian": 12, "ubuntu": 24}
 
 _INITIAL_OPTIONS = {
     "backend": "docker",
-    "host": "0.0.0.0",  # noqa: S104
+    "host": "::",
     "port": 80,
     "empty": True,
     "admin-listen": f"unix:{SERVER_SOCKET}",
     "admin-paths": "none",
 }
+_IPV4_OPTIONS = {"host": "0.0.0.0"}  # noqa: S104
 _HTTPS_OPTIONS = {"port": 443, "http-port": 80}
 
 Options = Mapping[str, object]
@@ -39,6 +40,8 @@ class ServerFacts:
         system: `ID` of os-release(5).
         system_version: Its `VERSION_ID`, which is empty for a rolling release.
         has_access: Whether the user who logs in may use the admin socket.
+        has_docker_access: Whether that user may use Docker.
+        has_ipv6: Whether the kernel has IPv6 sockets, which accept IPv4 clients too.
         conflicts: Files and users of another installation that `setup` would have to replace.
         used_ports: The TCP ports on which any program listens.
         release: The last release that `setup` has seen serving, or "".
@@ -50,6 +53,8 @@ class ServerFacts:
     has_systemd: bool = True
     has_docker: bool = False
     has_access: bool = False
+    has_docker_access: bool = False
+    has_ipv6: bool = True
     conflicts: tuple[str, ...] = ()
     used_ports: frozenset[int] = frozenset()
     release: str = ""
@@ -94,7 +99,8 @@ def check_options(options: Mapping[str, str | None]) -> Options:
 def make_plan(facts: ServerFacts, release: Release, given: Options) -> SetupPlan:
     """Return the plan for a server, or raise `CommandError` if it cannot be set up."""
     _check_system(facts)
-    options = {**(facts.options or _INITIAL_OPTIONS), **given}
+    initial = _INITIAL_OPTIONS if facts.has_ipv6 else _INITIAL_OPTIONS | _IPV4_OPTIONS
+    options = {**(facts.options or initial), **given}
     if options.get("acme-email") and options.get("port") == _INITIAL_OPTIONS["port"]:
         options |= _HTTPS_OPTIONS
     _check_change(facts, options)
@@ -150,6 +156,8 @@ def _list_steps(facts: ServerFacts, release: Release, options: Options, changed:
         yield "create the system user loadbalancer"
     if not facts.has_access:
         yield "add you to the group loadbalancer, whose members can deploy"
+    if options.get("backend") == "docker" and not facts.has_docker_access:
+        yield "add you to the group docker, whose members can deploy Compose projects and become root"
     if facts.release != release.name:
         replaced = f", in place of {facts.release}" if facts.release else ""
         yield f"install release {release.name} in /opt/loadbalancer{replaced}"

@@ -101,6 +101,8 @@ def parse_facts(output: str) -> ServerFacts:
         has_systemd="systemd" in values,
         has_docker="docker" in values,
         has_access="access" in values,
+        has_docker_access="docker_access" in values,
+        has_ipv6="ipv6" in values,
         conflicts=tuple(values["conflict"]),
         used_ports=frozenset(int(port, 16) for port in values["port"]),
         release="".join(values["release"]),
