@@ -11,6 +11,8 @@ RUN systemctl mask systemd-sysctl systemd-modules-load systemd-binfmt proc-sys-f
         systemd-remount-fs fstrim.timer apt-daily.timer apt-daily-upgrade.timer \
     && useradd --create-home --shell /bin/bash admin && useradd --create-home guest \
     && echo 'admin ALL=(ALL) NOPASSWD:ALL' > /etc/sudoers.d/admin
+# Unlike an image, a server starts the services that apt installs. Nothing here needs to survive a power failure.
+RUN rm -f /usr/sbin/policy-rc.d && echo force-unsafe-io > /etc/dpkg/dpkg.cfg.d/unsafe-io
 ENV container=docker
 STOPSIGNAL SIGRTMIN+3
 CMD ["sh", "-c", "mount -t cgroup2 none /sys/fs/cgroup || mount -o remount,rw /sys/fs/cgroup; exec /sbin/init"]

@@ -25,10 +25,17 @@ from tests.support.harness import eventually, free_port
 IMAGE = "loadbalancer-test-systemd"
 LOGIN = "admin@server.test"
 SITE = "shop.example.com"
+OTHER_SITES = ("blog.example.com", "wiki.example.com")
 
 ACME_OPTIONS = (
     *("--acme-email", "me@example.org", "--acme-directory", "https://localhost:14000/dir"),
     *("--acme-root", "/etc/pebble-root.pem"),
+)
+
+_NESTED_DOCKER_OPTIONS = (
+    *("--cap-add=NET_ADMIN", "--cap-add=SYS_PTRACE"),
+    *("--security-opt=seccomp=unconfined", "--security-opt=systempaths=unconfined"),
+    *("--volume=/var/lib/docker", "--volume=/var/lib/containerd"),  # Overlay file systems cannot be nested.
 )
 
 
@@ -77,14 +84,14 @@ class SystemdServer:
         assert process.returncode == status, output
         return output
 
-    def get(self, path: str = "/", token: str = "") -> tuple[int, str]:
-        """Request a path of `SITE` over verified HTTPS. The status is 0 if the connection fails."""
+    def get(self, path: str = "/", token: str = "", *, site: str = SITE) -> tuple[int, str]:
+        """Request a path of a site over verified HTTPS. The status is 0 if the connection fails."""
         try:
             with (
                 socket.create_connection(("127.0.0.1", self.ports[443]), 60) as plain,
-                closing(http.client.HTTPConnection(SITE)) as connection,
+                closing(http.client.HTTPConnection(site)) as connection,
             ):
-                connection.sock = self._ssl_context.wrap_socket(plain, server_hostname=SITE)
+                connection.sock = self._ssl_context.wrap_socket(plain, server_hostname=site)
                 connection.request("GET", path, headers={"Authorization": f"Bearer {token}"} if token else {})
                 response = connection.getresponse()
                 return response.status, response.read().decode()
@@ -143,7 +150,7 @@ class SystemdServer:
 
 
 @contextmanager
-def run_server(folder: Path) -> Iterator[SystemdServer]:
+def run_server(folder: Path, *, allows_docker: bool = False) -> Iterator[SystemdServer]:
     """Boot a bare server for the duration of a `with` block."""
     _run(
         "docker",
@@ -155,7 +162,9 @@ def run_server(folder: Path) -> Iterator[SystemdServer]:
     )
     server = SystemdServer(folder)
     _run(
-        *("docker", "create", "--name", server.name, "--add-host", f"{SITE}:127.0.0.1"),
+        *("docker", "create", "--name", server.name),
+        *(f"--add-host={site}:127.0.0.1" for site in (SITE, *OTHER_SITES)),
+        *(_NESTED_DOCKER_OPTIONS if allows_docker else ()),
         *("--cgroupns", "private", "--cap-add", "SYS_ADMIN", "--tmpfs", "/run"),
         *("--sysctl", "net.ipv4.ip_unprivileged_port_start=1024"),  # Docker lets every user bind low ports.
         *(f"--publish=127.0.0.1:{outer}:{inner}" for inner, outer in server.ports.items()),
@@ -169,4 +178,4 @@ def run_server(folder: Path) -> Iterator[SystemdServer]:
     finally:
         # pytest shows this if a test has failed.
         subprocess.run(["docker", "exec", server.name, "journalctl", "-u", "loadbalancer", "-n80", "-ocat"])
-        _run("docker", "rm", "--force", server.name)
+        _run("docker", "rm", "--force", "--volumes", server.name)
