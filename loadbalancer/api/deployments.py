@@ -17,6 +17,13 @@ class VersionState(TypedDict):
     image_id: str | None
 
 
+class FailureDetails(TypedDict):
+    """The two parts of a `reason` that quotes a program's last output."""
+
+    summary: str
+    output: str
+
+
 class PreDeployState(TypedDict):
     """The status of a deployment's build, `--before` and release commands.
 
@@ -87,6 +94,7 @@ class DeploymentSchema(_PreviousVersion):
     jobs: NotRequired[list[str]]
     note: NotRequired[str]
     outcome: NotRequired[Outcome]
+    failure: NotRequired[FailureDetails]
 
 
 class KnownVersion(TypedDict):

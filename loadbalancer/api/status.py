@@ -148,6 +148,8 @@ class ServiceSummary(TypedDict):
     """The project whose `up` has configured the service."""
     drift_advice: list[str]
     """Sentences that explain `drift` and say what to do, with commands in backticks."""
+    urls: NotRequired[list[str]]
+    """Where visitors reach the service. The host `*` stands for the server. Servers before 1.2.0 omit it."""
 
 
 class StatusReport(TypedDict):

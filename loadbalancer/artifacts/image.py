@@ -17,12 +17,10 @@ from pydantic import AfterValidator, AliasPath, BaseModel, ConfigDict, Field, Va
 
 from loadbalancer.artifacts.disk import read_blocks
 from loadbalancer.artifacts.uploads import Blob, Digest, UploadStore, compute_blob
+from loadbalancer.config.defaults import UNNAMED_IMAGE_REPOSITORY as UNNAMED_IMAGE_REPOSITORY
 from loadbalancer.config.validators import check_image
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
-
-UNNAMED_IMAGE_REPOSITORY = "loadbalancer-built"
-"""The repository name for images that the user did not name."""
 
 MAX_IMAGE_CONFIG_BYTES = 4_000_000
 
@@ -56,6 +54,17 @@ class ImageUpload(BaseModel):
     layers: tuple[ImageLayer, ...] = Field(max_length=256, description="the image layers, base layer first")
 
 
+class ImageReuse(BaseModel):
+    """A request to use an image that the Docker Engine may already have, instead of an upload."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    id: Digest = Field(description="id of the image in the client's engine")
+    name: Annotated[str, AfterValidator(check_image)] | None = Field(
+        None, description="name to tag the image with, as for an upload"
+    )
+
+
 @dataclass(frozen=True)
 class ImageUploadResult:
     """The response to an `ImageUpload`. `missing` lists the digests of the layers that must still be
@@ -85,6 +94,9 @@ class ImageImporter(Protocol):
         Args:
             images_in_use: The image names of all the service's versions, whose tags must not be cleaned up.
         """
+
+    async def reuse(self, image: ImageReuse, images_in_use: Collection[str]) -> ImageUploadResult:
+        """Treat an image that is already there as uploaded. The result names no image if it must be sent."""
 
 
 class ImageConfig(BaseModel):

@@ -35,3 +35,6 @@ def format_listen_url(text: str) -> str:
 
 
 DEFAULT_START_TIMEOUT_SECONDS = 30.0
+
+UNNAMED_IMAGE_REPOSITORY = "loadbalancer-built"
+"""The repository name for images that the user did not name."""

@@ -7,6 +7,7 @@ from typing import cast
 
 from loadbalancer.api import deployments
 from loadbalancer.config.service_spec import WEB, ServiceVersion
+from loadbalancer.fleet.model.reason_codes import Reason
 from loadbalancer.fleet.model.replica import Replica, ReplicaStatus
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 
@@ -232,6 +233,8 @@ class DeploymentState:
             "reason": self.reason,
             "since": self.since,
         }
+        if (reason := Reason.from_source(self.reason or "")).output:
+            result["failure"] = {"summary": reason.summary, "output": reason.output}
         if self.pre_deploy is not None:
             result["before"] = {"state": self.pre_deploy.state, "output": self.pre_deploy.output}
         if self.cause is not None:

@@ -4,10 +4,12 @@ No I/O.
 
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from difflib import get_close_matches
 from enum import StrEnum
 from typing import Self
+from urllib.parse import urlsplit
 
 from loadbalancer.advice import cli_hint, explain_held_controls
 from loadbalancer.config.middleware_options import REJECTING_MIDDLEWARE
@@ -22,6 +24,7 @@ from loadbalancer.telemetry.counters import MAINTENANCE, UnmatchedRequest
 from loadbalancer.telemetry.rates import TrafficStats
 from loadbalancer.tls import status
 from loadbalancer.tls.status import CertificateState
+from loadbalancer.util.urls import ANY_HOST, WILDCARD_ADDRESSES, format_url
 
 MIN_ROUTE_SIMILARITY = 0.8
 """Minimum similarity, from 0 to 1, at which a request that matched no service is taken as a sign of a typo in
@@ -112,6 +115,7 @@ class ServiceSummary:
     drift_advice: tuple[str, ...] = ()
     """Sentences that explain `drift` and say what to do, with commands in backticks."""
     buffering: BufferingSummary | None = None
+    urls: tuple[str, ...] = ()
 
 
 def summarize_middleware(
@@ -145,6 +149,25 @@ def get_effective_status(state: ServiceStatus, certificate: CertificateState | N
 def format_routes(service: ServiceSettings) -> list[str]:
     """Return each route of a service as `HOST/PATH`, with `*` for any host."""
     return [format_route(route) for route in service.routes]
+
+
+def list_urls(service: ServiceSettings, admin_authority: str) -> tuple[str, ...]:
+    """Return the URL of each route of a service.
+
+    Args:
+        admin_authority: The `Host` of the admin request. If the admin API shares the visitors' port, it gives
+            the server's name and port as they appear from outside, for example from outside a container.
+    """
+    settings = service.settings
+    server = ANY_HOST if settings.host in WILDCARD_ADDRESSES else settings.host
+    port: int | None = settings.port
+    if not settings.admin_listen:
+        with suppress(ValueError):
+            authority = urlsplit(f"//{admin_authority}")
+            port = authority.port
+            server = authority.hostname or server
+    scheme = "https" if settings.uses_https else "http"
+    return tuple(format_url(scheme, host or server, port, path) for host, path in service.routes)
 
 
 def find_worst_certificate(

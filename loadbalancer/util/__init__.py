@@ -14,6 +14,7 @@ The modules, in reading order:
 - `private_files`: atomic writes of files that contain secrets.
 - `waiting`: waits for the first of several events.
 - `printable`: escapes untrusted text for a terminal.
+- `urls`: formats the URLs that users are shown.
 - `capabilities`: keeps children from inheriting Linux capabilities.
 - `systemd`: talks to the service manager.
 """

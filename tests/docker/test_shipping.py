@@ -26,7 +26,7 @@ from loadbalancer.artifacts.uploads import CorruptedUploadError, UploadStore, co
 from loadbalancer.backends.docker import client as engine
 from loadbalancer.backends.docker import image_loader
 from loadbalancer.backends.docker.backend import DockerBackend
-from loadbalancer.cli.client import waiting
+from loadbalancer.cli.client import upload, waiting
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError
@@ -72,6 +72,8 @@ def list_image_tags(pattern: str) -> list[str]:
 def site(tmp_path: Path, fleet: str, monkeypatch: pytest.MonkeyPatch) -> Path:
     write_files(tmp_path, {"bin/docker": DOCKER_WRAPPER}).joinpath("bin/docker").chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}/bin:{os.environ['PATH']}")
+    # The wrapper and this line make one engine behave like two.
+    monkeypatch.setattr(upload, "_reuse_image", lambda *args: None)
     steps = f"FROM {BASE_IMAGE}\nCOPY noise fleet /srv/\nCOPY home /srv/\n"
     return write_files(tmp_path / "site", {"Dockerfile": steps, "fleet": fleet, "noise": "", "home": "1"})
 

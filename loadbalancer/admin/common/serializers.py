@@ -216,4 +216,5 @@ def serialize_service(service: ServiceSummary) -> status.ServiceSummary:
         "commit": service.commit,
         "project": service.project,
         "drift_advice": [*service.drift_advice],
+        "urls": [*service.urls],
     }

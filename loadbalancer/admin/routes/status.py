@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from quart import Quart, Response
+from quart import Quart, Response, request
 from quart_schema import document_response
 
 from loadbalancer.admin.common.responses import success_response
@@ -109,7 +109,7 @@ def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None
         fleets = [sampler.fleet for _, sampler in inputs.services]
         rows = await asyncio.gather(*map(start_task, map(_add_drift, rows, fleets)))
         unmatched = [
-            request for request in inputs.unmatched_requests if wall_time() - request.at < SAMPLES_PER_MINUTE
+            entry for entry in inputs.unmatched_requests if wall_time() - entry.at < SAMPLES_PER_MINUTE
         ]
         services = [(service, diagnosis) for (service, _), diagnosis in diagnosed]
         warnings = [*_find_warnings(inputs, rows)]
@@ -224,6 +224,7 @@ def _summarize_service(
     return ServiceSummary(
         service=service.name,
         addresses=summary.format_routes(service),
+        urls=() if served_by is ServedBy.NOTHING else summary.list_urls(service, request.host),
         state=state,
         level=summary.get_severity(state),
         N=fleet.size,

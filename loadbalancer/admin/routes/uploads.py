@@ -25,7 +25,7 @@ from loadbalancer.api.uploads import (
 )
 from loadbalancer.artifacts.disk import run_disk_io
 from loadbalancer.artifacts.folder_manager import FolderUpload
-from loadbalancer.artifacts.image import ImageUpload
+from loadbalancer.artifacts.image import ImageReuse, ImageUpload
 from loadbalancer.artifacts.uploads import Blob, UploadStore
 from loadbalancer.config.settings import get_state_folder
 from loadbalancer.error_codes import ErrorCode
@@ -119,6 +119,21 @@ def add_upload_routes(app: Quart) -> None:
         images_in_use = {version.spec.image for version in fleet.desired.versions}
         result = await fleet.image_loader().import_upload(image, _get_upload_store(), images_in_use)
         return success_response(serialize_image_upload(result))
+
+    @app.post("/lb/images/reuse")
+    @document_request(ImageReuse)
+    @document_response(ImageImportResponse)
+    @document_response(FailureResponse, 403)
+    async def reuse_image() -> Response:
+        """Use an image that the engine already has. If `image` is null, it must be uploaded."""
+        image = validate_fields(
+            ImageReuse, parse_json_object(await request.body, example='{"id": "sha256:…"}')
+        )
+        fleet = _get_open_fleet()
+        images_in_use = {version.spec.image for version in fleet.desired.versions}
+        return success_response(
+            serialize_image_upload(await fleet.image_loader().reuse(image, images_in_use))
+        )
 
     @app.get("/lb/folders")
     @document_response(FolderRootResponse)

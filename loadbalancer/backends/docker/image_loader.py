@@ -16,6 +16,7 @@ from loadbalancer.artifacts.disk import DiskFullError, run_disk_io
 from loadbalancer.artifacts.folder_manager import MAX_PENDING_FOLDERS
 from loadbalancer.artifacts.image import (
     UNNAMED_IMAGE_REPOSITORY,
+    ImageReuse,
     ImageUpload,
     ImageUploadResult,
     build_load_archive,
@@ -25,7 +26,13 @@ from loadbalancer.artifacts.image import (
 )
 from loadbalancer.artifacts.uploads import Blob, UploadStore
 from loadbalancer.backends.docker.client import connect, engine_call, ignore_not_found
-from loadbalancer.backends.docker.images import format_image_name, list_image_names, tag_image, untag_image
+from loadbalancer.backends.docker.images import (
+    format_image_name,
+    inspect_image,
+    list_image_names,
+    tag_image,
+    untag_image,
+)
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, EngineUnavailableError
 from loadbalancer.log_codes import LogCode
@@ -94,6 +101,17 @@ class ImageLoader:
             layers=f"{len(blobs) - 1}/{len(diff_ids)}",
         )
         return ImageUploadResult([], name, image_id)
+
+    async def reuse(self, image: ImageReuse, images_in_use: Collection[str]) -> ImageUploadResult:
+        """Tag an image as uploaded if the engine has it. An ID is a hash, so it proves equal content."""
+        async with self._load_lock:
+            details = await inspect_image(self._docker, image.id) or {}
+            # For another platform, the upload decides whether the image can run, and explains why not.
+            if f"{details.get('Os')}/{details.get('Architecture')}" != await self.platform():
+                return ImageUploadResult([])
+            name = image.name or format_image_name(UNNAMED_IMAGE_REPOSITORY, self._fleet, image.id)
+            await self._tag_image(image.id, name, images_in_use)
+        return ImageUploadResult([], name, image.id)
 
     async def _list_image_ids(self, *, intermediate: bool = False) -> list[str]:
         async with engine_call("list the images"):

@@ -18,7 +18,7 @@ import structlog
 from aiodocker import Docker
 
 from loadbalancer.artifacts.disk import READ_BLOCK_BYTES, run_disk_io
-from loadbalancer.artifacts.image import UNNAMED_IMAGE_REPOSITORY, ImageUpload, ImageUploadResult
+from loadbalancer.artifacts.image import UNNAMED_IMAGE_REPOSITORY, ImageReuse, ImageUpload, ImageUploadResult
 from loadbalancer.artifacts.uploads import Blob, UploadStore
 from loadbalancer.backends.docker.client import engine_call
 from loadbalancer.backends.docker.image_loader import ImageLoader
@@ -139,6 +139,10 @@ class ImageDistributor:
             if nodes[node_id].availability != "drain"
         ]
         return ImageUploadResult([], image.name or result.image, image_id, warnings)
+
+    async def reuse(self, image: ImageReuse, images_in_use: Collection[str]) -> ImageUploadResult:
+        """Always ask for the upload, because the other nodes load the image from it."""
+        return ImageUploadResult([])
 
     # Placement
 

@@ -6,9 +6,7 @@ import sys
 from collections.abc import Callable, Mapping
 from typing import IO, TYPE_CHECKING, TypeVar, cast
 
-from rich.console import Console
 from rich.filesize import decimal
-from rich.progress import BarColumn, DownloadColumn, Progress, TimeRemainingColumn, TransferSpeedColumn
 
 from loadbalancer.artifacts.uploads import MAX_CHUNK_BYTES, Blob, compress_chunk
 from loadbalancer.cli.client import waiting
@@ -19,6 +17,7 @@ from loadbalancer.cli.errors import (
     PayloadTooLargeError,
     UploadRejectedError,
 )
+from loadbalancer.cli.output.steps import Step
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.util.clock_and_random import new_token
 
@@ -64,9 +63,16 @@ def retry_if_corrupted(send: Callable[[], T]) -> T:
 
 
 class ResumableTransfer:
-    """Sends requests and uploads to the admin API, with retries. Every method may raise `CommandError`."""
+    """Sends requests and uploads to the admin API, with retries. Every method may raise `CommandError`.
 
-    def __init__(self, client: AdminClient) -> None:
+    Args:
+        step: Shows the progress of uploads.
+    """
+
+    def __init__(self, client: AdminClient, step: Step | None = None) -> None:
+        self._step = step
+        self.contents = ""
+        """What has been uploaded, such as "2 of 9 files"."""
         self._client = client
         self._chunk_size, self._max_chunk_size = INITIAL_CHUNK_BYTES, MAX_CHUNK_BYTES
         self.bytes_sent = 0
@@ -74,6 +80,9 @@ class ResumableTransfer:
 
     def import_image(self, request: Fields) -> ImageUploadResult:
         return cast("ImageUploadResult", self._post("/lb/images", request))
+
+    def reuse_image(self, request: Fields) -> ImageUploadResult:
+        return cast("ImageUploadResult", self._post("/lb/images/reuse", request))
 
     def import_folder(self, request: Fields) -> FolderUploadResult:
         return cast("FolderUploadResult", self._post("/lb/folders", request))
@@ -96,17 +105,23 @@ class ResumableTransfer:
                 print_progress("the load balancer is still processing the request")
 
     def upload(self, files: Mapping[Blob, IO[bytes]], title: str = "") -> None:
-        """Upload files in chunks, skipping the bytes that the load balancer already has. If `title` is set,
-        show the progress under that title.
+        """Upload files in chunks, skipping the bytes that the load balancer already has.
+
+        Args:
+            title: Names the contents for the user. Metadata has no title, and shows no progress.
         """
-        console, total = Console(stderr=True), sum(blob.size for blob in files)
-        if title and not console.is_terminal:
-            print_progress(f"{title} ({decimal(total)})")
-        columns = (title, BarColumn(), DownloadColumn(), TransferSpeedColumn(), TimeRemainingColumn())
-        with Progress(*columns, console=console, disable=not (title and console.is_terminal)) as progress:
-            bar = progress.add_task("", total=total)
-            for blob, file in files.items():
-                self._upload_blob(blob, file, lambda size: progress.advance(bar, size))
+        self.contents = title or self.contents
+        total = sum(blob.size for blob in files)
+        received = 0
+
+        def advance(size: int) -> None:
+            nonlocal received
+            received += size
+            if title and self._step is not None:
+                self._step.update(f"uploading {title}", f"({decimal(received)} of {decimal(total)})")
+
+        for blob, file in files.items():
+            self._upload_blob(blob, file, advance)
 
     def _upload_blob(self, blob: Blob, file: IO[bytes], advance: Callable[[int], None]) -> None:
         offset = losses = 0

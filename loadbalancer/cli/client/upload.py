@@ -34,6 +34,7 @@ from loadbalancer.cli.client.resumable_transfer import (
     retry_if_corrupted,
 )
 from loadbalancer.cli.errors import CommandError, EndpointNotFoundError, UploadRejectedError
+from loadbalancer.cli.output.steps import Step
 from loadbalancer.cli.shared_options import ArtifactOptions as ArtifactOptions
 from loadbalancer.cli.shared_options import ImageBuild
 from loadbalancer.config.image_record import compute_content_digest
@@ -45,8 +46,6 @@ from loadbalancer.util.printable import make_printable
 
 if TYPE_CHECKING:
     from loadbalancer.api.deployments import DeploymentSchema
-
-STDERR_FD = 2
 
 DISK_TEMP_FOLDER = "/var/tmp"  # noqa: S108 (for `tempfile`)
 """The preferred directory for large temporary files. `/tmp` is avoided because it is often held in memory."""
@@ -160,18 +159,17 @@ def _upload_image(client: AdminClient, name: str | None, build: ImageBuild | Non
     image_id = build_image(client.url, build, platform) if build else _get_image_id(str(name))
     if name and ("@" in name or image_id.removeprefix("sha256:").startswith(name.removeprefix("sha256:"))):
         name = None  # An id or digest cannot be used as a tag.
-    image, files = _read_image(image_id, platform, name)
+    sender = _ImageSender(client, image_id, platform)
 
     def send() -> DeployFields:
-        fields = _run_transfer(client, lambda transfer: _transfer_image(transfer, image, files))
+        fields = sender.send()
         return {**fields, "image": name} if name else fields
 
     def move_tag() -> None:
         if name is None:
             return
-        named = image.model_copy(update={"name": name})
         try:  # The server has all the layers by now, so this only names the image.
-            _run_transfer(client, lambda transfer: _transfer_image(transfer, named, files), is_quiet=True)
+            sender.send(name)
         except CommandError as error:
             click.echo(f"warning: the image is deployed, but not tagged {name}: {error}", err=True)
         if build:
@@ -183,12 +181,43 @@ def _upload_image(client: AdminClient, name: str | None, build: ImageBuild | Non
 
 def send_image(client: AdminClient, image_id: str, platform: str) -> DeployFields:
     """Upload the layers of a local image that the server lacks. The server names the image."""
-    image, files = _read_image(image_id, platform, None)
-    return _run_transfer(client, lambda transfer: _transfer_image(transfer, image, files))
+    return _ImageSender(client, image_id, platform).send()
 
 
-def _read_image(image_id: str, platform: str, name: str | None) -> tuple[ImageUpload, dict[str, IO[bytes]]]:
-    print_progress(f"reading {name or 'the image'}")
+class _ImageSender:
+    """Gets a local image to the server. Reading an image takes seconds, so that happens at most once."""
+
+    def __init__(self, client: AdminClient, image_id: str, platform: str) -> None:
+        self._client = client
+        self._image_id = image_id
+        self._platform = platform
+        self._saved: tuple[ImageUpload, dict[str, IO[bytes]]] | None = None
+
+    def send(self, name: str | None = None) -> DeployFields:
+        if self._saved is None:
+            if fields := _reuse_image(self._client, self._image_id, name):
+                return fields
+            with Step("reading the image") as step:
+                self._saved = _read_image(self._image_id, self._platform)
+                step.finish("read the image")
+        image, files = self._saved
+        named = image.model_copy(update={"name": name})
+        return _run_transfer(
+            self._client, lambda transfer: _transfer_image(transfer, named, files), is_quiet=name is not None
+        )
+
+
+def _reuse_image(client: AdminClient, image_id: str, name: str | None) -> DeployFields | None:
+    """Return the fields for an image that the server's engine already has, or None if it must be sent."""
+    digest = f"sha256:{image_id.removeprefix('sha256:')}"  # Podman omits the algorithm.
+    with suppress(EndpointNotFoundError):  # Servers before 1.2.0 always need the upload.
+        result = ResumableTransfer(client).reuse_image({"id": digest, "name": name})
+        if result["image"] is not None:
+            return {"image": result["image"], "image_id": digest}
+    return None
+
+
+def _read_image(image_id: str, platform: str) -> tuple[ImageUpload, dict[str, IO[bytes]]]:
     archive = click.get_current_context().with_resource(_open_temp_file())
     _save_image(image_id, platform, archive)
     try:
@@ -224,12 +253,16 @@ def build_image(url: str, build: ImageBuild, platform: str) -> str:
     options += ["--file", str(build.dockerfile)] if build.dockerfile else []
     options += ["--target", build.target] if build.target else []
     options += [f"--build-arg={argument}" for argument in build.args]
-    if "--load" in _run_docker("build", "--help"):  # The legacy builder has no such option, and always loads.
-        options.append("--load")
-    _run_docker("build", *options, str(folder), stdout=STDERR_FD, stderr=None)
-    image_id = _get_image_id(unique_name)
-    _run_docker("tag", image_id, latest_name)
-    _run_docker("rmi", unique_name)
+    with Step("building the image") as step:
+        # The legacy builder has no such option, and always loads.
+        if "--load" in _run_docker("build", "--help"):
+            options.append("--load")
+        output = step.capture_output()
+        _run_docker("build", *options, str(folder), stdout=output, stderr=output)
+        image_id = _get_image_id(unique_name)
+        _run_docker("tag", image_id, latest_name)
+        _run_docker("rmi", unique_name)
+        step.finish("built the image")
     return image_id
 
 
@@ -350,10 +383,12 @@ def _run_transfer(
     *,
     is_quiet: bool = False,
 ) -> DeployFields:
-    transfer = ResumableTransfer(client)
-    fields = retry_if_corrupted(lambda: send(transfer))
-    if not is_quiet:
-        print_progress(f"upload complete; {decimal(transfer.bytes_sent)} transferred")
+    with Step("uploading") as step:
+        transfer = ResumableTransfer(client, step)
+        fields = retry_if_corrupted(lambda: send(transfer))
+        if not is_quiet:
+            contents = f" ({transfer.contents})" if transfer.contents else ""
+            step.finish(f"uploaded {decimal(transfer.bytes_sent)}{contents}")
     return fields
 
 
@@ -367,11 +402,11 @@ def _transfer_image(
         if result["image"] is not None and result["image_id"] is not None:
             if image.name is None:  # The request that only adds a name would repeat the warnings.
                 for warning in result.get("warnings", ()):
-                    click.echo(f"warning: {warning}", err=True)
+                    print_progress(f"warning: {warning}")
             return {"image": result["image"], "image_id": result["image_id"]}
         transfer.upload(
             {layer: files[layer.digest] for layer in image.layers if layer.digest in missing},
-            f"sending {len(missing)} of {len(image.layers)} layers",
+            f"{len(missing)} of {len(image.layers)} layers",
         )
     raise CommandError(
         "the load balancer is still missing layers that were uploaded; check its log",
@@ -385,7 +420,7 @@ def _transfer_folder(
     payload = {"listing": (_upload_blob(transfer, encode_manifest(entries))).model_dump()}
     result = transfer.import_folder(payload)
     if missing := result["missing"]:
-        title = f"sending {len(missing):,} of {sum(entry.is_file for entry in entries):,} files"
+        title = f"{len(missing):,} of {sum(entry.is_file for entry in entries):,} files"
         pack = _upload_blob(transfer, file_selection.build_content_archive(folder, entries, missing), title)
         result = transfer.import_folder({**payload, "pack": pack.model_dump()})
     if result["folder"] is None:
@@ -421,7 +456,7 @@ def _open_temp_file() -> Iterator[IO[bytes]]:
 
 
 def _run_docker(
-    *args: str, stdout: int | IO[bytes] = subprocess.PIPE, stderr: int | None = subprocess.PIPE
+    *args: str, stdout: int | IO[bytes] = subprocess.PIPE, stderr: int | IO[bytes] = subprocess.PIPE
 ) -> str:
     argv = ["docker", *args]
     try:

@@ -20,7 +20,9 @@ from loadbalancer.cli.commands.connection_options import (
 from loadbalancer.cli.commands.deploy import print_drift
 from loadbalancer.cli.errors import CommandError, NotRunningError
 from loadbalancer.cli.output import job_output
-from loadbalancer.cli.output.change_progress import describe_change, follow_changes
+from loadbalancer.cli.output.change_progress import describe_change, follow_changes, make_printers
+from loadbalancer.cli.output.deployment_steps import DeploymentPrinter
+from loadbalancer.cli.output.outcome import print_deployed
 from loadbalancer.cli.output.plan_notes import print_notes
 from loadbalancer.cli.project.dates import reject_dates
 from loadbalancer.cli.project.lookup import locate_destination
@@ -55,10 +57,9 @@ def apply(file: Path, check: bool, force: bool, client: AdminClient) -> None:
         raise CommandError(f"{file} describes a project; run: {command}", code=ErrorCode.UNKNOWN_OPTION)
     reject_dates(table, file)
     query = {name: "true" for name, is_set in (("check", check), ("force", force)) if is_set}
-    printers = {
-        name: job_output.PreDeployPrinter()
-        for name in (() if check else job_output.list_services_with_commands(table))
-    }
+    # The file may change any number of services, so every step names its own.
+    watched = () if check else job_output.list_services_with_commands(table)
+    printers = {name: DeploymentPrinter(f"{name}: ") for name in watched}
     try:
         with job_output.print_in_background(client, printers):
             applied = _send(file, table, query, client)
@@ -74,7 +75,11 @@ def apply(file: Path, check: bool, force: bool, client: AdminClient) -> None:
     print_notes(read_plan(applied)["notes"])
     if applied["after_restart"]:
         print(f"after a restart: {', '.join(applied['after_restart'])}")
+    printers = make_printers(applied["deploying"]) | printers
     failures = follow_changes(applied, client, printers)
+    for name, printer in printers.items():
+        if printer.state is not None and printer.state["state"] == "done":
+            print_deployed(client.for_service(name), printer.state["to"]["version"])
     print_drift(applied.get("drift", {}))
     if failures:
         raise CommandError("\n".join(failures))

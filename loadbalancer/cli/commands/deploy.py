@@ -17,7 +17,10 @@ from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.connection_options import add_service_options, get_project
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output import deploy_progress
+from loadbalancer.cli.output.deployment_steps import DeploymentPrinter
 from loadbalancer.cli.output.hints import add_destination
+from loadbalancer.cli.output.outcome import print_deployed
+from loadbalancer.cli.output.steps import print_result
 from loadbalancer.cli.shared_options import ArtifactOptions
 from loadbalancer.config.defaults import (
     DEFAULT_BAKE_SECONDS,
@@ -26,7 +29,7 @@ from loadbalancer.config.defaults import (
 )
 
 if TYPE_CHECKING:
-    from loadbalancer.api.deployments import DeploymentSchema
+    from loadbalancer.api.deployments import DeploymentSchema, VersionList
 
 
 FOLDER_TYPE = click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path)
@@ -187,9 +190,11 @@ def deploy(
         return client.deploy(provided)
 
     initial = deploy_progress.start_when_idle(client, request) if wait else request()
-    deploy_progress.wait_for_deployment(initial, client, "done")
+    printer = DeploymentPrinter()
+    deploy_progress.wait_for_deployment(initial, client, "done", printer)
     if artifact:
         artifact.on_deployed()
+    print_deployed(client, (printer.state or initial)["to"]["version"])
     return 0
 
 
@@ -215,22 +220,31 @@ def rollback(version: int | None, client: AdminClient) -> int:
     history = None
     with suppress(CommandError):  # The rollback has succeeded regardless.
         history = client.list_versions()
-    print(deploy_progress.describe_rollback(initial, history["versions"] if history else ()), flush=True)
-    if client.address.startswith(CONTAINER_SCHEME):
-        print(
-            "the rollback covers the web service and its workers; it does not restore other Compose "
-            "services, mounted files or data",
-            file=sys.stderr,
-        )
-    keys = history.get("unversioned_keys", ()) if history else ()
-    print(add_destination(deploy_progress.describe_unversioned_keys(keys)), file=sys.stderr)
-    if history is None:
-        return 0
-    drift = {client.service: history.get("drift", [])}
-    print_drift(drift, is_project=bool(history.get("project")))
-    if held := history.get("held_controls"):
-        print("; ".join(explain_held_controls(held)), file=sys.stderr)
+    result = deploy_progress.describe_rollback(
+        initial, history["versions"] if history else (), client.service
+    )
+    if history is not None:
+        _print_rollback_notes(history, client)
+        if history.get("project") and history.get("drift"):
+            result += add_destination(" The next `loadbalancer up` deploys your directory again.")
+    print_result(result)
     return 0
+
+
+def _print_rollback_notes(history: VersionList, client: AdminClient) -> None:
+    """Say what a rollback has left as it was."""
+    notes = []
+    # `up` derives the keys of a Compose project, so its user would not recognize them.
+    if client.address.startswith(CONTAINER_SCHEME):
+        notes.append("a rollback does not restore other Compose services, mounted files or data")
+    elif keys := history.get("unversioned_keys"):
+        notes.append(deploy_progress.describe_unversioned_keys(keys))
+    if held := history.get("held_controls"):
+        notes.append("; ".join(explain_held_controls(held)))
+    for note in notes:
+        print(f"note: {note}", file=sys.stderr)
+    if not history.get("project"):
+        print_drift({client.service: history.get("drift", [])})
 
 
 def print_drift(drift: dict[str, list[str]], *, is_project: bool = False) -> None:

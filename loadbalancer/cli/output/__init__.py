@@ -7,7 +7,10 @@ The modules, in reading order:
 - `plan_notes`: the notes of a plan, and their confirmation.
 - `hints`: adds `--destination` to the commands that a message suggests.
 - `job_output`: prints the output of jobs as it arrives.
-- `deploy_progress`: shows the progress of a deployment.
+- `deploy_progress`: follows a deployment, and describes how it has ended.
+- `deployment_steps`: turns the states of a deployment into steps.
+- `outcome`: says which version serves, and at which URLs.
+- `steps`: prints steps with their times, and a spinner on a terminal.
 - `status`: prints the status, once or live.
 - `status_render`: renders the status for a terminal.
 - `stdout`: writes raw output, and reports its failures.

@@ -9,8 +9,9 @@ from loadbalancer.advice import format_keys
 from loadbalancer.cli.client import waiting
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.errors import CommandError, DetachedError
-from loadbalancer.cli.output import job_output
-from loadbalancer.cli.output.deploy_progress import wait_for_deployment
+from loadbalancer.cli.output.deploy_progress import POLL_SECONDS, describe_failure, wait_for_deployment
+from loadbalancer.cli.output.deployment_steps import DeploymentPrinter
+from loadbalancer.config.defaults import DEFAULT_SERVICE
 from loadbalancer.error_codes import ErrorCode
 
 if TYPE_CHECKING:
@@ -25,13 +26,18 @@ def describe_change(change: ServiceChange, keys: Sequence[str]) -> str:
     return f"{change['service']}: {format_keys([*keys, *_ACTION_LABELS[change['action']]])}"
 
 
+def make_printers(services: Sequence[str]) -> dict[str, DeploymentPrinter]:
+    """Return a printer for each service. If there are several, each step names its service."""
+    return {name: DeploymentPrinter(f"{name}: " if len(services) > 1 else "") for name in services}
+
+
 def follow_changes(
     applied: ApplyResult,
     client: AdminClient,
-    printers: Mapping[str, job_output.PreDeployPrinter],
+    printers: Mapping[str, DeploymentPrinter],
 ) -> list[str]:
     """Follow each change that the response `applied` leaves running, and return all failures."""
-    failures = list(applied["failures"])
+    failures = [_report_early_failure(failure, printers) for failure in applied["failures"]]
     running = applied.get("running", {})
     for service in dict.fromkeys((*applied["deploying"], *running)):
         follower = _ChangeFollower(client.for_service(service), printers.get(service))
@@ -42,37 +48,51 @@ def follow_changes(
                 follower.follow_change(running[service])
             follower.check_deployment()
         except CommandError as error:
-            failures.append(f"{service}: {error}")
+            names_service = error is follower.deployment_error and service != DEFAULT_SERVICE
+            failures.append(str(error) if names_service else f"{service}: {error}")
             if isinstance(error, DetachedError):
                 break
     return failures
 
 
+def _report_early_failure(failure: str, printers: Mapping[str, DeploymentPrinter]) -> str:
+    """Return the message for one of a response's failures, which have the form `SERVICE: MESSAGE`.
+
+    If it only quotes a deployment that has ended during the request, report that deployment like any other.
+    """
+    service = failure.partition(": ")[0]
+    state = printers[service].state if service in printers else None
+    if state is None or not state["reason"] or not failure.endswith(state["reason"]):
+        return failure
+    printers[service].print_failure(state)
+    return describe_failure(state, is_rollback=False, service=service)
+
+
 class _ChangeFollower:
     """Follows one service's change, which gets a second deployment if a restart interrupts the first."""
 
-    def __init__(self, client: AdminClient, printer: job_output.PreDeployPrinter | None) -> None:
+    def __init__(self, client: AdminClient, printer: DeploymentPrinter | None) -> None:
         self._client = client
         self._printer = printer
         self._deployment: int | None = None
-        self._deployment_error: CommandError | None = None
+        self.deployment_error: CommandError | None = None
 
     def follow_deployment(self, id: int | None) -> None:
         self._deployment = id
-        self._deployment_error = None
+        self.deployment_error = None
         initial = self._client.get_deployment(id, retry_if=waiting.is_restarting)
         try:
             wait_for_deployment(initial, self._client, "done", self._printer)
         except CommandError as error:
             if error.code is not ErrorCode.DEPLOYMENT_FAILED:
                 raise
-            self._deployment_error = error
+            self.deployment_error = error
 
     def follow_change(self, id: int) -> None:
         try:
-            for _ in waiting.poll():
+            for _ in waiting.poll(interval=POLL_SECONDS):
                 change = self._client.get_change(id)
-                if self._deployment_error and change["deployment"] not in (None, self._deployment):
+                if self.deployment_error and change["deployment"] not in (None, self._deployment):
                     self.follow_deployment(change["deployment"])
                 elif change["stage"] != "running":
                     break
@@ -85,5 +105,5 @@ class _ChangeFollower:
 
     def check_deployment(self) -> None:
         """Raise the error of the last deployment, which a user can reverse after the change is done."""
-        if self._deployment_error is not None:
-            raise self._deployment_error
+        if self.deployment_error is not None:
+            raise self.deployment_error

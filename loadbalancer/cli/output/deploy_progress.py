@@ -1,4 +1,4 @@
-"""Shows the progress of a deployment: a progress bar on a terminal, or otherwise one line per stage."""
+"""Follows a deployment until it ends, and describes how it has ended."""
 
 from __future__ import annotations
 
@@ -10,26 +10,32 @@ from loadbalancer.advice import advise_on_drift, cli_hint
 from loadbalancer.cli.client import waiting
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.errors import CommandError, DetachedError, OperationInProgressError
-from loadbalancer.cli.output import job_output
+from loadbalancer.cli.output.deployment_steps import FINAL_STATES as FINAL_STATES
+from loadbalancer.cli.output.deployment_steps import (
+    DeploymentPrinter,
+    is_pre_deploy_running,
+)
 from loadbalancer.cli.output.hints import add_destination
+from loadbalancer.cli.output.outcome import name_version, shorten_commit
+from loadbalancer.cli.output.steps import Step, print_step
+from loadbalancer.config.defaults import DEFAULT_SERVICE, UNNAMED_IMAGE_REPOSITORY
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.util.printable import make_printable
 
 if TYPE_CHECKING:
-    from rich.progress import Progress, TaskID
-
     from loadbalancer.api.deployments import DeploymentSchema, KnownVersion, Stage, VersionState
 
 RESTARTED_MESSAGE = "the load balancer restarted and kept its existing replicas; deploy again"
 
-FINAL_STATES = ("idle", "done", "rolled-back", "failed")
+POLL_SECONDS = 0.1
+"""The interval between polls of a deployment, which is the precision of the printed times."""
 
 
 def wait_for_deployment(
     initial: DeploymentSchema,
     client: AdminClient,
     expected_state: Stage,
-    printer: job_output.PreDeployPrinter | None = None,
+    printer: DeploymentPrinter | None = None,
 ) -> int:
     """Show the progress of a deployment until it finishes. Return 0 if it ends in `expected_state`, and raise
     `CommandError` otherwise.
@@ -45,20 +51,21 @@ def wait_for_deployment(
 
     def print_jobs(ids: Sequence[str]) -> None:
         if not is_rollback:  # A rollback may reuse the record of the deployment that ran them.
-            job_printer.print_jobs(client, ids)
+            steps.print_jobs(client, ids)
 
     is_rollback = initial.get("cause") == "manual"
-    job_printer = printer or job_output.PreDeployPrinter()
+    steps = printer or DeploymentPrinter()
     try:
-        final = follow_deployment(initial, poll, print_jobs)
+        final = follow_deployment(initial, poll, print_jobs, steps)
     except KeyboardInterrupt:
         status_command = cli_hint("deploy --status", client.service)
         raise DetachedError(f"the deployment continues; to check on it, run: {status_command}") from None
     if final["state"] != expected_state:
         if output := format_pre_deploy_output(final):
             print(output, file=sys.stderr)
-        raise CommandError(describe_failure(final, is_rollback=is_rollback), code=ErrorCode.DEPLOYMENT_FAILED)
-    print(describe_deployment(final))
+        steps.print_failure(final)
+        message = describe_failure(final, is_rollback=is_rollback, service=client.service)
+        raise CommandError(message, code=ErrorCode.DEPLOYMENT_FAILED)
     return 0
 
 
@@ -66,6 +73,7 @@ def follow_deployment(
     initial: DeploymentSchema,
     poll: Callable[[], DeploymentSchema],
     print_jobs: Callable[[Sequence[str]], None] = lambda ids: None,
+    printer: DeploymentPrinter | None = None,
 ) -> DeploymentSchema:
     """Show the progress of a deployment until it finishes, and return its final state.
 
@@ -74,36 +82,17 @@ def follow_deployment(
         poll: Fetches the current state.
         print_jobs: Prints the new output of the pre-deploy commands with the given job IDs.
     """
-    # `status` and `--help` import this module too, and need no progress bar.
-    from rich.console import Console
-    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
-
-    console = Console(stderr=True)
-    progress = Progress(
-        TextColumn("{task.description}", markup=False),
-        BarColumn(),
-        MofNCompleteColumn(),
-        TimeElapsedColumn(),
-        console=console,
-        disable=not console.is_terminal,
-    )
-    if "note" in initial:
-        print(f"note: {make_printable(initial['note'])}", file=sys.stderr)
-    with progress:
-        bar = progress.add_task("", total=None)
-        shown = ("", False)
-        for count, _ in enumerate(waiting.poll()):
+    printer = printer or DeploymentPrinter()
+    with Step("deploying") as step:
+        for count, _ in enumerate(waiting.poll(interval=POLL_SECONDS)):
             state = poll() if count else initial
             if state["id"] != initial["id"] and "outcome" not in state:
                 state = _infer_final_state(initial, state)
-            _update_progress(progress, bar, state)
-            print_jobs(job_ids := state.get("jobs", ()))
+            print_jobs(state.get("jobs", ()))
+            printer.show(state)
             if state["state"] in FINAL_STATES:
                 break
-            line = (state["state"] + state.get("waiting", ""), _is_pre_deploy_running(state))
-            if not console.is_terminal and line != shown and not (job_ids and line[1]):
-                print(describe_deployment(state), file=sys.stderr, flush=True)
-            shown = line
+            step.update(printer.title)
     return state
 
 
@@ -125,7 +114,7 @@ def start_when_idle(client: AdminClient, request: Callable[[], DeploymentSchema]
             if error.code is not ErrorCode.DEPLOYMENT_IN_PROGRESS and state["state"] in FINAL_STATES:
                 break
         if state["id"] != reported_id:
-            print(f"waiting for {describe_deployment(state)}", file=sys.stderr, flush=True)
+            print_step(f"waiting for the deployment of version {state['to']['version']}")
         reported_id = state["id"]
     return request()
 
@@ -146,18 +135,8 @@ def _infer_final_state(initial: DeploymentSchema, current: DeploymentSchema) -> 
     return {
         **initial,
         "state": "rolled-back",
-        "reason": f"superseded by deployment {current['id']}; see the log for the reason",
+        "reason": f"superseded by version {current['to']['version']}; see the log for the reason",
     }
-
-
-def _update_progress(progress: Progress, bar: TaskID, state: DeploymentSchema) -> None:
-    is_rollback = state["state"] in ("rolling-back", "rolled-back", "failed")
-    done = state["total"] - state["replaced"] if is_rollback else state["replaced"]
-    progress.update(bar, description=_format_title(state), completed=done, total=state["total"])
-
-
-def _is_pre_deploy_running(state: DeploymentSchema) -> bool:
-    return state["state"] == "replacing" and "before" in state and state["before"]["state"] == "running"
 
 
 def format_pre_deploy_output(state: DeploymentSchema) -> str:
@@ -169,74 +148,65 @@ def format_pre_deploy_output(state: DeploymentSchema) -> str:
     return "\n".join(map(make_printable, state["before"]["output"]))
 
 
-def _format_title(state: DeploymentSchema) -> str:
-    target, previous = _format_version(state["to"]), _format_version(state["from"])
-    if _is_pre_deploy_running(state):
-        return f"running the pre-deploy commands in {target}"
-    return {
-        "replacing": f"replacing {previous} with {target}",
-        "baking": f"monitoring the canaries of {target}",
-        "rolling-back": f"rolling back to {previous}",
-        "done": f"{target} is deployed",
-        "rolled-back": f"rolled back to {previous}",
-        "failed": f"neither {target} nor {previous} could be rolled out",
-        "idle": f"{target}; nothing was deployed",
-    }[state["state"]]
-
-
 def describe_deployment(state: DeploymentSchema) -> str:
     """Describe the state of a deployment in one line."""
+    version = _format_version(state["to"])
     if state["state"] == "idle":
-        return _format_title(state)
-    if _is_pre_deploy_running(state):
-        return f"deployment {state['id']}: {_format_title(state)}"
-    progress = _format_version(state["to"])
-    if state["total"]:
-        progress = f"{state['replaced']} of {state['total']} replicas have {progress}"
-    reason = f": {state['reason']}" if state["reason"] else ""
+        return f"{version}; nothing was deployed"
+    if is_pre_deploy_running(state):
+        return f"deployment of {version}: running the pre-deploy commands"
+    progress = f", {state['replaced']} of {state['total']} replicas have it" if state["total"] else ""
+    reason = f"; {state['reason']}" if state["reason"] else ""
     delay = f"; waiting until the state can be saved: {state['waiting']}" if "waiting" in state else ""
-    return f"deployment {state['id']}: {state['state']}, {progress}{reason}{delay}"
+    return f"deployment of {version}: {state['state']}{progress}{reason}{delay}"
 
 
-def describe_failure(state: DeploymentSchema, *, is_rollback: bool) -> str:
-    """Describe a deployment that has not reached its goal, and say what state it has left the service in.
+def describe_failure(state: DeploymentSchema, *, is_rollback: bool, service: str = "") -> str:
+    """Say what visitors get after a deployment that has not reached its goal, and what to do next.
 
     Args:
         is_rollback: Whether the deployment was a user's rollback to an earlier version.
     """
-    line = describe_deployment(state)
-    # After a first or a superseded deployment, `from` does not say which version serves.
-    if state["state"] != "rolled-back" or state["from"] is None or state.get("cause") == "superseded":
-        return line
-    previous = _format_version(state["from"])
+    number = state["to"]["version"]
+    subject = name_version(number, service)
+    cause = state.get("cause")
+    # In these cases, `from` does not say which version serves.
+    if state["state"] != "rolled-back" or cause == "superseded":
+        is_reversal = is_rollback and state["state"] == "failed" and cause == "manual"
+        sentence = f"{subject} was not fully {'rolled back' if is_reversal else 'deployed'}."
+        return f"{sentence}\nTo see what is serving, run: {cli_hint('status', service)}"
+
     # A deployment that a user has aborted looks like a rollback too, but that rollback has succeeded.
-    if is_rollback and state.get("cause") != "manual":
-        return f"{line}\nthe rollback has failed, so the service stays at {previous}"
-    return (
-        f"{line}\nthe deployment has already been rolled back to {previous}; do not run `rollback`, which "
-        "would leave that version too"
-    )
+    if is_rollback and cause != "manual":
+        text = f"{subject} could not be restored."
+    elif cause in ("preparation_failed", "check_failed"):
+        text = f"{subject} was not deployed and got no visitors."
+    elif state["from"] is None:
+        text = f"{subject} was not deployed."
+    else:
+        text = f"{subject} was rolled back."
+    if state["from"] is not None:
+        text += f" Version {state['from']['version']} is still serving."
+    if cause not in ("manual", "preparation_failed", "shutdown"):
+        text += f"\nFor its output, run: {cli_hint(f'logs --version {number}', service)}"
+    return text
 
 
-def describe_rollback(initial: DeploymentSchema, versions: Sequence[KnownVersion]) -> str:
-    """Say which version a successful rollback has restored, and whether that has changed the code.
+def describe_rollback(initial: DeploymentSchema, versions: Sequence[KnownVersion], service: str = "") -> str:
+    """Say which version a successful rollback has restored.
 
     Args:
         initial: The response to the request for the rollback.
         versions: The versions that `GET /lb/versions` lists.
     """
+    subject = "The service" if service in ("", DEFAULT_SERVICE) else service
     restored = initial["from" if is_rolling_or_rolled_back(initial) else "to"]
-    replaced = initial["to" if is_rolling_or_rolled_back(initial) else "from"]
     if restored is None:
-        return "the service has no version now, because its first deployment was rolled back"
-    line = f"the service is back at {_format_version(restored)}"
-    numbers = {version["version"] for version in (restored, replaced) if version}
-    builds = {
-        (version.get("image_id"), version.get("folder"))
-        for version in versions
-        if version["version"] in numbers
-    }
-    return f"{line}, whose code replaces that of {_format_version(replaced)}" if len(builds) > 1 else line
+        return f"{subject} has no version now, because its first deployment was rolled back."
+    number = restored["version"]
+    commit = next((version.get("commit") for version in versions if version["version"] == number), None)
+    origin = f" (commit {shorten_commit(commit)})" if commit else ""
+    return f"{subject} is back at version {number}{origin}."
 
 
 def is_rolling_or_rolled_back(state: DeploymentSchema) -> bool:
@@ -246,11 +216,7 @@ def is_rolling_or_rolled_back(state: DeploymentSchema) -> bool:
 
 def describe_unversioned_keys(keys: Sequence[str]) -> str:
     """Say which keys a rollback has not restored. `keys` lacks those that were removed from the file."""
-    kept = f", so these stay active: {', '.join(keys)}" if keys else ""
-    return (
-        f"a rollback restores only the keys of a version{kept}; to undo any other change, such as a worker "
-        "count, edit the configuration and run `up` or `apply`"
-    )
+    return f"a rollback does not change these keys: {', '.join(keys)}"
 
 
 def describe_drift(service: str, fields: Sequence[str], *, is_project: bool = False) -> list[str]:
@@ -260,8 +226,7 @@ def describe_drift(service: str, fields: Sequence[str], *, is_project: bool = Fa
     return [prefix + add_destination(sentence, [service]).replace("`", "") for sentence in sentences]
 
 
-def _format_version(version: VersionState | None) -> str:
-    if version is None:
-        return "nothing"
-    image = f" ({version['image']})" if version["image"] else ""
-    return f"version {version['version']}{image}"
+def _format_version(version: VersionState) -> str:
+    image = version["image"]
+    is_named = image and not image.startswith(f"{UNNAMED_IMAGE_REPOSITORY}:")
+    return f"version {version['version']} ({image})" if is_named else f"version {version['version']}"

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import sys
 import threading
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from typing import TYPE_CHECKING, Any
 
 from loadbalancer.cli.client import waiting
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.errors import CommandError
+from loadbalancer.cli.output.steps import Step, Stopwatch, print_step, print_step_output
 from loadbalancer.util.printable import make_printable
 
 if TYPE_CHECKING:
@@ -48,15 +48,30 @@ class PreDeployPrinter:
 
     It ignores errors, because the state of the deployment reports them. Each method takes the
     service's client, because two threads use a printer in turn, each with a connection of its own.
+
+    Args:
+        prefix: Precedes each step, to tell several services apart.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, prefix: str = "") -> None:
+        self._prefix = prefix
+        self._stopwatch = Stopwatch()
         self._offsets: dict[str, int] = {}
         self._finished: set[str] = set()
+        self._job_title = ""
+        self._has_failed_job = False
+
+    @property
+    def title(self) -> str:
+        """What is happening now, or an empty string if nothing is."""
+        return self._job_title
+
+    def poll(self, client: AdminClient) -> None:
+        """Print whatever has happened since the last call."""
+        self.print_jobs(client, [job["id"] for job in self.list_jobs(client)])
 
     def print_jobs(self, client: AdminClient, ids: Iterable[str]) -> None:
         """Print the new output of these jobs."""
-        service = client.service
         for id in ids:
             if id in self._finished:
                 continue
@@ -64,14 +79,22 @@ class PreDeployPrinter:
                 job, lines = fetch_job(client, id, self._offsets.get(id, 0))
             except CommandError:
                 return
-            if id not in self._offsets:
-                title = f"running the {PRE_DEPLOY_TITLES[job['kind']]} in version {job['version']}"
-                lines.insert(0, f"{service}: {title}" if service else title)
-            if lines:
-                print("\n".join(lines), file=sys.stderr, flush=True)
+            name = PRE_DEPLOY_TITLES[job["kind"]]
+            if lines and not self._offsets.get(id):
+                print_step(f"{self._prefix}output of the {name}:")
+            print_step_output(lines)
             self._offsets[id] = job["lines"]
-            if job["state"] != "running":
-                self._finished.add(id)
+            if job["state"] == "running":
+                self._job_title = f"{self._prefix}running the {name}"
+                continue
+            self._job_title = ""
+            self._finished.add(id)
+            self._has_failed_job = job["state"] != "succeeded"
+            if not self._has_failed_job:
+                self._finish_step(f"ran the {name}")
+
+    def _finish_step(self, text: str, color: str | None = None) -> None:
+        print_step(self._prefix + text, self._stopwatch.restart(), color=color)
 
     def list_jobs(self, client: AdminClient) -> list[JobState]:
         """Return the service's pre-deploy jobs, oldest first."""
@@ -82,6 +105,7 @@ class PreDeployPrinter:
 
     def skip_finished(self, client: AdminClient) -> None:
         """Never print the jobs that have already finished."""
+        self._stopwatch.restart()
         self._finished.update(job["id"] for job in self.list_jobs(client) if job["state"] != "running")
 
 
@@ -98,16 +122,17 @@ def list_services_with_commands(table: Mapping[str, Any]) -> list[str]:
 
 @contextmanager
 def print_in_background(client: AdminClient, printers: Mapping[str, PreDeployPrinter]) -> Iterator[None]:
-    """Print the output of the pre-deploy commands that run during the block. `printers` is by service.
+    """Print the steps that services take during the block. `printers` is by service.
 
-    A new service has no deployment to follow: its commands run while the request that adds it is pending.
+    A new service is deployed while the request that adds it is pending, so another connection must watch it.
     """
     is_done = threading.Event()
+    step = Step("deploying")
 
     def print_all(server: AdminClient) -> None:
         for name, printer in printers.items():
-            service = server.for_service(name)
-            printer.print_jobs(service, [job["id"] for job in printer.list_jobs(service)])
+            printer.poll(server.for_service(name))
+        step.update(next((printer.title for printer in printers.values() if printer.title), "deploying"))
 
     def poll() -> None:
         with client.duplicate() as own_client:
@@ -117,10 +142,12 @@ def print_in_background(client: AdminClient, printers: Mapping[str, PreDeployPri
     for name, printer in printers.items():
         printer.skip_finished(client.for_service(name))
     thread = threading.Thread(target=poll, daemon=True)
-    thread.start()
-    try:
-        yield
-    finally:
-        is_done.set()
-    thread.join()
-    print_all(client)
+    # Without a printer, nothing has connected yet, and a spinner would overwrite a prompt of SSH.
+    with step if printers else nullcontext():
+        thread.start()
+        try:
+            yield
+        finally:
+            is_done.set()
+        thread.join()
+        print_all(client)

@@ -11,6 +11,7 @@ from rich.console import Group, RenderableType
 from loadbalancer.api.status import BufferingSummary
 from loadbalancer.cli.output import deploy_progress
 from loadbalancer.cli.output.hints import add_destination
+from loadbalancer.cli.output.outcome import shorten_commit
 from loadbalancer.cli.output.terminal import LEVEL_STYLES, Cell, make_labeled_grid, make_table, make_text
 
 if TYPE_CHECKING:
@@ -111,12 +112,6 @@ def render_status(
 def _describe_buffering(buffering: BufferingSummary) -> str:
     line = f"buffering: {'on' if buffering['is_active'] else 'off'}"
     return f"{line} (auto)" if buffering["option"] == "auto" else line
-
-
-def shorten_commit(commit: str) -> str:
-    """Abbreviate a Git commit ID, and keep its `-dirty` suffix."""
-    id, separator, suffix = commit.partition("-")
-    return id[:8] + separator + suffix
 
 
 def list_selected(status: StatusReport) -> list[ServiceSummary]:

@@ -7,6 +7,7 @@ import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import cached_property
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
 
@@ -81,13 +82,17 @@ class Code(ABC):
         self.digest = digest
         self._uploaded: dict[str, str | None] = {}
 
+    @cached_property
+    def commit(self) -> str | None:
+        return file_selection.find_commit(self.directory)
+
     def describe(self) -> dict[str, str | None]:
         """Return the fields of the server's `UploadedCode`."""
         return {"digest": self.digest, **self._uploaded}
 
     def upload(self, client: AdminClient) -> None:
         """Send the service of `client` whatever it lacks of the code."""
-        self._uploaded = {**self._send(client), "commit": file_selection.find_commit(self.directory)}
+        self._uploaded = {**self._send(client), "commit": self.commit}
 
     @abstractmethod
     def _send(self, client: AdminClient) -> dict[str, str]: ...

@@ -13,8 +13,9 @@ from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.client.resumable_transfer import MAX_UPLOAD_ATTEMPTS
 from loadbalancer.cli.errors import AdminUnavailableError, CommandError, EndpointNotFoundError
 from loadbalancer.cli.output import job_output
-from loadbalancer.cli.output.change_progress import describe_change, follow_changes
+from loadbalancer.cli.output.change_progress import describe_change, follow_changes, make_printers
 from loadbalancer.cli.output.hints import add_destination
+from loadbalancer.cli.output.outcome import print_serving, shorten_commit
 from loadbalancer.cli.output.plan_notes import print_notes
 from loadbalancer.cli.project.code import Code, ImageCode
 from loadbalancer.cli.project.file import ServiceTable
@@ -28,9 +29,6 @@ if TYPE_CHECKING:
 
 START_TIMEOUT_SECONDS = 120.0
 """How long `up` waits for replicas that are starting although no deployment runs, as after a reboot."""
-
-_SUSPENDED_STATES = {"paused": "is paused", "maintenance": "is in maintenance", "stopped": "is scaled to 0"}
-"""States that an operator has chosen. They are no failure, because a script may run `up` while they last."""
 
 
 class ProjectDeployment:
@@ -52,6 +50,7 @@ class ProjectDeployment:
         self._services = services
         self._names = names
         self._client = client
+        self._lacks_code = False
 
     def print_plan(self, *, builds: bool) -> list[PlanNote]:
         """Have the server check the file, and print what would change. Only a build tells whether an image
@@ -69,11 +68,14 @@ class ProjectDeployment:
                             self._client.for_service(service.name).url, result["platform"] or ""
                         )
             result = self._send(check=True)
+        self._lacks_code = bool(result["uploads"])
         changes = read_plan(result)["changes"]
+        code = {service.name: service.code for service in self._services}
         for change in changes:
-            keys = list_details(change)
-            if change["service"] in images and not builds:
-                keys = ["code (if the build differs)" if key == "code" else key for key in keys]
+            keys = [
+                _describe_key(key, code.get(change["service"]), is_built=builds)
+                for key in list_details(change)
+            ]
             print(describe_change(change, keys), flush=True)
         if not changes:
             print("nothing changes", flush=True)
@@ -90,11 +92,13 @@ class ProjectDeployment:
         Raises:
             CommandError: A service does not serve as its table describes it.
         """
-        printers = {service.name: job_output.PreDeployPrinter() for service in self._services}
+        printers = make_printers([service.name for service in self._services])
         # The server asks again if a rollback has meanwhile replaced code that it had.
         for _ in range(MAX_UPLOAD_ATTEMPTS + 1):
-            with job_output.print_in_background(self._client, printers):
+            # While code is missing, the request deploys nothing, so there is nothing to watch.
+            with job_output.print_in_background(self._client, {} if self._lacks_code else printers):
                 applied = self._send(check=False)
+            self._lacks_code = False
             if not applied["uploads"]:
                 break
             for service in self._services:
@@ -130,7 +134,6 @@ class ProjectDeployment:
                 raise
 
     def _upload(self, service: ServiceTable, code: Code) -> None:
-        print(f"{service.name}: uploading the code", file=sys.stderr, flush=True)
         try:
             code.upload(self._client.for_service(service.name))
         except (BadRequestError, CommandError) as error:
@@ -154,9 +157,9 @@ class ProjectDeployment:
                 break
         if lacks_workers or _is_outage(row, is_changed=is_changed):
             return problems[0] if problems else "it is still starting"
-        print(f"{service.name}: version {row['version']} {_describe_state(row)}", flush=True)
         for problem in problems:
             print(f"warning: {service.name}: {add_destination(problem)}", file=sys.stderr)
+        print_serving(row, self._client.address)
         return ""
 
 
@@ -169,12 +172,15 @@ def _is_outage(row: ServiceSummary, *, is_changed: bool) -> bool:
     return is_untrusted or not is_changed
 
 
-def _describe_state(row: ServiceSummary) -> str:
-    if row["state"] in _SUSPENDED_STATES:
-        return _SUSPENDED_STATES[row["state"]]
-    if row["addresses"] == ["*"]:
-        return "is serving"  # The service takes every host, so it has no address of its own to print.
-    return f"is serving at {', '.join(row['addresses'])}" if row["addresses"] else "is running"
+def _describe_key(key: str, code: Code | None, *, is_built: bool) -> str:
+    """Return a changed key or field in the words of the plan."""
+    if key.startswith("env."):
+        return f"variable {key.removeprefix('env.')}"
+    if key != "code" or code is None:
+        return key
+    if isinstance(code, ImageCode) and not is_built:
+        return "new code (if the build differs)"
+    return f"new code (commit {shorten_commit(code.commit)})" if code.commit else "new code"
 
 
 @contextmanager

@@ -61,45 +61,38 @@ def lb() -> Iterator[LoadBalancer]:
         yield lb
 
 
-def assert_reports(output: str, state: str, *, deployment: int, replaced: int, version: int) -> None:
-    """Check that a line of output gives the state of a deployment to two replicas."""
-    expected = sorted([deployment, replaced, 2, version])
-    assert any(state in line and find_numbers(line) == expected for line in output.splitlines()), output
-
-
 def get_rollback_cause(lb: LoadBalancer) -> RollbackCause:
     return RollbackCause(lb.call("GET", "/lb/deploy").json["message"]["cause"])
 
 
 @pytest.mark.smoke
+@pytest.mark.wording
 def test_deploy_and_rollback_commands(lb: LoadBalancer) -> None:
     status = run_cli(lb, "deploy", "--status")
     assert (status.returncode, find_numbers(status.stdout)) == (0, [1])
     done = run_cli(lb, "deploy", "--env", "A=1", "--bake", "0")
-    assert_reports(done.stdout, "done", deployment=1, replaced=2, version=2)
-    assert done.stdout.count("\n") == 1
+    assert done.stdout == f"Version 2 is serving at http://127.0.0.1:{lb.port}\n"
     assert done.returncode == 0
-    assert_reports(done.stderr, "replacing", deployment=1, replaced=0, version=2)
+    assert "replaced 2 of 2 replicas" in done.stderr
     bad = run_cli(lb, "deploy", "--env", "BEHAVIOUR=exits")
     assert bad.returncode == 1
-    assert "rolled-back" in bad.stderr
-    assert "this version has no licence" in bad.stderr
+    assert "Version 3 was rolled back. Version 2 is still serving." in bad.stderr
+    assert bad.stderr.count("this version has no licence") == 1
     refused = run_cli(lb, "deploy", "no-such-image")
     assert refused.returncode == 1
     assert refused.error_code is ErrorCode.UNSUPPORTED_BY_BACKEND
     assert run_cli(lb, "deploy", "--batch", "0").returncode == 2
     again = run_cli(lb, "deploy", "--bake", "0", "--batch", "2")
-    assert_reports(again.stdout, "done", deployment=3, replaced=2, version=4)
+    assert again.stdout.startswith("Version 4 is serving")
     back = run_cli(lb, "rollback")
-    assert_reports(back.stdout, "rolled-back", deployment=3, replaced=0, version=4)
+    assert find_numbers(back.stdout) == [2]
     assert get_rollback_cause(lb) is RollbackCause.MANUAL
-    assert lb.call("GET", "/lb/deploy").json["message"]["reason"] in back.stdout
     assert back.returncode == 0
     assert run_cli(lb, "rollback").returncode == 1
     rows = [row.split("\t") for row in run_cli(lb, "versions").stdout.splitlines()]
     assert [(row[0], row[3]) for row in rows] == [("4", "0"), ("2", "2"), ("1", "0")]
     there = run_cli(lb, "rollback", "1")
-    assert_reports(there.stdout, "done", deployment=4, replaced=2, version=1)
+    assert find_numbers(there.stdout) == [1]
     assert get_rollback_cause(lb) is RollbackCause.MANUAL
     unknown = run_cli(lb, "rollback", "3")
     assert (unknown.error_code, find_numbers(unknown.stderr)) == (ErrorCode.UNKNOWN_VERSION, [2, 3, 4])

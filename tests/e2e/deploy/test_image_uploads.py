@@ -28,6 +28,7 @@ class ImageEngine(FakeEngine):
         super().__init__(folder)
         self.tags = {"shop:latest": IMAGE}
         self.ids = {IMAGE}
+        self.image_architecture = "arm64"
 
     async def _handle_request(self, request: web.BaseRequest) -> web.StreamResponse:
         match request.method, *re.sub(r"^/v[0-9.]+", "", request.path).strip("/").split("/"):
@@ -48,7 +49,8 @@ class ImageEngine(FakeEngine):
                 self.tags[f"{request.query['repo']}:{request.query['tag']}"] = image_id
                 return web.Response(status=201)
             case "GET", "images", name, "json" if self.tags.get(name, name) in self.ids:
-                return web.json_response({"Id": self.tags.get(name, name), "RootFS": {}})
+                platform = {"Os": "linux", "Architecture": self.image_architecture}
+                return web.json_response({"Id": self.tags.get(name, name), "RootFS": {}, **platform})
             case "DELETE", "images", name if self.tags.pop(name, None):
                 return web.json_response([])
             case _, "images", *_:
@@ -62,6 +64,7 @@ class FakeDockerCommand:
     def __init__(self) -> None:
         self.tags: dict[str, str] = {}
         self.builds = 0
+        self.saves = 0
         self.has_save_platform = True
 
     def run(self, argv: list[str], stdout: Any, **_: Any) -> "subprocess.CompletedProcess[str]":
@@ -93,6 +96,7 @@ class FakeDockerCommand:
         return json.dumps(fields).encode()
 
     def _save(self, image_id: str, architecture: str, file: Any) -> None:
+        self.saves += 1
         manifest = b'[{"Config": "config", "Layers": []}]'
         with tarfile.open(fileobj=file, mode="w") as archive:
             for name, data in (
@@ -145,6 +149,19 @@ def test_tag_moves_only_to_a_build_that_serves(
         docker.has_save_platform = False
         assert build(lb, tmp_path, "shop:latest").error_code is ErrorCode.PLATFORM_MISMATCH
         assert (engine.tags["shop:latest"], docker.tags["shop:latest"]) == tags
+
+
+def test_image_that_the_server_has_is_not_read(
+    engine: ImageEngine, docker: FakeDockerCommand, tmp_path: Path
+) -> None:
+    engine.ids |= {f"sha256:{number:064}" for number in (1, 2)}
+    with engine.load_balancer("--image", "shop:latest", replicas=1) as lb:
+        assert_succeeds(build(lb, tmp_path, "shop:latest"))
+        assert (docker.saves, engine.tags["shop:latest"]) == (0, docker.tags["shop:latest"])
+
+        engine.image_architecture = "amd64"
+        assert_succeeds(build(lb, tmp_path, "shop:latest"))
+        assert (docker.saves, engine.tags["shop:latest"]) == (1, get_server_id(2))
 
 
 def test_pruned_upload_is_sent_again(

@@ -62,8 +62,8 @@ def test_deploy_shows_failure_output_and_waits_in_line() -> None:
         before = lb.pid("Server-1")
         failed = run_cli(lb, "deploy", "--env", "B=7", "--before", PRINT_AND_EXIT)
         assert failed.returncode == 1
-        assert "--before" in failed.stderr.partition("\napplying")[0], "the progress names the step"
-        assert "\napplying 1 in 2\n" in failed.stderr
+        assert "--before" in failed.stderr.partition("\n    applying")[0], "the progress names the step"
+        assert "\n    applying 1 in 2\n" in failed.stderr
         assert re.search(r"--before.*\b7\b", failed.stderr)
         assert lb.pid("Server-1") == before
 
@@ -81,10 +81,10 @@ def test_deploy_shows_failure_output_and_waits_in_line() -> None:
         argv = [sys.executable, "-m", "loadbalancer", *arguments]
         with subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as waiting:
             assert waiting.stderr is not None
-            assert re.findall(r"\d+", waiting.stderr.readline())[0] == "2", "it names the running deployment"
+            assert re.findall(r"\d+", waiting.stderr.readline())[0] == "3", "it names the version in progress"
             assert lb.call("DELETE", "/lb/deploy").status == 202
             stdout, _ = waiting.communicate(timeout=WAIT_TIMEOUT)
-        assert (waiting.returncode, "done" in stdout) == (0, True)
+        assert (waiting.returncode, re.findall(r"\d+", stdout)[0]) == (0, "4")
         deployment = lb.call("GET", "/lb/deploy").json["message"]
         assert (deployment["id"], deployment["state"], lb.state()["Server-1"]["version"]) == (3, "done", 4)
 

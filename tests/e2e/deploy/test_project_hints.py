@@ -39,7 +39,8 @@ def run(lb: LoadBalancer, line: str) -> CommandResult:
 
 def follow(lb: LoadBalancer, line: str) -> str:
     """Run a command, and then the one that it suggests. Return the output of the latter."""
-    (hint,) = re.findall(r"loadbalancer ([^`\n]+)", run(lb, line).stderr)
+    first = run(lb, line)
+    (hint,) = re.findall(r"loadbalancer ([^`\n]+)", first.stdout + first.stderr)
     result = run(lb, hint)
     assert_succeeds(result)
     return result.stdout

@@ -65,7 +65,7 @@ def test_up_fails_for_a_failing_service_unless_it_changes_it(lb: LoadBalancer, t
 @pytest.mark.wording
 def test_up_does_not_say_that_a_service_in_maintenance_serves(lb: LoadBalancer, tmp_path: Path) -> None:
     shop = write_shop(tmp_path, 200)
-    assert run_up(lb, shop).stdout.endswith("is serving\n")
+    assert run_up(lb, shop).stdout.endswith(f"Version 1 of shop is serving at {url_of(lb)}\n")
     assert_succeeds(loadbalancer("pause", "--maintenance", "--url", url_of(lb)))
     result = run_up(lb, shop)
     assert_succeeds(result)
@@ -93,7 +93,7 @@ def test_rollback_says_what_it_restores_and_what_it_leaves(lb: LoadBalancer, tmp
 
     result = loadbalancer("rollback", "--url", url_of(lb))
     assert_succeeds(result)
-    assert "back at version 1, whose code replaces that of version 2" in result.stdout
-    assert "stay active: response-header;" in result.stderr
+    assert "back at version 1. The next `loadbalancer up` deploys your directory again" in result.stdout
+    assert "these keys: response-header\n" in result.stderr
     assert lb.call("GET", "/").body == b"first"
     assert "rolled back in version 2" in run_up(lb, site).stderr

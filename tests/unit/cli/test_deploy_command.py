@@ -1,5 +1,6 @@
 """Option parsing and progress output of `loadbalancer deploy`."""
 
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -37,11 +38,12 @@ def test_bare_variable_is_inherited_or_unset(
 def test_formats_deployment_line() -> None:
     assert (
         describe_deployment(make_deployment("rolled-back", reason="it died"))
-        == "deployment 7: rolled-back, 0 of 3 replicas have version 2 (shop:2): it died"
+        == "deployment of version 2 (shop:2): rolled-back, 0 of 3 replicas have it; it died"
     )
 
 
-def test_follow_prints_each_stage_once_and_survives_restart(
+@pytest.mark.wording
+def test_follow_prints_each_step_once_and_survives_restart(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("time.sleep", lambda seconds: None)
@@ -50,6 +52,7 @@ def test_follow_prints_each_stage_once_and_survives_restart(
             make_deployment("replacing"),
             NotRunningError("restarting"),
             NotRunningError("restarting"),
+            make_deployment("baking", 1),
             make_deployment("baking", 1),
             make_deployment("done", 3),
         ]
@@ -63,10 +66,8 @@ def test_follow_prints_each_stage_once_and_survives_restart(
 
     monkeypatch.setattr(AdminClient, "send", look)
     assert wait_for_deployment(make_deployment("replacing"), AdminClient(""), "done") == 0
-    assert capsys.readouterr().err.splitlines() == [
-        describe_deployment(make_deployment("replacing")),
-        describe_deployment(make_deployment("baking", 1)),
-    ]
+    steps = re.findall(r"  (.*?) +\d+\.\d s\n", capsys.readouterr().err)
+    assert steps == ["started version 2", "monitored version 2", "replaced 3 of 3 replicas"]
 
 
 @pytest.mark.parametrize(
@@ -101,19 +102,34 @@ def test_failure_says_whether_it_has_rolled_back(
 ) -> None:
     with pytest.raises(CommandError) as failure:
         wait_for_deployment(make_deployment(stage, reason="it died") | fields, AdminClient(""), "done")
-    advice = "has already been rolled back to version 1 (shop:1); do not run `rollback`"
-    assert (advice in str(failure.value)) == is_rolled_back
+    assert ("Version 1 is still serving" in str(failure.value)) == is_rolled_back
+
+
+FAILED_CHECK = {"outcome": "failed", "message": "GET /: 500", "output": "KeyError", "seconds": 0.1}
 
 
 @pytest.mark.wording
 @pytest.mark.parametrize(
-    ("stage", "folder", "ending"),
-    [
-        ("rolling-back", "a", "back at version 1 (shop:1)"),
-        ("rolling-back", "b", "back at version 1 (shop:1), whose code replaces that of version 2 (shop:2)"),
-        ("replacing", "a", "back at version 2 (shop:2)"),
-    ],
+    ("fields", "had_visitors"),
+    [({"cause": "check_failed", "checks": [FAILED_CHECK]}, False), ({"cause": "replica_down"}, True)],
 )
-def test_rollback_names_the_restored_version(stage: str, folder: str, ending: str) -> None:
-    versions: Any = [{"version": 1, "folder": "a"}, {"version": 2, "folder": folder}]
-    assert describe_rollback(make_deployment(stage), versions).endswith(ending)
+def test_failure_is_printed_once(
+    fields: dict[str, object], had_visitors: bool, capsys: pytest.CaptureFixture[str]
+) -> None:
+    state = make_deployment("rolled-back", reason="GET /: 500; last output: KeyError") | fields
+    state["failure"] = {"summary": "GET /: 500", "output": "KeyError"}
+    with pytest.raises(CommandError) as failure:
+        wait_for_deployment(state, AdminClient("").for_service("shop"), "done")
+    output = capsys.readouterr().err + str(failure.value)
+    assert (output.count("GET /: 500"), output.count("KeyError")) == (1, 1)
+    assert ("got no visitors" not in output) == had_visitors
+    assert output.endswith("loadbalancer logs --version 2 --service shop")
+
+
+@pytest.mark.wording
+@pytest.mark.parametrize(
+    ("stage", "ending"), [("rolling-back", "version 1 (commit 01234567)."), ("replacing", "version 2.")]
+)
+def test_rollback_names_the_restored_version(stage: str, ending: str) -> None:
+    versions: Any = [{"version": 1, "commit": "0123456789"}, {"version": 2}]
+    assert describe_rollback(make_deployment(stage), versions, "shop") == f"shop is back at {ending}"

@@ -31,6 +31,7 @@ RESPONSE = {
     "replicas": ["a b"],
     "processes": [{"name": "web", "replicas": [{"hostname": "a b", "state": "up"}]}],
     "versions": [],
+    "services": [],
     "certificates": [],
     "changes": ["api: image"],
     "after_restart": ["port", "via"],
@@ -78,8 +79,9 @@ def call() -> Iterator[mock.Mock]:
 def last_request(call: mock.Mock, command: str) -> tuple[str, str, Any]:
     done = loadbalancer(*shlex.split(command), "--url", URL, "--token", "sesame")
     assert done.returncode == 0, done.stderr
-    # `rollback` ends by asking for the drift.
-    client, method, path, body = call.call_args_list[-2 if command.startswith("rollback") else -1].args
+    # `rollback` ends by asking for the drift, and `deploy` for the URL.
+    has_follow_up = command.startswith(("rollback", "deploy")) and "--status" not in command
+    client, method, path, body = call.call_args_list[-2 if has_follow_up else -1].args
     assert client._token == "sesame"
     return client.url, f"{method} {path.removeprefix('/lb')}", body
 
@@ -175,15 +177,17 @@ def test_deploy_waits_only_for_what_can_end(
     call: mock.Mock, monkeypatch: pytest.MonkeyPatch, responses: list[object], status: int
 ) -> None:
     monkeypatch.setattr("time.sleep", lambda seconds: None)
+    if status == 0:
+        responses = [*responses, RESPONSE]  # The command ends by asking for the URL.
     call.side_effect = responses
     assert loadbalancer("deploy", "--wait", "--url", URL).returncode == status
     assert call.call_count == len(responses)
 
 
 def test_retries_share_an_idempotency_key(call: mock.Mock) -> None:
-    call.side_effect = [LOST, REFUSED, RESPONSE]
+    call.side_effect = [LOST, REFUSED, RESPONSE, RESPONSE]
     assert loadbalancer("deploy", "--url", URL).returncode == 0
-    (key,) = {one.kwargs["key"] for one in call.call_args_list}
+    (key,) = {one.kwargs["key"] for one in call.call_args_list[:3]}
     assert key
 
 

@@ -1,0 +1,181 @@
+"""Prints the steps of a command to standard error: one line for each finished step, with its time.
+
+A terminal also shows the running step beside a spinner. A pipe gets plain lines, and learns of a running step
+only if it is slow, so that a log never stays silent for long.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import tempfile
+import threading
+from collections.abc import Iterable
+from contextlib import ExitStack
+from typing import IO, TYPE_CHECKING, Self
+
+import click
+
+from loadbalancer.util.clock_and_random import precise_time
+from loadbalancer.util.printable import make_printable
+
+if TYPE_CHECKING:
+    from rich.console import RenderableType
+
+SLOW_STEP_SECONDS = 5.0
+"""After this time, a step shows its captured output, and its title in a pipe."""
+
+REFRESH_SECONDS = 0.1
+
+TITLE_WIDTH = 44
+
+
+def print_step(text: str, seconds: float | None = None, *, color: str | None = None) -> None:
+    line = f"  {make_printable(text)}"
+    duration = ""
+    if seconds is not None:
+        line = line.ljust(TITLE_WIDTH)
+        duration = f" {seconds:5.1f} s"
+    if _uses_color(sys.stderr):
+        line = click.style(line, fg=color)
+        duration = click.style(duration, dim=True)
+    print(line + duration, file=sys.stderr, flush=True)
+
+
+def print_step_output(lines: Iterable[str]) -> None:
+    """Print what a program has written, indented below its step."""
+    for line in lines:
+        print(f"    {make_printable(line)}", file=sys.stderr, flush=True)
+
+
+def print_result(text: str) -> None:
+    """Print the sentence with which a successful command ends, to standard output."""
+    text = make_printable(text)
+    print(click.style(text, fg="green", bold=True) if _uses_color(sys.stdout) else text, flush=True)
+
+
+def _is_terminal(stream: IO[str]) -> bool:
+    # While a spinner runs, Rich replaces standard error with a proxy that denies being a terminal.
+    return getattr(stream, "rich_proxied_file", stream).isatty() and os.environ.get("TERM") != "dumb"
+
+
+def _uses_color(stream: IO[str]) -> bool:
+    return _is_terminal(stream) and not os.environ.get("NO_COLOR")
+
+
+class Stopwatch:
+    """Measures consecutive intervals."""
+
+    def __init__(self) -> None:
+        self._start = precise_time()
+
+    @property
+    def elapsed(self) -> float:
+        return precise_time() - self._start
+
+    def restart(self) -> float:
+        """Begin the next interval, and return the seconds of the previous one."""
+        elapsed = self.elapsed
+        self._start += elapsed
+        return elapsed
+
+
+class Step:
+    """A context that shows a running step. Steps must not be nested.
+
+    Args:
+        title: What is happening, such as "building the image".
+    """
+
+    def __init__(self, title: str) -> None:
+        self._title = title
+        self._detail = ""
+        self._result = ""
+        self._printed_title = ""
+        self._total_time = Stopwatch()
+        self._title_time = Stopwatch()
+        self._has_spinner = _is_terminal(sys.stderr)
+        self._output: IO[bytes] | None = None
+        self._is_over = threading.Event()
+        self._watcher = threading.Thread(target=self._report_if_slow, daemon=True)
+        self._stack = ExitStack()
+
+    def __enter__(self) -> Self:
+        if self._has_spinner:
+            self._start_spinner()
+        self._watcher.start()
+        return self
+
+    def __exit__(self, error_type: type[BaseException] | None, *args: object) -> None:
+        with self._stack:
+            self._is_over.set()
+            self._watcher.join()
+            if self._printed_title or (error_type and issubclass(error_type, Exception)):
+                self._print_output()
+        if self._result and error_type is None:
+            print_step(self._result, self._total_time.elapsed)
+
+    def update(self, title: str, detail: str = "") -> None:
+        """Say what is happening now. Only a terminal shows `detail`, which may change often."""
+        if title != self._title:
+            self._title_time.restart()
+        self._title = title
+        self._detail = detail
+
+    def finish(self, result: str) -> None:
+        """Set the line that the step leaves behind, such as "built the image". The default is none."""
+        self._result = result
+
+    def capture_output(self) -> IO[bytes]:
+        """Return the file for a subprocess's output, which is shown only if the step fails or is slow."""
+        # A pipe would stay open for as long as any descendant runs, such as a shared SSH connection.
+        path = os.path.join(self._stack.enter_context(tempfile.TemporaryDirectory()), "output")
+        writer = self._stack.enter_context(open(path, "ab", buffering=0))  # noqa: SIM115
+        self._output = self._stack.enter_context(open(path, "rb"))  # noqa: SIM115
+        return writer
+
+    def _start_spinner(self) -> None:
+        from rich.console import Console
+        from rich.live import Live
+        from rich.spinner import Spinner
+        from rich.text import Text
+
+        console = Console(stderr=True)
+        spinner = Spinner("line" if console.options.ascii_only else "dots", style="cyan")
+
+        def render() -> RenderableType:
+            title = make_printable(f"{self._title} {self._detail}").ljust(TITLE_WIDTH - 2)
+            spinner.update(text=Text.assemble(title, (f" {self._title_time.elapsed:5.1f} s", "dim")))
+            return spinner
+
+        live = Live(
+            console=console,
+            get_renderable=render,
+            refresh_per_second=1 / REFRESH_SECONDS,
+            transient=True,
+            redirect_stdout=False,
+        )
+        self._stack.enter_context(live)
+
+    def _report_if_slow(self) -> None:
+        while not self._is_over.wait(REFRESH_SECONDS):
+            if self._title_time.elapsed >= SLOW_STEP_SECONDS:
+                if not self._has_spinner:
+                    self._print_title()
+                self._print_output()
+
+    def _print_title(self) -> None:
+        if self._title != self._printed_title:
+            self._printed_title = self._title
+            print_step(self._title)
+
+    def _print_output(self) -> None:
+        if self._output is None:
+            return
+        data = self._output.read()
+        if not self._is_over.is_set():  # The last line may be incomplete.
+            data, _, rest = data.rpartition(b"\n")
+            self._output.seek(-len(rest), os.SEEK_CUR)
+        if data:
+            self._print_title()
+            print_step_output(click.unstyle(data.decode(errors="replace")).splitlines())

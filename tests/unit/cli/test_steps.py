@@ -1,0 +1,71 @@
+"""The lines that steps leave in a pipe and on a terminal, and the URL of the result."""
+
+import io
+import re
+from contextlib import redirect_stderr, suppress
+
+import pytest
+
+from loadbalancer.cli.errors import CommandError
+from loadbalancer.cli.output import outcome, steps
+from tests.support.harness import eventually
+
+
+class Terminal(io.StringIO):
+    def isatty(self) -> bool:
+        return True
+
+
+def test_quick_step_leaves_one_plain_line() -> None:
+    with redirect_stderr(io.StringIO()) as pipe, steps.Step("building") as step:
+        step.capture_output().write(b"noise\n")
+        step.finish("built")
+    assert re.fullmatch(r"  built +\d+\.\d s\n", pipe.getvalue())
+
+
+def test_failed_step_shows_all_its_output() -> None:
+    with redirect_stderr(io.StringIO()) as pipe, suppress(CommandError), steps.Step("building") as step:
+        step.capture_output().write(b"first\n\x1b[91mlast")
+        step.finish("built")
+        raise CommandError("failed")
+    assert pipe.getvalue() == "  building\n    first\n    last\n"
+
+
+def test_slow_step_shows_whole_lines_while_it_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(steps, "SLOW_STEP_SECONDS", 0)
+    with redirect_stderr(io.StringIO()) as pipe, steps.Step("building") as step:
+        output = step.capture_output()
+        output.write(b"first\nla")
+        eventually(lambda: "first" in pipe.getvalue(), "the step shows its output")
+        output.write(b"st\n")
+    assert pipe.getvalue() == "  building\n    first\n    last\n"
+
+
+@pytest.mark.parametrize("no_color", ["", "1"])
+def test_terminal_shows_the_running_step_and_color(no_color: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.setenv("NO_COLOR", no_color)
+    with redirect_stderr(Terminal()) as terminal, steps.Step("building"):
+        steps.print_step("failed", color="red")
+    assert "building" in terminal.getvalue()
+    assert ("\x1b[31m" in terminal.getvalue()) == (not no_color)
+
+
+@pytest.mark.parametrize(
+    ("url", "address", "binding", "expected"),
+    [
+        ("https://shop.test/api", "ssh://me@server.test", "", "https://shop.test/api"),
+        ("http://*:8000", "ssh://me@[2001:db8::1]:2222", "", "http://[2001:db8::1]:8000"),
+        ("http://*", "unix:/run/admin.sock", "", "http://localhost"),
+        ("http://*:8000", "docker://web", "0.0.0.0:80\n[::]:80", "http://engine.test"),
+        ("http://*:8000", "docker://web", "127.0.0.1:81", "http://127.0.0.1:81"),
+        ("https://shop.test", "docker://web", "0.0.0.0:8443", "https://shop.test:8443"),
+        ("http://*:8000", "docker://web", "", None),
+    ],
+)
+def test_url_is_the_one_that_visitors_use(
+    url: str, address: str, binding: str, expected: str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    outputs = {"port": binding, "context": "ssh://me@engine.test"}
+    monkeypatch.setattr(outcome, "run_docker", lambda command, *args: outputs[command])
+    assert outcome.complete_url(url, address) == expected
