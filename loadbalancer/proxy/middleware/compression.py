@@ -31,7 +31,7 @@ from loadbalancer.proxy.middleware.base import (
     RequestMiddleware,
     ResponseMiddleware,
 )
-from loadbalancer.proxy.middleware.encoders import ENCODERS, Encoder, negotiate_encoding
+from loadbalancer.proxy.middleware.encoders import ENCODERS, STATIC_ENCODERS, Encoder, negotiate_encoding
 from loadbalancer.proxy.middleware.etags import (
     CONDITION_HEADERS,
     add_etag_suffix,
@@ -145,7 +145,8 @@ class ResponseCompression(ResponseMiddleware):
             return
         headers = _IDENTITY_ONLY_HEADERS.remove_from(head.outgoing) + b"content-encoding: %b\r\n" % coding
         if head.info.has_body:
-            encode = ENCODERS[coding](max(0, head.length))
+            encoders = STATIC_ENCODERS if context.is_static else ENCODERS
+            encode = encoders[coding](max(0, head.length))
             chunk.body = encode(chunk.body, chunk.is_complete)
             if not chunk.is_complete:
                 context.encode = encode

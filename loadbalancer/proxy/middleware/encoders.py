@@ -1,12 +1,14 @@
 """zstd, br and gzip encoders, and content coding negotiation (RFC 9110, section 12.5.3).
 
-The compression levels favor low CPU cost. The window sizes keep each encoder below 1 MB, because thousands of
-responses may be in flight.
+A dynamic response gets the cheapest level whose output is about as small as that of zlib's level 1, which is
+nginx's default. Clients cache static files, so those are worth higher levels. The window sizes keep each
+encoder below 1 MB, because thousands of responses may be in flight.
 """
 
 import sys
 from collections.abc import Callable
-from functools import cache, lru_cache
+from functools import cache, lru_cache, partial
+from typing import Any
 
 import brotli
 from zlib_ng import zlib_ng
@@ -18,14 +20,28 @@ if sys.version_info >= (3, 14):
 else:
     from backports import zstd
 
+try:
+    from isal import isal_zlib
+
+    _fast_zlib: Any = isal_zlib
+except ImportError:  # ISA-L is installed only on the platforms for which it has wheels.
+    _fast_zlib = zlib_ng
+
 Encoder = Callable[[bytes, bool], bytes]
 """A function `(data, is_last)` that compresses one chunk of a body. It flushes its output, so the client can
 decompress each chunk as it arrives.
 """
 
-GZIP_LEVEL = 5
-BROTLI_LEVEL = 4
+GZIP_LEVEL = 2
+"""At this level, the output of ISA-L and that of zlib-ng have about the same size."""
+BROTLI_LEVEL = 3
 ZSTD_LEVEL = 3
+
+STATIC_GZIP_LEVEL = 5
+STATIC_BROTLI_LEVEL = 4
+
+_GZIP_FORMAT = 16
+"""Added to `wbits`, this selects the gzip header and trailer."""
 
 WINDOW_BITS = 17
 """Base-2 logarithm of the window size for br and zstd."""
@@ -34,24 +50,41 @@ MAX_ACCEPT_ENCODING_BYTES = 200
 """Maximum length of an `Accept-Encoding` value. If the value is longer, the response is not compressed."""
 
 
-def _make_gzip_encoder(size: int) -> Encoder:
+def _make_gzip_encoder(_size: int) -> Encoder:
+    stream: Any = None
+
+    def encode(data: bytes, is_last: bool) -> bytes:
+        nonlocal stream
+        if stream is None:
+            if is_last:
+                whole: bytes = _fast_zlib.compress(data, GZIP_LEVEL, _GZIP_FORMAT + 15)
+                return whole
+            stream = _fast_zlib.compressobj(GZIP_LEVEL, wbits=_GZIP_FORMAT + 15)
+        mode = _fast_zlib.Z_FINISH if is_last else _fast_zlib.Z_SYNC_FLUSH
+        return bytes(stream.compress(data) + stream.flush(mode))
+
+    return encode
+
+
+def _make_static_gzip_encoder(size: int) -> Encoder:
     # The tables are cleared for every response, so short responses get smaller ones.
     bits = min(15, max(10, (size + 262).bit_length())) if size else 15
-    stream = zlib_ng.compressobj(GZIP_LEVEL, wbits=16 + bits, memLevel=bits - 7)
+    stream = zlib_ng.compressobj(STATIC_GZIP_LEVEL, wbits=_GZIP_FORMAT + bits, memLevel=bits - 7)
     return lambda data, is_last: (
         stream.compress(data) + stream.flush(zlib_ng.Z_FINISH if is_last else zlib_ng.Z_SYNC_FLUSH)
     )
 
 
-def _make_brotli_encoder(size: int) -> Encoder:
+def _make_brotli_encoder(size: int, level: int = BROTLI_LEVEL) -> Encoder:
     bits = min(WINDOW_BITS, max(10, (size + 16).bit_length())) if size else WINDOW_BITS
-    stream = brotli.Compressor(quality=BROTLI_LEVEL, lgwin=bits)
+    stream = brotli.Compressor(quality=level, lgwin=bits)
     return lambda data, is_last: bytes(
         stream.process(data) + (stream.finish() if is_last else stream.flush())
     )
 
 
-def _make_zstd_stream(bits: int) -> zstd.ZstdCompressor:
+def _make_zstd_stream(size: int) -> zstd.ZstdCompressor:
+    bits = min(WINDOW_BITS, max(10, size.bit_length())) if size else WINDOW_BITS
     parameter = zstd.CompressionParameter
     options: dict[int, int] = {
         parameter.compression_level: ZSTD_LEVEL,
@@ -62,20 +95,21 @@ def _make_zstd_stream(bits: int) -> zstd.ZstdCompressor:
     return zstd.ZstdCompressor(options=options)
 
 
-_get_shared_zstd_stream = cache(_make_zstd_stream)
-"""Returns the compressor for the bodies that arrive in one piece. It is free again as soon as it has ended
-the frame. The gzip and br compressors cannot be reset.
-"""
+@cache
+def _get_shared_zstd_stream() -> zstd.ZstdCompressor:
+    """Return the compressor for the bodies that arrive in one piece. It fits its tables to each body, and is
+    free again as soon as it has ended the frame. The gzip and br compressors cannot be reset.
+    """
+    return zstd.ZstdCompressor(ZSTD_LEVEL)
 
 
 def _make_zstd_encoder(size: int) -> Encoder:
-    bits = min(WINDOW_BITS, max(10, size.bit_length())) if size else WINDOW_BITS
     stream: zstd.ZstdCompressor | None = None
 
     def encode(data: bytes, is_last: bool) -> bytes:
         nonlocal stream
         if stream is None:
-            stream = _get_shared_zstd_stream(bits) if is_last else _make_zstd_stream(bits)
+            stream = _get_shared_zstd_stream() if is_last else _make_zstd_stream(size)
         return stream.compress(data, stream.FLUSH_FRAME if is_last else stream.FLUSH_BLOCK)
 
     return encode
@@ -89,6 +123,13 @@ ENCODERS: dict[bytes, Callable[[int], Encoder]] = {
 """Maps each supported content coding, in order of preference, to a function that creates its encoder. The
 function takes the body size, or 0 if the size is unknown.
 """
+
+STATIC_ENCODERS: dict[bytes, Callable[[int], Encoder]] = {
+    b"zstd": _make_zstd_encoder,
+    b"br": partial(_make_brotli_encoder, level=STATIC_BROTLI_LEVEL),
+    b"gzip": _make_static_gzip_encoder,
+}
+"""Like `ENCODERS`, for static files that have no precompressed copy."""
 
 
 def negotiate_encoding(accept: bytes) -> bytes:
