@@ -15,13 +15,14 @@ import subprocess
 import sys
 import time
 import urllib.request
+import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from analysis.bench.nginx_replicas import PROBE_PATH, run_replicas
+from analysis.bench.nginx_replicas import PROBE_PATH, make_site_bodies, run_replicas
 from loadbalancer.proxy.middleware.compression import MIN_COMPRESS_BYTES
-from loadbalancer.proxy.middleware.encoders import GZIP_LEVEL
+from loadbalancer.proxy.middleware.encoders import ENCODERS
 
 PEER_CORE, LOAD_CORE = 0, 1
 
@@ -49,7 +50,7 @@ http {{
     location /static/ {{ root {home}; sendfile on; tcp_nopush on; open_file_cache max=2000; }}
     location / {{
       {to_replicas} {features}
-      client_max_body_size 0; proxy_request_buffering {buffers}; proxy_max_temp_file_size 0;
+      client_max_body_size 0; proxy_request_buffering {buffers}; proxy_max_temp_file_size {spool};
     }}
   }}
 }}
@@ -96,10 +97,10 @@ NGINX_STICKY = 'add_header Set-Cookie "home=$upstream_addr; Path=/; HttpOnly; Sa
 """The nginx equivalents of `strip-path` and of setting the sticky-session cookie."""
 
 NGINX_GZIP = (
-    f"gzip on; gzip_comp_level {GZIP_LEVEL}; gzip_types {COMPRESSED_TYPES}; "
+    f"gzip on; gzip_comp_level {{level}}; gzip_types {COMPRESSED_TYPES}; "
     f"gzip_min_length {MIN_COMPRESS_BYTES}; gzip_vary on;"
 )
-"""The nginx equivalent of `--compress` for a client that accepts only gzip."""
+"""The nginx equivalent of `--compress`."""
 
 STATIC_BYTES = {"2k": 2_000, "10m": 10_000_000}
 """The sizes of the 1,000 static files below `/static/2k/` and `/static/10m/`."""
@@ -164,6 +165,8 @@ class ComparisonSetup:
         sticky: Whether responses set a sticky-session cookie.
         buffers: Whether nginx buffers request bodies, which is its fastest mode for short bodies.
         compresses: Whether responses are compressed.
+        coding: The content coding that the clients get from this project. nginx and HAProxy have only gzip.
+        spools: Whether this project and nginx buffer all requests and responses, on disk if necessary.
         static: Whether the load balancer serves the files of `STATIC_BYTES` itself. Not for HAProxy.
         limits_rate: Whether each client has a rate limit of `RATE_LIMIT`.
         trusts_proxies: Whether the forwarding headers from `TRUSTED_NETWORKS` name the client.
@@ -185,6 +188,8 @@ class ComparisonSetup:
     limits_rate: bool = False
     trusts_proxies: bool = False
     max_concurrency: int = 0
+    coding: bytes = b"gzip"
+    spools: bool = False
 
 
 @dataclass(frozen=True)
@@ -225,6 +230,14 @@ class ComparedProxy:
                 for thread in os.listdir(f"/proc/{pid}/task"):
                     total += int(Path(f"/proc/{pid}/task/{thread}/schedstat").read_text().split()[0])
         return total / 1e9
+
+    def is_runnable(self) -> bool:
+        """Return whether a process of the load balancer is running, or is waiting for its core."""
+        for pid in _list_process_group(self.pid):
+            with contextlib.suppress(OSError):
+                if Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "R":
+                    return True
+        return False
 
     def memory(self) -> float:
         """Return the resident memory of the load balancer and its worker processes, in MiB."""
@@ -370,6 +383,8 @@ def _balancer_command(
         service["static"] = f"/static={directory}/static"
     if setup.sticky:
         service["sticky"] = "home"
+    if setup.spools:
+        service["buffering"] = "on"
     if setup.limits_rate:
         service["rate-limit"] = f"{RATE_LIMIT}/s"
     if setup.max_concurrency:
@@ -392,6 +407,18 @@ def _balancer_command(
     return [sys.executable, "-P", "-m", "loadbalancer", "serve", *options]
 
 
+def find_nearest_gzip_level(coding: bytes) -> int:
+    """Return the level of zlib, which nginx uses, whose output for the real site is nearest in size to this
+    project's output in `coding`.
+    """
+    bodies = make_site_bodies("page")[::10] + make_site_bodies("data")[::3]
+    ours = sum(len(ENCODERS[coding](len(body))(body, True)) for body in bodies)
+    sizes = {
+        level: sum(len(zlib.compress(body, level, wbits=31)) for body in bodies) for level in range(1, 10)
+    }
+    return min(sizes, key=lambda level: abs(sizes[level] - ours))
+
+
 def _write_nginx_config(
     directory: Path, port: int, addresses: Sequence[str], setup: ComparisonSetup, certificate: Path | None
 ) -> Path:
@@ -405,10 +432,11 @@ def _write_nginx_config(
             port=port,
             servers=" ".join(f"server {address}{may_fail};" for address in addresses),
             to_replicas=NGINX_GRPC if setup.grpc else NGINX_HTTP1,
-            buffers="on" if setup.buffers else "off",
+            buffers="on" if setup.buffers or setup.spools else "off",
+            spool="1024m" if setup.spools else "0",
             features=NGINX_STRIP_PATH * setup.strips
             + NGINX_STICKY * setup.sticky
-            + NGINX_GZIP * setup.compresses
+            + (NGINX_GZIP.format(level=find_nearest_gzip_level(setup.coding)) if setup.compresses else "")
             + NGINX_RATE_LIMIT * setup.limits_rate
             + NGINX_TRUSTED_PROXIES * setup.trusts_proxies,
             rate=RATE_LIMIT,

@@ -1,5 +1,6 @@
 """Benchmarks several load balancers in turns, so that background activity affects all equally."""
 
+import math
 import os
 import shutil
 import tempfile
@@ -32,9 +33,12 @@ REFERENCE_NAMES = (NGINX_NAME, HAPROXY_NAME)
 
 WARM_UP_CONNECTIONS, WARM_UP_SECONDS = 20, 1
 
+MIX_TOLERANCE = 0.1
+"""The relative deviation that `check_response_mix` allows. A run ends with requests in flight."""
+
 
 class ComparisonError(Exception):
-    """The benchmark cannot run, because a required program is missing or there is only one CPU core."""
+    """The benchmark cannot run, or its measurements are not comparable."""
 
 
 @dataclass
@@ -48,6 +52,8 @@ class ProxyMeasurements:
         failures: Total of 4xx and 5xx responses, connection errors and timeouts.
         memory: Resident memory after the last run in MiB, or 0 if unknown.
         reference_cpu: The `cpu` of nginx and HAProxy in the same runs, by name.
+        body_bytes: The mean size of a response body in each run, or 0 if unknown.
+        not_modified: The share of 304 responses in each run.
     """
 
     name: str
@@ -58,6 +64,8 @@ class ProxyMeasurements:
     failures: int = 0
     memory: float = 0.0
     reference_cpu: dict[str, list[float]] = field(default_factory=dict)
+    body_bytes: list[float] = field(default_factory=list)
+    not_modified: list[float] = field(default_factory=list)
 
     @property
     def cpu(self) -> list[float]:
@@ -93,11 +101,12 @@ def compare_peers(
     *,
     builds: Mapping[str, Path] | None = None,
     pause: float = PAUSE_SECONDS,
+    replica: Sequence[str] = (),
 ) -> list[ProxyMeasurements]:
     """Start the load balancers listed in `names`, and measure each of them at each connection count.
 
     Each combination is measured `runs` times, for `seconds` each time. `log` receives a progress line after
-    every run. See `running_peers` for `builds`, and `run_in_turns` for `pause`.
+    every run. See `running_peers` for `builds` and `replica`, and `run_in_turns` for `pause`.
 
     Raises:
         ComparisonError: The machine cannot run the comparison.
@@ -106,7 +115,7 @@ def compare_peers(
     results: dict[tuple[int, str], ProxyMeasurements] = {}
     with (
         tempfile.TemporaryDirectory() as directory,
-        running_peers(Path(directory), names, setup, builds=builds) as peers,
+        running_peers(Path(directory), names, setup, replica, builds=builds) as peers,
     ):
         for group in split_into_groups(peers):
             for peer in group:
@@ -158,8 +167,28 @@ def _measure_run(
         result.rates.append(requests / turns.seconds)
         result.user.append(microseconds * user_share)
         result.system.append(microseconds * (1 - user_share))
+        result.body_bytes.append(turns.result.body_bytes / requests)
+        result.not_modified.append(turns.result.not_modified / requests)
         result.failures += turns.result.failures
         result.memory = peer.memory()
+
+
+def check_response_mix(results: Sequence[ProxyMeasurements], not_modified: float) -> None:
+    """Raise `ComparisonError` unless every run has the share `not_modified` of 304 responses, and all runs of
+    a load balancer have the same mean body size. That size differs between encoders.
+    """
+    for result in results:
+        usual_size = median(result.body_bytes)
+        for share, size in zip(result.not_modified, result.body_bytes, strict=True):
+            if not (
+                math.isclose(share, not_modified, rel_tol=MIX_TOLERANCE)
+                and math.isclose(size, usual_size, rel_tol=MIX_TOLERANCE)
+            ):
+                raise ComparisonError(
+                    f"a run of {result.name} had another mix of responses: {share:.0%} were 304 (expected "
+                    f"{not_modified:.0%}), and the mean body had {size:,.0f} bytes "
+                    f"(usually {usual_size:,.0f}); try more --seconds"
+                )
 
 
 def compute_cpu_ratios(result: ProxyMeasurements, reference: str) -> list[float]:
@@ -189,12 +218,17 @@ def compute_medians(results: Sequence[ProxyMeasurements]) -> list[dict[str, Any]
     ]
 
 
+def format_size(body_bytes: Sequence[float]) -> str:
+    """Return the median of the runs' mean body sizes, or a dash if they are unknown."""
+    return f"{median(body_bytes):.0f}" if any(body_bytes) else "—"
+
+
 def format_table(rows: Sequence[dict[str, Any]]) -> list[str]:
     """Format the rows from `compute_medians` as the lines of a Markdown table, sorted by connection count."""
     lines = [
         "| | connections | requests/s | × nginx | CPU µs/request (user + system) "
-        "| CPU: nginx ÷ this row | memory, MiB | failures |",
-        "|---|---|---|---|---|---|---|---|",
+        "| CPU: nginx ÷ this row | memory, MiB | failures | body bytes |",
+        "|---|---|---|---|---|---|---|---|---|",
     ]
     for row in sorted(rows, key=lambda row: int(row["connections"])):
         cpu, ratio, memory = "—", "—", "—"
@@ -205,6 +239,6 @@ def format_table(rows: Sequence[dict[str, Any]]) -> list[str]:
             memory = f"{row['memory']:.0f}"
         lines.append(
             f"| {row['name']} | {row['connections']:,} | {row['rate']:,.0f} | {row['ratio']:.2f} | {cpu} "
-            f"| {ratio} | {memory} | {row['failures']} |"
+            f"| {ratio} | {memory} | {row['failures']} | {format_size(row.get('body_bytes', []))} |"
         )
     return [*lines, ""]

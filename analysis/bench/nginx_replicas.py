@@ -11,6 +11,7 @@ import socket
 import subprocess
 import time
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 NGINX_CONFIG = """
@@ -95,13 +96,11 @@ def run_replicas(directory: Path, core: int, *, http2: bool = False) -> Iterator
     ports.mkdir()
     for name, size in PAGE_BYTES.items():
         (directory / name).write_bytes(b"0123456789" * (size // 10))
-    texts = _collect_texts()
-    all_text = b"".join(texts)
-    for number, text in enumerate(texts):
+    for number, text in enumerate(_collect_texts()):
         (directory / f"text-{number:02}").write_bytes(text)
-        for name, size in SITE_BYTES.items():
-            start = number * (len(all_text) - size) // len(texts)
-            (directory / f"{name}-{number:02}").write_bytes(all_text[start : start + size])
+    for name in SITE_BYTES:
+        for number, body in enumerate(make_site_bodies(name)):
+            (directory / f"{name}-{number:02}").write_bytes(body)
     headers = " ".join(f'add_header {name} "{value}";' for name, value in FRAMEWORK_HEADERS.items())
     configuration = directory / "replicas.conf"
     configuration.write_text(
@@ -122,6 +121,15 @@ def run_replicas(directory: Path, core: int, *, http2: bool = False) -> Iterator
             nginx.terminate()
 
 
+def make_site_bodies(name: str) -> list[bytes]:
+    """Return the 100 response bodies for a key of `SITE_BYTES`."""
+    text = b"".join(_collect_texts())
+    size = SITE_BYTES[name]
+    starts = (number * (len(text) - size) // 100 for number in range(100))
+    return [text[start : start + size] for start in starts]
+
+
+@cache
 def _collect_texts() -> list[bytes]:
     """Return the response bodies for `/texts/`: 100 of this project's docs and source files, sampled evenly
     from the smallest to the largest.

@@ -20,7 +20,7 @@ from analysis.bench.compared_proxies import (
     ComparisonSetup,
     running_peers,
 )
-from analysis.bench.comparison import ProxyMeasurements, compute_cpu_ratios
+from analysis.bench.comparison import ProxyMeasurements, compute_cpu_ratios, format_size
 
 Results = Mapping[str, Mapping[str, ProxyMeasurements]]
 """The measurements by kind of traffic and by load balancer."""
@@ -40,7 +40,7 @@ def format_summary(results: Results) -> list[str]:
     first, *others = _list_builds(results)
     titles = [f"{_label(first)}: nginx ÷ ours", "HAProxy ÷ ours"]
     titles += [f"{_label(name)}: nginx ÷ ours" for name in others]
-    titles += ["µs: ours, nginx, HAProxy", "failures"]
+    titles += ["µs: ours, nginx, HAProxy", "body bytes", "failures"]
     lines = [f"| Traffic | {' | '.join(titles)} |", "|---" * (len(titles) + 1) + "|"]
     for traffic, by_name in results.items():
         ratios = compute_cpu_ratios(by_name[first], NGINX_NAME)
@@ -50,6 +50,8 @@ def format_summary(results: Results) -> list[str]:
             cells.append("—" if ratio is None else f"{ratio:.2f}")
         times = [by_name[name].cpu if name in by_name else [] for name in (first, NGINX_NAME, HAPROXY_NAME)]
         cells.append(", ".join(f"{median(cpu):.0f}" if cpu else "—" for cpu in times))
+        sizes = [by_name[name].body_bytes for name in (first, NGINX_NAME, HAPROXY_NAME) if name in by_name]
+        cells.append(", ".join(map(format_size, sizes)) if any(sizes[0]) else "—")
         cells.append(str(sum(result.failures for result in by_name.values())))
         lines.append(f"| {traffic} | {' | '.join(cells)} |")
     return [*lines, ""]

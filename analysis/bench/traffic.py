@@ -26,7 +26,7 @@ COOKIE = "sid"
 MILLISECONDS_PER_UNIT = {"us": 0.001, "ms": 1.0, "s": 1000.0}
 """Maps each time unit in wrk's output to its length in milliseconds."""
 
-URL_COUNT = 50_000
+URL_COUNT = 10_000
 """The number of distinct URLs that h2load cycles through."""
 
 STREAMS_PER_CONNECTION = 10
@@ -51,14 +51,13 @@ BROWSER_HEADERS = (
     "sec-fetch-mode: cors",
     "sec-fetch-dest: empty",
     "referer: https://shop.test/products/17",
-    "accept-encoding: gzip, deflate",
     "accept-language: en-US,en;q=0.9",
     *(
         f"cookie: {name}={random.Random(name).randbytes(length // 2).hex()}"
         for name, length in _COOKIE_LENGTHS.items()
     ),
 )
-"""The headers of a browser's HTTP/2 request. They offer neither br nor zstd, which nginx and HAProxy lack."""
+"""The headers of a browser's HTTP/2 request, except for `Accept-Encoding`."""
 
 
 @dataclass(frozen=True)
@@ -70,12 +69,16 @@ class TrafficResult:
         rate: Completed requests per second.
         p99: The 99th latency percentile in milliseconds, or NaN if the load generator does not report it.
         failures: The total of 4xx and 5xx responses, connection errors and timeouts.
+        body_bytes: The total size of the response bodies, or 0 if the load generator does not report it.
+        not_modified: The number of 304 responses, or 0 if the load generator does not report it.
     """
 
     requests: int
     rate: float
     p99: float
     failures: int
+    body_bytes: int = 0
+    not_modified: int = 0
 
 
 Traffic = Callable[[ComparedProxy, int, int], TrafficResult]
@@ -125,9 +128,11 @@ def send_http2(peer: ComparedProxy, connections: int, seconds: int) -> TrafficRe
     return _run_h2load(peer, connections, seconds, f"-m{STREAMS_PER_CONNECTION}")
 
 
-def send_as_browser(peer: ComparedProxy, connections: int, seconds: int) -> TrafficResult:
+def send_as_browser(
+    peer: ComparedProxy, connections: int, seconds: int, codings: str = "gzip, deflate"
+) -> TrafficResult:
     """Send multiplexed HTTP/2 requests with a browser's headers, for the pages, data and images of a site."""
-    headers = [f"--header={header}" for header in BROWSER_HEADERS]
+    headers = [f"--header={header}" for header in (*BROWSER_HEADERS, f"accept-encoding: {codings}")]
     return _run_h2load(
         peer, connections, seconds, f"-m{STREAMS_PER_CONNECTION}", *headers, folders=SITE_FOLDERS
     )
@@ -146,6 +151,18 @@ def send_split_posts(peer: ComparedProxy, connections: int, seconds: int) -> Tra
     program = ["-m", "analysis.bench.posts", str(peer.port), str(connections), str(seconds)]
     done, failed = map(int, run_generator(sys.executable, *program).split())
     return TrafficResult(done, done / seconds, math.nan, failed)
+
+
+def send_uploads(peer: ComparedProxy, connections: int, seconds: int) -> TrafficResult:
+    """Upload bodies of 1 MiB to a `bulk_replica`, on keep-alive connections."""
+    with tempfile.NamedTemporaryFile("w", suffix=".lua") as script:
+        print('wrk.method = "PUT"; wrk.body = string.rep("x", 1024 * 1024)', file=script, flush=True)
+        return _run_wrk(connections, seconds, ["-s", script.name, peer.url("/upload")])
+
+
+def send_downloads(peer: ComparedProxy, connections: int, seconds: int) -> TrafficResult:
+    """Download bodies of 1 MiB from a `bulk_replica`, on keep-alive connections."""
+    return _run_wrk(connections, seconds, [peer.url("/big/1")])
 
 
 def send_grpc_calls(peer: ComparedProxy, connections: int, seconds: int) -> TrafficResult:
@@ -169,17 +186,21 @@ def send_grpc_calls(peer: ComparedProxy, connections: int, seconds: int) -> Traf
 def _run_h2load(
     peer: ComparedProxy, connections: int, seconds: int, *options: str, folders: Sequence[str] = ("/items",)
 ) -> TrafficResult:
-    first = random.randrange(1_000_000)
+    # The last two digits of a path select the body. A client may get through only a few dozen paths, so every
+    # run starts with the same bodies, and a stride spreads them over all 100.
+    first = 100 * random.randrange(10_000)
     with tempfile.NamedTemporaryFile("w", suffix=".txt") as urls:
         for number in range(first, first + URL_COUNT):
-            item, index = divmod(number, len(folders))
-            print(peer.url(f"{folders[index]}/{item:02}?page={number % 1000}"), file=urls)
+            folder = folders[number % len(folders)]
+            print(peer.url(f"{folder}/{37 * number:02}?page={number % 1000}"), file=urls)
         urls.flush()
         text = run_generator("h2load", *options, "-t1", f"-c{connections}", f"-D{seconds}", "-i", urls.name)
     rate = float(re.findall(r"finished in .*?, ([\d.]+) req/s", text)[0])
     done, failed = re.findall(r" (\d+) done, \d+ succeeded, (\d+) failed", text)[0]
     bad = sum(map(int, re.findall(r"(\d+) [45]xx", text)))
-    return TrafficResult(int(done), rate, math.nan, max(int(failed), bad))
+    body_bytes = int(re.findall(r"\((\d+)\) data", text)[0])
+    not_modified = int(re.findall(r"(\d+) 3xx", text)[0])
+    return TrafficResult(int(done), rate, math.nan, max(int(failed), bad), body_bytes, not_modified)
 
 
 def build_request(number: int, host: str, path: str = "") -> bytes:

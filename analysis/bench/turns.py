@@ -30,7 +30,7 @@ one turn and one pause.
 
 SETTLE_SECONDS, MAX_SETTLE_ROUNDS = 0.008, 50
 """After its turn, a load balancer finishes the requests in flight. Its CPU time is checked at this interval,
-at most this often, until it has stopped growing.
+at most this often, until it has stopped growing and the load balancer is asleep.
 """
 
 GRACE_SECONDS = 60.0
@@ -135,6 +135,7 @@ def _take_turn(peer: ComparedProxy, turns: Turns[T]) -> None:
     for _ in range(MAX_SETTLE_ROUNDS):
         time.sleep(SETTLE_SECONDS)
         previous, cpu = cpu, peer.exact_cpu_seconds()
-        if cpu - previous < SETTLE_SECONDS / 2:
+        # The CPU time also stands still while another program or the hypervisor has the core.
+        if cpu - previous < SETTLE_SECONDS / 2 and not peer.is_runnable():
             break
     turns.cpu_seconds += cpu - cpu_before

@@ -6,7 +6,7 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from statistics import median
@@ -42,6 +42,10 @@ WITH_ACCESS_LOG = ComparisonSetup(access_log=True)
 HUNDRED_REPLICAS = ComparisonSetup(replicas=100)
 ALL_FEATURES = ComparisonSetup(replicas=100, cookie=traffic.COOKIE, access_log=True)
 REAL_SITE = ComparisonSetup(tls=True, named=True, access_log=True, compresses=True, limits_rate=True)
+SITE_NOT_MODIFIED = traffic.SITE_FOLDERS.count("/site/cached") / len(traffic.SITE_FOLDERS)
+BUFFERED = ComparisonSetup(spools=True)
+
+BULK_REPLICA = (sys.executable, "-m", "analysis.bench.bulk_replica")
 
 BALANCERS = (FAST_LANE_NAME, COMPILED_NAME, NGINX_NAME, HAPROXY_NAME)
 
@@ -55,7 +59,7 @@ PAGE_CONNECTIONS = 64
 """The number of clients in the workloads that fetch whole pages or send bodies."""
 
 DOWNLOAD_CONNECTIONS = 8
-"""The number of clients in the workload that downloads large static files."""
+"""The number of clients in the workloads that transfer large bodies."""
 
 SHORT_CONNECTIONS = 64
 """The number of clients in the workload that opens a new connection for each request."""
@@ -121,6 +125,8 @@ class ThroughputWorkload:
         names: The load balancers to compare.
         connections: The connection counts. If empty, those of the `BenchmarkOptions` apply.
         pause: The seconds without traffic between two turns.
+        replica: The replica command. The default is nginx.
+        not_modified: For a mix of responses, the share of 304s. Every run is then checked for the same mix.
     """
 
     title: str
@@ -129,6 +135,8 @@ class ThroughputWorkload:
     setup: ComparisonSetup = PLAIN
     connections: Sequence[int] = ()
     pause: float = PAUSE_SECONDS
+    replica: Sequence[str] = ()
+    not_modified: float | None = None
 
     def __call__(self, options: BenchmarkOptions) -> list[str]:
         if not self.can_run:
@@ -146,7 +154,7 @@ class ThroughputWorkload:
     def measure(
         self, options: BenchmarkOptions, names: Sequence[str], counts: Sequence[int]
     ) -> list[comparison.ProxyMeasurements]:
-        return comparison.compare_peers(
+        results = comparison.compare_peers(
             options.runs,
             options.seconds,
             counts,
@@ -156,7 +164,11 @@ class ThroughputWorkload:
             self.setup,
             builds=options.builds,
             pause=self.pause,
+            replica=self.replica,
         )
+        if self.not_modified is not None:
+            comparison.check_response_mix(results, self.not_modified)
+        return results
 
     def _count_instructions(self, options: BenchmarkOptions, profiles: Path) -> list[str]:
         lines = ["| | thousands of instructions per request | profile |", "|---|---|---|"]
@@ -169,6 +181,7 @@ class ThroughputWorkload:
                 Path(directory),
                 names,
                 self.setup,
+                self.replica,
                 builds=options.builds,
                 wrapper=instructions.build_wrapper(Path(directory)),
             ) as peers,
@@ -296,10 +309,9 @@ def _measure_http2_bodies(options: BenchmarkOptions) -> list[str]:
 def _measure_large_bodies(options: BenchmarkOptions, title: str, setup: ComparisonSetup) -> list[str]:
     if shutil.which("curl") is None:
         return [f"{title} Not measured: curl is not installed.", ""]
-    bulk = (sys.executable, "-m", "analysis.bench.bulk_replica")
     with (
         tempfile.TemporaryDirectory() as directory,
-        running_peers(Path(directory), BALANCERS, setup, bulk) as peers,
+        running_peers(Path(directory), BALANCERS, setup, BULK_REPLICA) as peers,
     ):
         rows = latency_memory_bodies.measure_large_bodies(
             peers, Path(directory), options.body, options.runs, options.log
@@ -333,6 +345,14 @@ ROWS: dict[str, BenchmarkWorkload] = {
         traffic.send_as_browser,
         setup=REAL_SITE,
         connections=(HTTP2_CONNECTIONS,),
+        not_modified=SITE_NOT_MODIFIED,
+    ),
+    "site-zstd": ThroughputWorkload(
+        "The same site with a current browser's `Accept-Encoding`. nginx and HAProxy respond with gzip.",
+        partial(traffic.send_as_browser, codings="gzip, deflate, br, zstd"),
+        setup=replace(REAL_SITE, coding=b"zstd"),
+        connections=(HTTP2_CONNECTIONS,),
+        not_modified=SITE_NOT_MODIFIED,
     ),
     "varied": ThroughputWorkload(
         "Varied traffic: requests differ in path, query and cookie, and responses differ in a header.",
@@ -389,6 +409,29 @@ ROWS: dict[str, BenchmarkWorkload] = {
         setup=ComparisonSetup(buffers=True),
         connections=(PAGE_CONNECTIONS,),
         pause=BURST_PAUSE_SECONDS,
+    ),
+    "buffered-posts": ThroughputWorkload(
+        "POST requests whose body follows, with `buffering = on`.",
+        traffic.send_split_posts,
+        NGINX_COMPARISON,
+        BUFFERED,
+        (PAGE_CONNECTIONS,),
+    ),
+    "buffered-uploads": ThroughputWorkload(
+        "Uploads of 1 MiB, which both load balancers buffer.",
+        traffic.send_uploads,
+        NGINX_COMPARISON,
+        BUFFERED,
+        (DOWNLOAD_CONNECTIONS,),
+        replica=BULK_REPLICA,
+    ),
+    "buffered-downloads": ThroughputWorkload(
+        "Downloads of 1 MiB, which both load balancers buffer.",
+        traffic.send_downloads,
+        NGINX_COMPARISON,
+        BUFFERED,
+        (DOWNLOAD_CONNECTIONS,),
+        replica=BULK_REPLICA,
     ),
     "sparse": ThroughputWorkload(
         "Sparse traffic: one varied request at a time, 1 ms after the previous response.",
@@ -495,6 +538,7 @@ ROWS: dict[str, BenchmarkWorkload] = {
 
 SUMMARY_ROWS = {
     "site": "a real site",
+    "site-zstd": "a real site, with zstd",
     "varied": "varied GETs",
     "trusted-proxies": "behind a CDN",
     "queue": "queued requests",
@@ -505,6 +549,9 @@ SUMMARY_ROWS = {
     "http2-post-bursts": "HTTP/2 POSTs in bursts",
     "posts": "POSTs whose body follows",
     "post-bursts": "POSTs in bursts",
+    "buffered-posts": "buffered POSTs",
+    "buffered-uploads": "buffered uploads of 1 MiB",
+    "buffered-downloads": "buffered downloads of 1 MiB",
     "sparse": "one request at a time",
     "static-2k": "static file of 2 kB",
     "static-10m": "static file of 10 MB",
