@@ -72,6 +72,7 @@ class LogCode(StrEnum):
     DEPLOYMENT_ROLLED_BACK = "deployment_rolled_back"
     DEPLOYMENT_ROLLING_BACK = "deployment_rolling_back"
     DESIRED_STATE_READ_FAILED = "desired_state_read_failed"
+    DESIRED_STATE_RECOVERED = "desired_state_recovered"
     DESIRED_STATE_RESTORED = "desired_state_restored"
     DESIRED_STATE_RETAINED = "desired_state_retained"
     DESIRED_STATE_WRITE_FAILED = "desired_state_write_failed"

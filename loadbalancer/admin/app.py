@@ -83,6 +83,7 @@ class AdminContext:
         retired: Returns the names of removed services whose versions are still saved.
         owners: Returns the project of each running or removed service that has one.
         warnings: Returns the configuration warnings.
+        recovery: Returns why the list of services had to be recovered from a copy, or "".
         describe_change: Returns the state of a configuration change of the addressed service.
         projects: Carries out `up` and `down`.
     """
@@ -100,6 +101,7 @@ class AdminContext:
     warnings: Callable[[], Sequence[ConfigWarning]] = tuple
     describe_change: DescribeChange | None = None
     projects: ProjectCommands | None = None
+    recovery: Callable[[], str] = str
 
 
 def create_admin_app(context: AdminContext, role: str = "", *, needs_token: bool) -> Quart:
@@ -291,6 +293,7 @@ def _collect_status_inputs(context: AdminContext) -> StatusInputs:
         context.config_errors(),
         context.unmatched_requests,
         context.warnings(),
+        context.recovery(),
     )
 
 

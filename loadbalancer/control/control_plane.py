@@ -127,6 +127,7 @@ class ControlPlane:
                 *self._manager.errors,
             ],
             warnings=lambda: context.warnings,
+            recovery=lambda: self._desired.recovery,
             retired=lambda: self._desired.retired,
             owners=lambda: self._desired.owners,
             describe_change=lambda id: self._config.describe_change(current_service().service.name, id),

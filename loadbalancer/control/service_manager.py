@@ -165,7 +165,12 @@ class ServiceManager:
         """Store the wanted services (see `DesiredServices.with_services`). Call `wait_until_applied`
         afterwards to reconcile them.
         """
-        await self.store.update(lambda state: self._compute_cutover(state.with_services(services, given)))
+
+        async def change(state: DesiredServices) -> DesiredServices:
+            state = state.with_services(services, given).model_copy(update={"recovery": ""})
+            return await self._compute_cutover(state)
+
+        await self.store.update(change)
 
     async def wait_until_applied(
         self, services: Sequence[ServiceEntry], project: str, *, force: bool = False

@@ -59,6 +59,7 @@ class FleetStartup:
         self._wall_clock = wall_clock
         self._was_waiting = False
         """Whether the service was waiting for its first `deploy`. A restart does not end that wait."""
+        self._recovery = ""
         self.instances: Sequence[Instance] | None = None
         """The instances that the previous load balancer process left behind, or None until the backend is
         open.
@@ -100,6 +101,7 @@ class FleetStartup:
         if fresh or (saved is None and not found):
             return None
         saved = saved or SavedFleet()
+        self._recovery = saved.recovery
         stored = upgrade_state(saved, options, now, found, serving)
         if not saved.is_partial and _has_nothing_to_resume(stored, new_options.service, found):
             self._was_waiting = not stored.current
@@ -128,7 +130,9 @@ class FleetStartup:
         the error) instead of raising that error.
         """
         check_capacity(options.size, options)
-        desired, failure, now = DesiredFleet(), None, to_datetime(self._wall_clock())
+        desired = DesiredFleet(recovery=self._recovery)
+        failure = None
+        now = to_datetime(self._wall_clock())
         request = ConfigRequest.from_options(options)
         version = plan_version(desired, request.to_version_request()).version
         version = version.model_copy(update={"created_at": now})

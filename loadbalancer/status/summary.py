@@ -258,6 +258,22 @@ def describe_config_warning(warning: ConfigWarning) -> StatusProblem:
     return StatusProblem(Severity.WARN, "the configuration has a problem", warning.message, hint)
 
 
+def describe_recovered_list(reason: str) -> StatusProblem:
+    """Return a warning that the saved list of services was damaged."""
+    hint = "check the disk and `loadbalancer services`; the next `up` or `apply` ends this warning"
+    return StatusProblem(Severity.WARN, "the list of services was recovered from a copy", reason, hint)
+
+
+def describe_recovered_service(service: str, fleet_name: str, reason: str) -> StatusProblem:
+    """Return a warning that the saved state of a service was damaged."""
+    title = f"the state of {fleet_name or 'the service'} was recovered from a copy"
+    hint = (
+        f"check the disk and `{cli_hint('versions', fleet_name)}`; no folder or image is deleted until the "
+        "next deployment succeeds, which ends this warning"
+    )
+    return StatusProblem(Severity.WARN, title, reason, hint, services=(service,))
+
+
 def describe_failed_rollback(service: str, fleet_name: str, deployment: Deployment) -> StatusProblem:
     """Return a warning that a deployment could not be rolled back, so that its version may still serve."""
     title = f"the rollback of {fleet_name or 'the service'} has failed"

@@ -36,7 +36,7 @@ def test_deployment_and_rollback_resume_after_crash(fleet: str, image_with: Call
         assert first in after["NetworkSettings"]["Networks"][f"loadbalancer-{fleet}"]["Aliases"]
         protected = docker("images", "--no-trunc", "--quiet", f"loadbalancer-kept:{fleet}-*").split()
         assert {*protected} == {before["Image"], after["Image"]}, "a prune removes neither version"
-        (kept,) = list_state_volumes(fleet)
+        kept, _fallback = list_state_volumes(fleet)
         assert "hunter2" not in docker("volume", "inspect", kept), "nobody who lists volumes reads it"
 
         mark = lb.mark()

@@ -62,6 +62,7 @@ class StatusInputs:
     config_errors: Sequence[str] = ()
     unmatched_requests: Iterable[UnmatchedRequest] = ()
     warnings: Sequence[ConfigWarning] = ()
+    recovery: str = ""
 
 
 @dataclass
@@ -165,6 +166,8 @@ def _select_config_problems(inputs: StatusInputs, service: str) -> StatusInputs:
 
 def _find_warnings(inputs: StatusInputs, rows: Sequence[ServiceSummary]) -> Iterator[StatusProblem]:
     yield from map(summary.describe_config_warning, inputs.warnings)
+    if inputs.recovery:
+        yield summary.describe_recovered_list(inputs.recovery)
     for (service, sampler), row in zip(inputs.services, rows, strict=True):
         exposed = [
             (replica.hostname, instance.exposed_addresses)
@@ -179,6 +182,8 @@ def _find_warnings(inputs: StatusInputs, rows: Sequence[ServiceSummary]) -> Iter
             yield StatusProblem(
                 Severity.WARN, "the state is not saved", problem, hint, services=(service.name,)
             )
+        if recovery := sampler.fleet.desired.recovery:
+            yield summary.describe_recovered_service(service.name, sampler.fleet.name, recovery)
         if failed := sampler.fleet.desired.failed_rollback:
             yield summary.describe_failed_rollback(service.name, sampler.fleet.name, failed)
         if held := sampler.fleet.desired.list_held_controls():

@@ -1,11 +1,14 @@
 """Persists the desired state in the Docker Engine, as a sequence of volumes or Swarm configs.
 
-Volumes and configs cannot be modified, so each write creates an object with the next sequence number. The
-previous object is removed only afterwards, so one always exists. The state is compressed and base64-encoded
-so that listing the objects does not expose a password by accident. This is not encryption: anyone with access
-to the engine can decode it, just as they can read a replica's environment.
+Volumes and configs cannot be modified, so each write creates two objects with the next sequence numbers: the
+fallback copy and the primary copy. The previous objects are removed only afterwards, so one always exists.
+
+The state is compressed and base64-encoded so that listing the objects does not expose a password by accident.
+This is not encryption: anyone with access to the engine can decode it, just as they can read a replica's
+environment.
 """
 
+import re
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -31,9 +34,7 @@ from loadbalancer.backends.docker.container_config import (
     get_labels,
     read_legacy_replica_count,
 )
-from loadbalancer.error_codes import ErrorCode
-from loadbalancer.errors import BackendError
-from loadbalancer.fleet.model.storage import StateStorage
+from loadbalancer.fleet.model.storage import StateCorruptedError, StateStorage
 
 LABEL_DOCUMENT = "loadbalancer.document"
 """The label of a volume or Swarm config that holds the desired state. The value is the fleet name."""
@@ -92,10 +93,13 @@ class EngineStateStore:
         async with engine_call("read the saved state"):
             objects = await self._object_store.list_objects()
         if (text := _decode_newest(objects)) is None:
-            raise BackendError(
-                "cannot read the saved state: it was modified externally", code=ErrorCode.STATE_CORRUPTED
-            )
+            raise StateCorruptedError(f"{_sort_newest_first(objects)[0].id} has lost its contents")
         return text
+
+    async def read_fallback(self) -> str:
+        async with engine_call("read the saved state"):
+            objects = await self._object_store.list_objects()
+        return next(filter(None, map(_decode, _sort_newest_first(objects)[1:])), "")
 
     async def read_legacy(self) -> str:
         """Return the saved state if it is intact and a release up to 1.0.0 wrote it, else an empty string."""
@@ -121,7 +125,9 @@ class EngineStateStore:
             previous = await self._object_store.list_objects()
             if text:
                 sequence = 1 + max((stored.sequence for stored in previous), default=0)
-                await self._object_store.put(sequence, urlsafe_b64encode(compress(text.encode())).decode())
+                payload = urlsafe_b64encode(compress(text.encode())).decode()
+                await self._object_store.put(sequence, payload)
+                await self._object_store.put(sequence + 1, payload)
             for stored in previous:
                 await self._object_store.remove(stored)
 
@@ -130,12 +136,16 @@ def _decode_newest(objects: list[EngineStateObject]) -> str | None:
     """Return the state text from the object with the highest sequence number. Return an empty string if there
     are no objects, or None if the text cannot be decoded.
     """
-    if not objects:
-        return ""
+    return _decode(_sort_newest_first(objects)[0]) if objects else ""
+
+
+def _sort_newest_first(objects: list[EngineStateObject]) -> list[EngineStateObject]:
+    return sorted(objects, key=lambda stored: stored.sequence, reverse=True)
+
+
+def _decode(stored: EngineStateObject) -> str | None:
     try:
-        return decompress(
-            urlsafe_b64decode(max(objects, key=lambda stored: stored.sequence).payload)
-        ).decode()
+        return decompress(urlsafe_b64decode(stored.payload)).decode() or None
     except (ValueError, error):
         return None
 
@@ -144,6 +154,11 @@ def parse_sequence(labels: dict[str, str]) -> int:
     """Return the sequence number in an object's labels, or 0 if it is missing or invalid."""
     sequence = labels.get(LABEL_ORDER, "")
     return int(sequence) if sequence.isdecimal() else 0
+
+
+def _build_name_pattern(fleet: str) -> str:
+    """Return a regular expression, valid in Python and in Docker's filters, for a fleet's state volumes."""
+    return f"^loadbalancer-document-([0-9]+)-{fleet.replace('.', '[.]')}$"
 
 
 class VolumeObjectStore:
@@ -156,19 +171,24 @@ class VolumeObjectStore:
         self._fleet = fleet
 
     async def list_objects(self) -> list[EngineStateObject]:
+        # A volume that was restored from its files has its name but no labels. It is evidence of lost state,
+        # and creating a volume of that name would succeed without storing anything.
         listed: dict[str, Any] = await self._docker.volumes.list(  # type: ignore[no-untyped-call]
-            filters={"label": [f"{LABEL_DOCUMENT}={self._fleet}"]}
+            filters={"name": [self._fleet]}
         )
-        return [
-            EngineStateObject(
-                volume["Name"],
-                parse_sequence(volume["Labels"]),
-                volume["Labels"].get(LABEL_TEXT, ""),
-                volume["Labels"].get(LABEL_RELEASE, ""),
-                volume.get("CreatedAt", ""),
-            )
-            for volume in listed["Volumes"] or ()
-        ]
+        objects = []
+        for volume in listed["Volumes"] or ():
+            if match := re.fullmatch(_build_name_pattern(self._fleet), volume["Name"]):
+                labels = volume["Labels"] or {}
+                stored = EngineStateObject(
+                    volume["Name"],
+                    int(match[1]),
+                    labels.get(LABEL_TEXT, ""),
+                    labels.get(LABEL_RELEASE, ""),
+                    volume.get("CreatedAt", ""),
+                )
+                objects.append(stored)
+        return objects
 
     async def put(self, sequence: int, payload: str) -> None:
         labels = {
@@ -212,7 +232,9 @@ class VolumeStorage(EngineStateStore, StateStorage):
 
     @property
     def reset_command(self) -> str:
-        return f"docker volume rm $(docker volume ls --quiet --filter label={LABEL_DOCUMENT}={self._fleet})"
+        return (
+            f"docker volume rm $(docker volume ls --quiet --filter 'name={_build_name_pattern(self._fleet)}')"
+        )
 
     async def _convert_legacy_state(self, stored: str) -> str:
         """Return the desired state that a release before 1.0 saved, as JSON. Return an empty string if there

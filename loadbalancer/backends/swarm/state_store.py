@@ -45,7 +45,7 @@ class ConfigObjectStore:
             EngineStateObject(
                 config["ID"],
                 parse_sequence(config["Spec"]["Labels"]),
-                urlsafe_b64decode(config["Spec"]["Data"]).decode(),
+                urlsafe_b64decode(config["Spec"]["Data"]).decode(errors="replace"),
             )
             for config in listed
         ]

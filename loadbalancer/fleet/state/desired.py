@@ -513,6 +513,8 @@ class DesiredFleet(StoredState):
                 current, former = (record.new, record.old) if is_done else (record.old, record.new)
                 changes.update(current=current, is_rolled_back=record.is_manual_rollback)
                 changes.update(applied=record.options or self.applied)
+                if not record.is_manual_rollback:
+                    changes.update(recovery="")
                 if record.is_manual_rollback and former in self.served and former not in self.rejected:
                     changes.update(rejected=(*self.rejected, former))
             record = record.update(record.since, options=None)

@@ -5,7 +5,9 @@ therefore takes effect anyway and is persisted as soon as possible. A `strict` u
 """
 
 import asyncio
+import json
 from collections.abc import Awaitable, Callable, Collection
+from contextlib import suppress
 from typing import Generic, Self, TypeVar
 
 import structlog
@@ -14,7 +16,7 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.backend import Backend
-from loadbalancer.fleet.model.storage import NullStorage, StateStorage, StorageFullError
+from loadbalancer.fleet.model.storage import NullStorage, StateCorruptedError, StateStorage, StorageFullError
 from loadbalancer.log_codes import LogCode
 from loadbalancer.util.fifo_lock import FifoReadWriteLock
 from loadbalancer.util.tasks import BackgroundTasks
@@ -28,7 +30,7 @@ waits without a limit.
 WRITE_RETRY_SECONDS = 1.0
 
 VERIFY_INTERVAL_SECONDS = 30.0
-"""Interval between checks that the saved state has not been deleted."""
+"""Interval between checks that the saved state has not been deleted or damaged."""
 
 log = structlog.get_logger(__name__)
 
@@ -38,24 +40,41 @@ class StoredState(BaseModel):
 
     model_config = ConfigDict(frozen=True)
 
+    recovery: str = ""
+    """Why this state had to be recovered from a copy, or "". A copy may be out of date, so nothing is deleted
+    for being absent from it until the user's next change clears this field.
+    """
+
     @classmethod
     async def load(cls, storage: StateStorage) -> Self | None:
-        """Return the state saved in `storage`, or None if there is none.
+        """Return the state saved in `storage`, or None if there is none. If the primary copy is damaged,
+        return the fallback copy with `recovery` set.
 
         Raises:
-            BackendError: The state is corrupt, or the storage is unreachable.
+            BackendError: No copy is intact, or the storage is unreachable.
         """
-        text = await storage.read_state()
+        try:
+            return cls._parse(await storage.read_state())
+        except StateCorruptedError as error:
+            damage = str(error)
+        with suppress(StateCorruptedError):
+            if (fallback := cls._parse(await storage.read_fallback())) is not None:
+                log.warning("damaged state recovered", code=LogCode.DESIRED_STATE_RECOVERED, reason=damage)
+                return fallback.model_copy(update={"recovery": damage})
+        raise StateCorruptedError(
+            f"cannot read the saved state ({damage}), and it has no intact copy; nothing was deleted; to "
+            "rebuild it with `loadbalancer up` or `loadbalancer restore`, first discard it: "
+            f"{storage.reset_command}"
+        )
+
+    @classmethod
+    def _parse(cls, text: str) -> Self | None:
         try:
             return cls.model_validate_json(text) if text else None
         except ValidationError as error:
             first_error = error.errors()[0]
             location = ".".join(map(str, first_error["loc"]))
-            raise BackendError(
-                f"cannot read the saved state ({location}: {first_error['msg']}); to reset it, run: "
-                f"{storage.reset_command}",
-                code=ErrorCode.STATE_CORRUPTED,
-            ) from None
+            raise StateCorruptedError(f"{location}: {first_error['msg']}".removeprefix(": ")) from None
 
     def serialize(self) -> str:
         return self.model_dump_json(exclude_defaults=True)
@@ -144,7 +163,7 @@ class StateStore(Generic[StateT]):
         await wait_shielded(self._tasks.start(self._update(change, strict), "update desired state"))
 
     async def maintain(self) -> float:
-        """Retry a failed write, or save the state again if someone has deleted it. Return the seconds until
+        """Retry a failed write, or save the state again if it is gone or damaged. Return the seconds until
         the next call is due.
         """
         if self._clock() >= self._maintenance_due_at:
@@ -199,8 +218,10 @@ class StateStore(Generic[StateT]):
 
     async def _verify_and_persist(self) -> None:
         try:
-            if self._persisted is not None and not await self._storage.read_state():
-                self._persisted = None
+            if self._persisted is not None:
+                json.loads(await self._storage.read_state())
+        except (StateCorruptedError, json.JSONDecodeError):
+            self._persisted = None
         except BackendError as error:
             log.debug(
                 "cannot check the saved state",

@@ -102,6 +102,7 @@ def test_failed_start_leaves_kept_replicas_and_the_default_removes_them(tmp_path
         (state,) = (tmp_path / "state" / "loadbalancer").glob("default-*.json")
         saved = state.read_text()
         state.write_text("[")
+        state.with_suffix(".json.fallback").unlink()
         with pytest.raises(AssertionError, match="cannot read the saved state"):
             lb.start()
         state.write_text(saved)

@@ -429,7 +429,11 @@ async def test_stores_state_in_private_file(tmp_path: Path, monkeypatch: pytest.
     assert file.read_text() == "first", "a call that is cancelled cannot overtake the next one"
     await storage.write_state("Grüße")
     assert await storage.read_state() == "Grüße"
-    assert {one.name for one in file.parent.iterdir()} == {file.name, f".{file.name}.reserve"}
+    assert {one.name for one in file.parent.iterdir()} == {
+        file.name,
+        f"{file.name}.fallback",
+        f".{file.name}.reserve",
+    }
     assert file.stat().st_mode & 0o777 == 0o600
     monkeypatch.setattr("locale.getencoding", lambda: "latin-1")
     for encoding in ("utf-8", "latin-1"):  # An earlier release took the encoding of the locale.
