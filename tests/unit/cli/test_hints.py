@@ -3,6 +3,7 @@
 import click
 import pytest
 
+from loadbalancer.cli.commands.root import commands
 from loadbalancer.cli.output.hints import add_destination, set_destination
 
 
@@ -13,13 +14,14 @@ from loadbalancer.cli.output.hints import add_destination, set_destination
         "run: loadbalancer jobs logs{0} --follow 1",
         "run: loadbalancer run{0} -- sh -c 'COMMAND'",
         "abort it (loadbalancer rollback{0})",
-        "edit `env` and run `up{0}`, but do not run `rollback`",
+        "any words may precede loadbalancer up{0}, but `rollback` alone only names a command",
+        "/opt/loadbalancer up is a path, and loadbalancer nonsense is no command",
         "start `loadbalancer serve`, or run: loadbalancer init",
     ],
 )
 def test_option_precedes_the_arguments_of_commands_that_take_it(template: str) -> None:
     message = template.format("")
-    with click.Context(click.Command("up")):
+    with click.Context(commands):
         assert add_destination(message) == message
         set_destination("test")
         assert add_destination(message, ["web-test"]) == template.format(" --destination test")
