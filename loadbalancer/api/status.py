@@ -102,6 +102,8 @@ class StatusProblem(TypedDict):
     remedy: str
     output: str
     services: list[str]
+    logs: NotRequired[str | None]
+    """The path in the admin API of the output that explains the problem."""
 
 
 class BufferingSummary(TypedDict):
@@ -148,6 +150,8 @@ class ServiceSummary(TypedDict):
     """The project whose `up` has configured the service."""
     drift_advice: list[str]
     """Sentences that explain `drift` and say what to do, with commands in backticks."""
+    deploying: NotRequired[int | None]
+    """The version that a running deployment or rollback is moving to."""
     urls: NotRequired[list[str]]
     """Where visitors reach the service. The host `*` stands for the server. Servers before 1.2.0 omit it."""
 

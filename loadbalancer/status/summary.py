@@ -12,11 +12,14 @@ from typing import Self
 from urllib.parse import urlsplit
 
 from loadbalancer.advice import cli_hint, explain_held_controls
+from loadbalancer.config.defaults import DEFAULT_SERVICE
 from loadbalancer.config.middleware_options import REJECTING_MIDDLEWARE
 from loadbalancer.config.services import ConfigWarning, ServiceSettings, format_route
 from loadbalancer.fleet.api_views import ProcessTypeState
 from loadbalancer.fleet.cron import CronJobView
 from loadbalancer.fleet.model import exit_reasons
+from loadbalancer.fleet.model.reason_codes import Reason
+from loadbalancer.fleet.state.changes import ChangeStage
 from loadbalancer.fleet.state.desired import Deployment, DeploymentStage, DesiredFleet
 from loadbalancer.net.hostnames import covers_host
 from loadbalancer.status.diagnosis import Diagnosis, ServiceStatus
@@ -67,6 +70,7 @@ class StatusProblem:
     remedy: str
     output: str = ""
     services: tuple[str, ...] = ()
+    logs: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,6 +119,7 @@ class ServiceSummary:
     drift_advice: tuple[str, ...] = ()
     """Sentences that explain `drift` and say what to do, with commands in backticks."""
     buffering: BufferingSummary | None = None
+    deploying: int | None = None
     urls: tuple[str, ...] = ()
 
 
@@ -207,6 +212,7 @@ def list_problems(
     unmatched: Sequence[UnmatchedRequest],
     warnings: Sequence[StatusProblem] = (),
     project_services: Collection[str] = (),
+    failed_deployments: Mapping[str, Deployment] | None = None,
 ) -> list[StatusProblem]:
     """Return the problems of all services, certificates and the configuration, most severe first.
 
@@ -217,6 +223,7 @@ def list_problems(
         unmatched: The requests of the last minute that matched no service.
         warnings: Additional problems to include, which do not keep any service from serving.
         project_services: The names of the services that `up` has configured.
+        failed_deployments: The result of `find_failed_change` for each service that has one.
     """
     problems = []
     for service, diagnosis in services:
@@ -242,10 +249,32 @@ def list_problems(
                 continue  # The service's diagnosis reports it.
             if error.service in project_services:  # An `apply` would take the service from its project.
                 hint = "fix the project's code or configuration, then run `loadbalancer up` in its directory"
+            failed = (failed_deployments or {}).get(error.service)
+            # The service may have further errors, such as an unreadable file.
+            if failed and Reason.from_source(failed.reason or "").summary in error.reason:
+                problems.append(_describe_failed_deployment(error.service, failed, hint))
+                continue
         problems.append(StatusProblem(Severity.BAD, "the configuration is not fully applied", error, hint))
     if unmatched:
         problems.append(_describe_unmatched(unmatched, all_services))
     return sorted([*problems, *warnings], key=lambda problem: _severity_rank(problem.level))
+
+
+def find_failed_change(desired: DesiredFleet) -> Deployment | None:
+    """Return the deployment with which a service's latest configuration change has failed, or None."""
+    if desired.change is None or desired.change.stage is not ChangeStage.FAILED:
+        return None
+    id = desired.change.deployment
+    return desired.find_deployment(lambda record: record.id == id)
+
+
+def _describe_failed_deployment(service: str, deployment: Deployment, hint: str) -> StatusProblem:
+    reason = Reason.from_source(deployment.reason or "")
+    name = "" if service == DEFAULT_SERVICE else service
+    title = f"version {deployment.new} of {name or 'the service'} was not deployed"
+    hint = f"read `{cli_hint(f'logs --version {deployment.new}', name)}`, {hint}"
+    logs = f"/lb/services/{service}/logs?version={deployment.new}"
+    return StatusProblem(Severity.BAD, title, reason.summary, hint, reason.output, logs=logs)
 
 
 def describe_config_warning(warning: ConfigWarning) -> StatusProblem:

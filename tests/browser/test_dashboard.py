@@ -119,7 +119,7 @@ async def test_deploy_and_roll_back(page: Page, lb: LoadBalancer) -> None:
     await run_action(page, "deploy", env="COLOUR=blue\nNOTHING", canary="34", bake="0.5")
     await expect_success(page)
     await expect(page.locator("#stages .present, #stages .past").first).to_be_visible()
-    await expect(page.locator("#deployment-text")).to_contain_text("done")
+    await expect(page.locator("#stages [aria-current=step]")).to_have_class("past")
     await expect(page.locator("#deployment-progress")).to_contain_text(in_order(3, 3))
     await expect(version).not_to_have_text(before)
     await expect(page.locator("#drift")).to_contain_text("env.COLOUR")
@@ -127,11 +127,11 @@ async def test_deploy_and_roll_back(page: Page, lb: LoadBalancer) -> None:
     await expect(page.locator("#drift")).not_to_contain_text("blue")
     await expect(page.locator("#drift")).not_to_contain_text("--force")  # That would delete the variable.
     await run_action(page, "roll-back")
-    await expect_success(page, "rolling-back")
-    await expect(page.locator("#deployment-text")).to_contain_text("rolled-back")
+    await expect_success(page)
+    await expect(page.locator("#stages [aria-current=step]")).to_have_class("undone")
     await expect(version).to_have_text(before)
     await expect(page.locator("#drift")).to_be_hidden()
-    await expect(page.locator("#journal")).to_contain_text("rolled-back")
+    await expect(page.locator("#journal")).to_contain_text("was rolled back")
 
 
 async def test_pause_and_resume(page: Page, lb: LoadBalancer) -> None:

@@ -1,7 +1,9 @@
 """The dashboard with several services of which one is down, and the error page that visitors get."""
 
+import asyncio
 import re
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from playwright.async_api import Browser, Page, expect
@@ -14,7 +16,9 @@ from tests.support.browser.pages import (
     in_order,
     new_context,
 )
+from tests.support.deployments import assert_succeeds
 from tests.support.harness import LoadBalancer
+from tests.support.shop_project import run_in, write_shop
 from tests.support.status_scenario import SERVICES
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
@@ -41,7 +45,7 @@ async def test_outage_banner_links_to_replicas(page: Page, lb: LoadBalancer) -> 
     await check_layout_and_accessibility(page)
 
     await page.set_viewport_size({"width": 390, "height": 844})
-    await page.get_by_role("link", name="blog").click()
+    await page.get_by_role("link", name="blog", exact=True).click()
     await expect(page.locator("#services")).to_be_hidden()
     await expect(outage.locator("#verdict-text")).to_contain_text(in_order(0, 1))
     for part in (".reason", "[data-act=remove]"):
@@ -61,6 +65,37 @@ async def test_shows_deployment_steps_and_rolls_back_to_version(page: Page, lb: 
     await page.locator("#versions button[value='1']").click()
     await confirm_dialog(page)
     await expect(step).to_have_class("undone")
+
+
+async def test_open_page_follows_a_migration_that_fails(page: Page, tmp_path: Path) -> None:
+    shop = write_shop(tmp_path / "shop", 1)
+    end = tmp_path / "end"
+    with LoadBalancer("--backend", "process", "--empty", replicas=None) as lb:
+        assert_succeeds(await asyncio.to_thread(run_in, shop, lb, "up"))
+        await open_dashboard(page, lb)
+        await expect(page.locator("#place a")).to_have_attribute("href", f"http://shop.test:{lb.port}")
+        await expect(page.locator("section.ring")).to_be_hidden()
+
+        write_shop(shop, 2, 'release-command = "sh migrate"')
+        (shop / "migrate").write_text(
+            f"echo adding a column; until [ -e '{end}' ]; do sleep 0.1; done; false"
+        )
+        up = asyncio.create_task(asyncio.to_thread(run_in, shop, lb, "up"))
+        try:
+            await expect(page.locator("#deployment-steps")).to_contain_text("adding a column")
+            await expect(page.locator("#stages li").first).to_have_class("present")
+            await expect(page.locator("#drift")).to_be_hidden()
+        finally:
+            end.touch()
+            result = await up
+        assert (result.returncode, result.stderr.count("adding a column")) == (1, 1)
+
+        log = await page.locator("#problems a").get_attribute("href")
+        assert b"adding a column" in lb.call("GET", str(log)).body
+        assert await find_accessibility_violations(page) == []
+        await page.locator("#deployment-progress button").click()
+        await expect(page.locator("#output-lines")).to_contain_text("adding a column")
+        await page.goto("about:blank")
 
 
 async def test_visitors_get_error_page(page: Page, lb: LoadBalancer, complaints: list[str]) -> None:

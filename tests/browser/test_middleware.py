@@ -35,7 +35,7 @@ async def test_dashboard_shows_middleware_and_rejections(page: Page, lb: MultiSe
     await expect(rejected).to_have_text(["1", "2", "0"])
     await check_layout_and_accessibility(page)
 
-    await page.get_by_role("link", name="staging").click()
+    await page.get_by_role("link", name="staging", exact=True).click()
     await expect(page.locator("#rules li")).to_have_text(
         [re.compile(r"^basic-auth\D*1\D+2\D*$"), "compresszstd, br, gzip"]
     )

@@ -184,6 +184,7 @@ def serialize_problem(problem: StatusProblem) -> status.StatusProblem:
         "remedy": problem.remedy,
         "output": problem.output,
         "services": [*problem.services],
+        "logs": problem.logs,
     }
 
 
@@ -216,5 +217,6 @@ def serialize_service(service: ServiceSummary) -> status.ServiceSummary:
         "commit": service.commit,
         "project": service.project,
         "drift_advice": [*service.drift_advice],
+        "deploying": service.deploying,
         "urls": [*service.urls],
     }

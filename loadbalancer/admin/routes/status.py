@@ -115,8 +115,13 @@ def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None
         services = [(service, diagnosis) for (service, _), diagnosis in diagnosed]
         warnings = [*_find_warnings(inputs, rows)]
         project_services = {row.service for row in rows if row.project}
+        failed = {
+            service.name: deployment
+            for service, sampler in inputs.services
+            if (deployment := summary.find_failed_change(sampler.fleet.desired))
+        }
         problems = summary.list_problems(
-            services, inputs.certificates, inputs.config_errors, unmatched, warnings, project_services
+            services, inputs.certificates, inputs.config_errors, unmatched, warnings, project_services, failed
         )
         level, verdict = summary.summarize_status(rows, problems)
         if has_service_prefix():
@@ -139,6 +144,9 @@ async def _add_drift(row: ServiceSummary, fleet: FleetView) -> ServiceSummary:
     drift = await fleet.find_drift(TAG_CACHE_SECONDS)
     drift += await fleet.history.find_folder_drift(fleet.desired.current_version, FOLDER_CACHE_SECONDS)
     advice = advise_on_drift(fleet.name, drift, is_project=bool(row.project))
+    # A deployment is about to remove the difference, and a failed one is a problem with advice of its own.
+    if row.deploying is not None or summary.find_failed_change(fleet.desired):
+        advice = []
     return replace(row, drift=tuple(drift), drift_advice=tuple(advice))
 
 
@@ -226,11 +234,13 @@ def _summarize_service(
     certificate = summary.find_worst_certificate(service, certificates)
     state = summary.get_effective_status(diagnosis.state, certificate)
     served_by = _classify_web(service, fleet)
+    deployment = fleet.desired.preparing or fleet.desired.running
     return ServiceSummary(
         service=service.name,
         addresses=summary.format_routes(service),
         urls=() if served_by is ServedBy.NOTHING else summary.list_urls(service, request.host),
         state=state,
+        deploying=deployment.target if deployment else None,
         level=summary.get_severity(state),
         N=fleet.size,
         up=fleet.count_by_state()["up"],

@@ -90,7 +90,7 @@ export const ACTIONS = {
     },
     progress: () => "Deploying",
     send: (values) => call("POST", "/lb/deploy", deployment(values)),
-    done: (state) => `deployment ${state.id} started: ${state.state}`,
+    done: (state) => `the deployment of version ${state.to.version} has started`,
   }),
   "roll-back": (version) => ({
     question: {
@@ -101,7 +101,7 @@ export const ACTIONS = {
     },
     progress: () => "Rolling back",
     send: () => call("DELETE", version ? `/lb/deploy?version=${version}` : "/lb/deploy"),
-    done: (state) => `deployment ${state.id}: ${state.state}`,
+    done: () => "the rollback has started",
   }),
   pause: () => ({
     question: {

@@ -33,6 +33,11 @@ export function shortCommit(commit) {
   return commit.replace(/^(\w{8})\w+/, "$1");
 }
 
+/** Return the name of an image, or an empty string if it has none or the load balancer has generated it. */
+export function imageName(image) {
+  return image && !image.startsWith("loadbalancer-built:") ? image : "";
+}
+
 /** Format the date and time of an ISO 8601 string in the browser's time zone. */
 export function dateTime(when) {
   return new Date(when).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "short" });

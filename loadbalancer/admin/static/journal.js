@@ -22,6 +22,15 @@ const EVENT_MESSAGES = {
   gone: "was removed",
 };
 
+const DEPLOYMENT_MESSAGES = {
+  replacing: "is being rolled out",
+  baking: "is being monitored",
+  done: "is deployed",
+  "rolling-back": "is being rolled back",
+  "rolled-back": "was rolled back",
+  failed: "could not be rolled back",
+};
+
 const seen = new Set();
 
 /** Add an event unless it is a duplicate. */
@@ -34,7 +43,8 @@ export function add(event, id) {
 
 function writeEvent(event) {
   if (event.event === "deployment") {
-    write(event.time, "Deployment", `${event.id}: ${event.state}, ${event.replaced} of ${event.total}`, event.reason, kindOf(event.state));
+    const reason = event.state === "rolling-back" ? null : (event.failure?.summary ?? event.reason);
+    write(event.time, `Version ${event.to.version}`, DEPLOYMENT_MESSAGES[event.state], reason, kindOf(event.state));
   } else if (event.event === "scaling") {
     write(event.time, "Scaling", `${event.before} → ${event.wanted} replicas`, event.reason, "");
   } else if (event.event === "certificate") {

@@ -60,6 +60,7 @@ function show() {
   frame ||= requestAnimationFrame(() => {
     frame = 0;
     table.show(state);
+    document.body.classList.toggle("single", runId !== null && state.desired < 2);
     const [inFlight, rate, errors, p50, p99] = state.totals;
     const values = {
       up: runId === null ? "–" : `${state.count("up")} of ${state.desired}`,
@@ -236,7 +237,7 @@ const handlers = {
   open() {
     if (lostAt !== null) journal.addNotice(`reconnected; the connection was lost at ${time(lostAt)}`, "good");
     lostAt = null;
-    setConnection("live", "Live");
+    setConnection("live", "Connected");
   },
   lost() {
     if (lostAt === null) lostAt = new Date();
@@ -286,6 +287,8 @@ button("sign-out").hidden = !first.required;
 follow(handlers);
 showServices((current) => {
   state.maintenance = current.front.some((entry) => entry.rule === "maintenance");
+  // No event announces the build and release commands with which a deployment begins.
+  if (current.deploying && !deployment.isPolling) deployment.refresh(0);
   processes.show(current, state.usage);
   show();
   if (!document.hidden && (current.served_by === "replicas" || current.workers.length)) refreshUsage();

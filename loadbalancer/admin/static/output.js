@@ -1,7 +1,7 @@
 // The log viewer, which shows the recent output of a replica or a job, and follows new lines.
 
 import { open } from "./api.js";
-import { dateTime, toSentence, setText } from "./format.js";
+import { dateTime, imageName, toSentence, setText } from "./format.js";
 
 /** The number of lines to load initially, and the maximum number to keep. */
 const [INITIAL_LINES, MAX_LINES] = [200, 2000];
@@ -19,9 +19,9 @@ dialog.addEventListener("close", () => reading?.abort());
  * @param {Object} row - the replica's entry in /lb/replicas
  */
 export function showReplicaOutput(row) {
-  const version = row.version ? `, version ${row.version}${row.image ? ` (${row.image})` : ""}` : "";
+  const version = row.version ? `, version ${row.version}${imageName(row.image) ? ` (${row.image})` : ""}` : "";
   const reason = row.reason ? `. Last reason: ${row.reason}` : "";
-  showOutput(row.hostname, row.hostname, `The replica is ${row.state}${version}, ${row.address ?? "no address"}${reason}`);
+  showOutput({ hostname: row.hostname }, row.hostname, `The replica is ${row.state}${version}, ${row.address ?? "no address"}${reason}`);
 }
 
 /**
@@ -30,11 +30,16 @@ export function showReplicaOutput(row) {
  */
 export function showCronOutput({ name, last_run: run }) {
   const result = run.status === "running" ? "is running" : run.reason || run.status;
-  showOutput(run.job, name, `The run of ${dateTime(run.time)}, in version ${run.version}: ${result}`);
+  showOutput({ hostname: run.job }, name, `The run of ${dateTime(run.time)}, in version ${run.version}: ${result}`);
 }
 
-/** Follow the output that is stored under `hostname` until the dialog is closed. */
-async function showOutput(hostname, title, facts) {
+/** Show the output of all replicas and commands of a version. */
+export function showVersionOutput(version) {
+  showOutput({ version }, `version ${version}`, "");
+}
+
+/** Follow the output that `filter`, a part of the query of /lb/logs, selects until the dialog is closed. */
+async function showOutput(filter, title, facts) {
   reading?.abort();
   const controller = (reading = new AbortController());
   setText(document.getElementById("output-title"), `Output of ${title}`);
@@ -43,7 +48,7 @@ async function showOutput(hostname, title, facts) {
   setText(state, "No output yet.");
   if (!dialog.open) dialog.showModal();
   lines.focus();
-  const query = new URLSearchParams({ hostname, tail: INITIAL_LINES, follow: true });
+  const query = new URLSearchParams({ ...filter, tail: INITIAL_LINES, follow: true });
   try {
     const response = await open(`/lb/logs?${query}`, controller.signal);
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
@@ -53,7 +58,7 @@ async function showOutput(hostname, title, facts) {
       if (done) break;
       const received = (rest + value).split("\n");
       rest = received.pop();
-      add(received.map((line) => line.replace(`${hostname} | `, "")));
+      add(received.map((line) => (filter.hostname ? line.replace(`${filter.hostname} | `, "") : line)));
       setText(state, "Following new output.");
     }
     setText(state, "The load balancer closed the stream. Reopen the logs to continue.");

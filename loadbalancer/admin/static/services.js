@@ -15,7 +15,7 @@ const COLUMNS = {
   Requests: (entry) => number(entry.traffic.requests),
   Errors: ({ traffic: { errors } }) => element("span", { class: errors > 0 && "bad", text: number(errors) }),
   Rejected: ({ front }) => number(front.reduce((sum, entry) => sum + (entry.refused ?? 0), 0)),
-  Version: ({ version, commit, drift }) => [version, commit && shortCommit(commit), drift?.length && "(differs from the configuration)"].filter(Boolean).join(" ") || "none yet",
+  Version: describeVersion,
   Certificate: certificate,
 };
 
@@ -49,13 +49,13 @@ function show(status, onService) {
 }
 
 function showService(current, hasSeveral) {
-  const name = element("span", {}, element("b", { text: current.service }), current.has_web ? ` at ${address(current)}` : "");
-  const breadcrumb = hasSeveral ? [element("a", { href: "/lb/", text: "← All services" }), name] : [];
+  const name = element("span", {}, element("b", { text: current.service }), ...(current.has_web ? [" at ", address(current)] : []));
+  const breadcrumb = hasSeveral ? [element("a", { href: "/lb/", text: "← All services" }), name] : [name];
   if (current.commit) breadcrumb.push(element("span", {}, `Version ${current.version}, commit `, element("code", { text: shortCommit(current.commit) })));
   if (current.certificate) breadcrumb.push(element("span", {}, "Certificate: ", certificate(current)));
   document.body.dataset.servedBy = current.served_by;
   setChildren(find("#place"), breadcrumb);
-  find("#place").hidden = !breadcrumb.length;
+  find("#place").hidden = false;
   setText(find("[data-value=failed]"), number(current.traffic.errors));
   setChildren(find("#rules"), current.front.map(rule));
   find("#front").hidden = !current.front.length;
@@ -80,7 +80,7 @@ function showSummary(level, text, problems) {
   setChildren(find("#problems"), problems.map(problem));
 }
 
-function problem({ level, title, trouble, output, remedy }) {
+function problem({ level, title, trouble, output, remedy, logs }) {
   return element(
     "li",
     { "data-level": level },
@@ -88,6 +88,7 @@ function problem({ level, title, trouble, output, remedy }) {
     element("p", {}, element("b", { text: "Why: " }), ...withCode(trouble)),
     output && element("p", {}, element("b", { text: "Output: " }), element("samp", { text: output })),
     element("p", {}, element("b", { text: "To do: " }), ...withCode(remedy)),
+    logs ? element("a", { href: logs, text: "Open the log" }) : "",
   );
 }
 
@@ -103,8 +104,20 @@ function showTable(services) {
   setChildren(find("#services tbody"), services.map((entry) => row(cells(entry))));
 }
 
-function address(entry) {
-  return entry.addresses.join(", ") || (entry.has_web ? "none yet" : "none");
+/** List a service's routes. A route is a link unless its URL has a wildcard for the host. */
+function address({ addresses, urls, has_web: hasWeb }) {
+  if (!urls.length) return addresses.join(", ") || (hasWeb ? "none yet" : "none");
+  const routes = addresses.map((route, index) => {
+    const href = urls[index];
+    return href.includes("*") ? route : element("a", { href, text: route.startsWith("*") ? href : route });
+  });
+  return element("span", {}, ...routes.flatMap((route) => [", ", route]).slice(1));
+}
+
+function describeVersion({ version, commit, drift, deploying }) {
+  const note = deploying ? `deploying version ${deploying}` : drift.length && "differs from the configuration";
+  const text = [version, commit && shortCommit(commit)].filter(Boolean).join(" ") || "none yet";
+  return element("span", { text }, note ? element("small", { text: ` ${note}` }) : "");
 }
 
 /** List what a service runs: its web replicas or their substitute, its process types and its cron jobs. */

@@ -226,7 +226,11 @@ def describe_drift(service: str, fields: Sequence[str], *, is_project: bool = Fa
     return [prefix + add_destination(sentence, [service]).replace("`", "") for sentence in sentences]
 
 
+def get_image_name(image: str | None) -> str | None:
+    """Return the name of a version's image, unless the load balancer has generated it."""
+    return None if image is None or image.startswith(f"{UNNAMED_IMAGE_REPOSITORY}:") else image
+
+
 def _format_version(version: VersionState) -> str:
-    image = version["image"]
-    is_named = image and not image.startswith(f"{UNNAMED_IMAGE_REPOSITORY}:")
-    return f"version {version['version']} ({image})" if is_named else f"version {version['version']}"
+    image = get_image_name(version["image"])
+    return f"version {version['version']} ({image})" if image else f"version {version['version']}"

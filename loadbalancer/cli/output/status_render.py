@@ -173,7 +173,7 @@ def render_services(status: StatusReport) -> Group:
             NUMERIC_COLUMNS,
         ),
         make_text(
-            add_destination("Counts cover the last minute. Use `status --service NAME` to see the replicas."),
+            add_destination("Counts cover one minute. For replicas, run: loadbalancer status --service NAME"),
             "dim",
         ),
         *map(make_text, list_drift(status["services"])),
@@ -188,6 +188,7 @@ def list_drift(services: Sequence[ServiceSummary]) -> list[str]:
     return [
         line
         for row in services
+        if row.get("deploying") is None
         for line in deploy_progress.describe_drift(
             "" if row["service"] == "default" else row["service"],
             row.get("drift", ()),
@@ -211,7 +212,7 @@ def render_version(info: KnownVersion) -> Group:
     if changes and info.get("compared_with") not in (None, info["version"] - 1):
         changes += f" (compared with version {info['compared_with']})"
     lines = make_labeled_grid(
-        ("image:", info["image"]),
+        ("image:", deploy_progress.get_image_name(info["image"])),
         ("folder:", info.get("folder", "")),
         ("commit:", info.get("commit") or ""),
         ("command:", info["command"]),

@@ -174,8 +174,8 @@ class Deployer:
             check_own_replicas(desired.current_version, "deploy")
             if self.is_running:
                 raise ConflictError(
-                    f"deployment {self.describe().id} is running; wait for it to finish, or roll it back "
-                    f"({cli_hint('rollback', self._replica_set.name)})",
+                    f"the deployment of version {self.describe().new.version} is running; wait for it to "
+                    f"finish, or roll it back ({cli_hint('rollback', self._replica_set.name)})",
                     code=ErrorCode.DEPLOYMENT_IN_PROGRESS,
                 )
             spec = desired.current_version.spec if desired.current_version else options.service

@@ -9,6 +9,7 @@ import shlex
 from collections.abc import Iterator
 from typing import Any
 
+from loadbalancer.config.defaults import UNNAMED_IMAGE_REPOSITORY
 from loadbalancer.config.procfile import strip_procfile
 from loadbalancer.config.service_spec import (
     NameValuePairs,
@@ -114,7 +115,11 @@ def describe_version_changes(older: ServiceVersion, newer: ServiceVersion) -> li
     of environment variables are left out.
     """
     options = diff_options(older.spec, newer.spec)
-    described = ("--env", "web", "process", "cron", "code", "container-template")
+    described = ["--env", "web", "process", "cron", "code", "container-template"]
+    # An uploaded image is named after its contents, so the user has not changed the option.
+    has_new_upload = "--image" in options and newer.spec.image.startswith(f"{UNNAMED_IMAGE_REPOSITORY}:")
+    if has_new_upload:
+        described.append("--image")
     changes = [f"another {option}" for option in options if option not in described]
     old_types, new_types = older.spec.process_types, newer.spec.process_types
     for name in dict.fromkeys((*old_types, *new_types)):
@@ -126,8 +131,8 @@ def describe_version_changes(older: ServiceVersion, newer: ServiceVersion) -> li
     changes += [f"cron job {key.removeprefix('cron.')} changed" for key in keys if key.startswith("cron.")]
     if older.image == newer.image and not older.has_same_image(newer):
         changes.append("another build of the image")
-    if older.spec.files != newer.spec.files:
-        changes.append("another folder")
+    if has_new_upload or older.spec.files != newer.spec.files:
+        changes.append("new code")
     old_template, new_template = older.spec.container_template, newer.spec.container_template
     if (old_template and old_template.settings) != (new_template and new_template.settings):
         changes.append("other container settings")

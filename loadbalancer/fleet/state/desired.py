@@ -491,7 +491,7 @@ class DesiredFleet(StoredState):
                 candidate = self.get_version(running.new)
                 is_included = config_merge.includes_changes(self.current_version, candidate, new)
                 ending["included_in"] = record.id if is_included else None
-                ending.update(reason=f"superseded by deployment {record.id}", cause=RollbackCause.SUPERSEDED)
+                ending.update(reason=f"superseded by version {record.new}", cause=RollbackCause.SUPERSEDED)
             desired = self.record(running.update(now, **ending))
         record = record.update(now, stage=DeploymentStage.REPLACING, old=desired.current)
         controls = desired.controls.inherit(new, filter(None, (self.baseline[1], desired.current_version)))
@@ -565,7 +565,8 @@ class DesiredFleet(StoredState):
         if last is not None and last.get_outcome() == "pending":
             advice = "wait for it to finish" if last.cause else "wait for it to finish, or roll it back first"
             raise ConflictError(
-                f"deployment {last.id} is running; {advice}", code=ErrorCode.DEPLOYMENT_IN_PROGRESS
+                f"the deployment of version {last.new} is running; {advice}",
+                code=ErrorCode.DEPLOYMENT_IN_PROGRESS,
             )
         target = self.get_version(self._check_rollback_target(to, service))
         pace = {"batch": last.batch if last else DEFAULT_BATCH_SIZE, "canary": 100, "bake": 0.0}
@@ -632,7 +633,7 @@ class DesiredFleet(StoredState):
             if record.cause == RollbackCause.SHUTDOWN:  # The next start deploys the change.
                 return self.with_change(change.wait_for(None))
             if record.has_failed:
-                reason = f"deployment {record.id}: {record.stage}: {record.reason}"
+                reason = f"version {record.new} has failed: {record.reason}"
                 return self.with_change(change.fail(reason, record.id))
             return self.finish_change()
         if change.stage is ChangeStage.RUNNING or record.has_failed or not self.current:

@@ -117,7 +117,7 @@ def test_waits_for_a_deployment_and_refuses_a_second_restart(tmp_path: Path) -> 
     with LoadBalancer(replicas=1) as lb, ThreadPoolExecutor() as pool:
         assert lb.call("POST", "/lb/deploy", {"before": release, "bake": 0}).status == 202
         impatient = run_command(lb, "hot-restart", "--wait", "0")
-        assert (impatient.returncode, "deployment 1" in impatient.stderr) == (1, True)
+        assert (impatient.returncode, "version 2" in impatient.stderr) == (1, True)
 
         with StrictLoad(lb.port) as load:
             first = pool.submit(lb.call, "POST", "/lb/hot-restart")

@@ -216,7 +216,7 @@ def test_failed_version_deploys_after_fix(tmp_path: Path) -> None:
         changed = text.replace(replica_command("plain"), f"{PYTHON} {program}")
         status, output, error = apply(lb, changed)
         assert (status, output) == (1, ["api: command"])
-        assert re.search(r"api: .*rolled-back", error)
+        assert re.search(r"logs --version \d+ --service api", error)
         assert "no database" in error
         lb.wait_for(LogCode.CONFIG_APPLY_FAILED, reason_code=ConfigFailureCause.ROLLED_BACK)
         assert responding_service(lb.call("GET", "/api/home")) == "api", "the version before serves"
@@ -244,7 +244,7 @@ def test_upstream_protocol_change_loses_no_request(tmp_path: Path, workers: str)
         with continuous_load(lb, "/home") as load, continuous_load(lb, "/home?more") as more:
             status, output, error = apply(lb, f"upstream-protocol = 'h2c'\nstart-timeout = 1\n{http1}")
             assert (status, "upstream-protocol" in output[0]) == (1, True)
-            assert ("rolled-back" in error, "--start-timeout" in error) == (True, True)
+            assert ("logs --version" in error, "--start-timeout" in error) == (True, True)
             lb.wait_for(LogCode.REPLACEMENT_FAILED, reason_code=ReasonCode.HEALTH_CHECK_BROKEN)
             assert responding_service(lb.call("GET", "/home")) == "Server"
             assert apply(lb, http2)[0] == 0
@@ -294,8 +294,10 @@ def test_repeated_apply_follows_running_deployment(tmp_path: Path) -> None:
         file.write_text(text.replace(replica_command("plain"), f"{PYTHON} {program}"))
         argv = [
             sys.executable,
-            "-m",
-            "loadbalancer",
+            "-c",
+            # A pipe learns only of slow steps.
+            "from loadbalancer.cli import main; from loadbalancer.cli.output import steps; "
+            "steps.SLOW_STEP_SECONDS = 0; main.main()",
             "apply",
             str(file),
             "--url",
@@ -305,7 +307,7 @@ def test_repeated_apply_follows_running_deployment(tmp_path: Path) -> None:
         def follow() -> "subprocess.Popen[str]":
             process = subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
             assert process.stderr is not None
-            assert process.stderr.readline(), "it reports progress"
+            assert any("api" in line for line in process.stderr), "it reports progress"
             assert lb.call("GET", "/lb/services/api/deploy").json["message"]["state"] == "replacing"
             return process
 

@@ -284,7 +284,7 @@ async def test_removal_stops_starting_successor() -> None:
 async def test_manual_rollback_during_and_after_deployment() -> None:
     backend = FakeBackend()
     async with deploying_fleet(backend, replicas=3) as (fleet, _):
-        with raises_code(ConflictError, ErrorCode.DEPLOYMENT_IN_PROGRESS, "1"):
+        with raises_code(ConflictError, ErrorCode.DEPLOYMENT_IN_PROGRESS, "2"):
             await fleet.deploy(QUICK_DEPLOYMENT)
         await wait_until(lambda: get_stage(fleet) == "baking", within=5)
         assert (await fleet.roll_back()).state == "rolling-back"
