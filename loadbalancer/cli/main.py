@@ -1,8 +1,13 @@
 """Entry point of `loadbalancer`. It installs signal handlers and binds the port before the slow imports."""
 
+import atexit
+import gc
 import os
 import signal
 import sys
+
+CLIENT_GC_THRESHOLD = 100_000
+"""The allocations between two garbage collections of a command other than `serve`."""
 
 
 def main() -> None:
@@ -16,6 +21,11 @@ def main() -> None:
         from loadbalancer.hot_restart.inheritance import get_inheritance
 
         early_port = PreboundPort(None if get_inheritance() else guess_bind_target(argv, os.environ))
+    else:
+        # Imports create many objects and no garbage. Scanning them, also at exit, costs a command a tenth of
+        # its CPU time.
+        gc.set_threshold(CLIENT_GC_THRESHOLD)
+        atexit.register(gc.freeze)
     from loadbalancer.cli.commands.root import run
 
     if not is_serve:

@@ -30,7 +30,6 @@ from loadbalancer.config.settings import GLOBAL_OPTIONS
 from loadbalancer.config.text_file import read_text
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
-from loadbalancer.proxy.message.error_pages import PAGE_LIKE_NAME, PAGE_NAME
 
 MAX_ERROR_PAGES_BYTES = 128 * 1024
 """The pages are saved with the configuration, and a Swarm limits the size of the saved state."""
@@ -307,6 +306,9 @@ def _resolve_certificates(service: ServiceTable) -> None:
 
 
 def _resolve_error_pages(service: ServiceTable) -> None:
+    # The module imports the logging library, which would slow down every `up`.
+    from loadbalancer.proxy.message.error_pages import PAGE_LIKE_NAME, PAGE_NAME
+
     directory = service.resolve(service.options.pop("error_pages"))
     pages = {}
     for path in sorted(directory.iterdir()):
