@@ -125,6 +125,7 @@ services:
       LB_EJECT_TIME:
       LB_SLOW_START:
       LB_SKEW_WINDOW:
+      LB_CHECK_PATHS:
       LB_DRAIN_TIMEOUT:
       LB_STOP_TIMEOUT:
       LB_ON_EXIT:

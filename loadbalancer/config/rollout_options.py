@@ -1,17 +1,34 @@
 """The options that control how a new version is rolled out. `ServiceOptions` inherits them."""
 
-from typing import Annotated
+from typing import Annotated, Any
 
-from pydantic import BaseModel, Field
+from pydantic import BaseModel, BeforeValidator, Field
 
 from loadbalancer.config.defaults import DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
 from loadbalancer.config.option_traits import FileOnly
-from loadbalancer.config.option_types import SecondsOrZero
+from loadbalancer.config.option_types import SecondsOrZero, UrlPath
+
+MAX_CHECK_PATHS = 20
+
+
+def _split_paths(value: Any) -> Any:
+    """Parse a flag or a variable. It needs a word for the empty list, because an empty variable is unset."""
+    if not isinstance(value, str):
+        return value
+    return () if value == "off" else value.split()
+
+
+CheckPaths = Annotated[tuple[UrlPath, ...], Field(max_length=MAX_CHECK_PATHS), BeforeValidator(_split_paths)]
 
 
 class RolloutOptions(BaseModel):
     """These options are not part of a version, so a change to them deploys nothing."""
 
+    check_paths: CheckPaths | None = Field(
+        None,
+        description="paths to request from a new version before it gets traffic, as a list or separated by "
+        "spaces; off or an empty list disables the check; default: the service's root",
+    )
     canary: Annotated[int, FileOnly()] = Field(
         DEFAULT_CANARY_PERCENT,
         ge=1,

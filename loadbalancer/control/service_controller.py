@@ -19,6 +19,7 @@ from loadbalancer.control.process_context import BalancerProcessContext
 from loadbalancer.control.service_settings import (
     build_fleet_options,
     build_health_check,
+    build_page_requests,
     describe_affinity_risk,
     resolve_service,
 )
@@ -135,6 +136,7 @@ class ServiceController:
             replace(
                 build_fleet_options(service.settings, context.rng),
                 controls=entry.access,
+                page_requests=build_page_requests(service),
                 project=entry.project,
             ),
             rng=context.rng,
@@ -302,10 +304,12 @@ class ServiceController:
             being raised, that is still the active entry.
         """
         entry = self.wanted or self.active
-        settings = resolve_service(entry, self._context.settings).settings
+        service = resolve_service(entry, self._context.settings)
+        settings = service.settings
         options = replace(
             build_fleet_options(settings, self._context.rng),
             controls=select_access(entry.options),
+            page_requests=build_page_requests(service),
             fingerprint=entry.compute_fingerprint(),
             is_leaving=self.wanted is None,
             project=entry.project,

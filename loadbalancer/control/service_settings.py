@@ -19,6 +19,7 @@ from loadbalancer.control.desired_state import ServiceEntry
 from loadbalancer.fleet.health.probe import HeartbeatConfig
 from loadbalancer.fleet.model.autoscale_policy import AutoscaleOptions
 from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.page_check import PageRequest
 from loadbalancer.fleet.model.timing import FleetTiming
 from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.services.registry import make_snapshot_factory
@@ -68,6 +69,28 @@ def build_fleet_options(settings: Settings, rng: random.Random) -> FleetOptions:
         commit=settings.code.commit if settings.code else None,
         request_headers=settings.request_header,
     )
+
+
+def build_page_requests(service: ServiceSettings) -> tuple[PageRequest, ...]:
+    """Return the requests for `check-paths`. A path outside the service's prefixes gets the first prefix."""
+    settings = service.settings
+    wildcard = next(iter(service.served_hosts), "")
+    host = service.primary_host or settings.heartbeat_host or wildcard.replace("*", "www") or "localhost"
+    prefixes = [prefix.rstrip("/") for prefix in service.paths] or [""]
+    requests = []
+    for path in ("/",) if settings.check_paths is None else settings.check_paths:
+        directory = path.partition("?")[0] + "/"
+        matching = [prefix for prefix in prefixes if directory.startswith(f"{prefix}/")]
+        prefix = max(matching, key=len, default=prefixes[0])
+        request = PageRequest(
+            path if matching else prefix + path,
+            host,
+            scheme="https" if settings.uses_https else "http",
+            stripped_prefix=prefix if service.strip_path else "",
+            is_listed=settings.check_paths is not None,
+        )
+        requests.append(request)
+    return tuple(requests)
 
 
 def resolve_service(entry: ServiceEntry, global_settings: GlobalOptions) -> ServiceSettings:

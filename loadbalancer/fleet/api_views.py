@@ -7,6 +7,7 @@ from typing import cast
 
 from loadbalancer.api import deployments
 from loadbalancer.config.service_spec import WEB, ServiceVersion
+from loadbalancer.fleet.model.page_check import PageCheck
 from loadbalancer.fleet.model.reason_codes import Reason
 from loadbalancer.fleet.model.replica import Replica, ReplicaStatus
 from loadbalancer.fleet.model.replica_set import ReplicaSet
@@ -204,6 +205,7 @@ class DeploymentState:
         baked: True while the other replicas are replaced after the canaries have passed, and otherwise None.
         jobs: The IDs of the pre-deploy commands that have started, or None if there are no such commands.
         note: What the user should know about the deployment, or None.
+        checks: The results for the `check-paths`.
     """
 
     id: int
@@ -220,6 +222,7 @@ class DeploymentState:
     baked: bool | None = None
     jobs: tuple[str, ...] | None = None
     note: str | None = None
+    checks: tuple[PageCheck, ...] = ()
 
     def as_dict(self) -> deployments.DeploymentSchema:
         """Return the state as the admin API and the event stream send it."""
@@ -247,4 +250,6 @@ class DeploymentState:
             result["jobs"] = [*self.jobs]
         if self.note is not None:
             result["note"] = self.note
+        if self.checks:
+            result["checks"] = [check.as_dict() for check in self.checks]
         return result

@@ -7,6 +7,7 @@ The modules, in reading order:
 - `preparation`: resolves a new version, runs its commands and stores its static files.
 - `rollout`: the state machine that decides each step. No I/O.
 - `runner`: applies the state machine's decisions, and saves its progress.
+- `page_checker`: compares the pages of a new version with those of the old one.
 - `rollback_note`: names the variables that a rollback changes. No I/O.
 - `version_stats`: request outcomes for the old and the new version.
 - `history`: lists the versions, and finds their drift from the configuration.

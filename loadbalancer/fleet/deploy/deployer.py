@@ -15,7 +15,7 @@ import structlog
 
 from loadbalancer.advice import cli_hint
 from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS
-from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
+from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import (
     BackendError,
@@ -25,6 +25,7 @@ from loadbalancer.errors import (
     LoadBalancerError,
 )
 from loadbalancer.fleet.api_views import DeploymentState, VersionState, format_timestamp
+from loadbalancer.fleet.deploy.page_checker import fetch_baseline
 from loadbalancer.fleet.deploy.preparation import VersionPreparation
 from loadbalancer.fleet.deploy.request import DeploymentRequest
 from loadbalancer.fleet.deploy.rollback_note import describe_restored_variables
@@ -32,6 +33,7 @@ from loadbalancer.fleet.deploy.runner import RolloutRunner
 from loadbalancer.fleet.model.external import check_own_replicas
 from loadbalancer.fleet.model.process_plan import choose_versions
 from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet
+from loadbalancer.fleet.model.update_order import demands_stop_first
 from loadbalancer.fleet.state import config_merge, reconfiguration
 from loadbalancer.fleet.state.desired import (
     Deployment,
@@ -281,7 +283,17 @@ class Deployer:
         desired, members = self._store.desired, self._replica_set.all_members()
         if (record := record or desired.latest) is None:
             current = VersionState.from_version(self.version)
-            return DeploymentState(0, DeploymentStage.IDLE.value, None, current, 0, len(members), None, None)
+            return DeploymentState(
+                0,
+                DeploymentStage.IDLE.value,
+                None,
+                current,
+                0,
+                len(members),
+                None,
+                None,
+                checks=self._runner.initial_checks,
+            )
         stage = record.stage
         if stage is DeploymentStage.PREPARING:
             stage = DeploymentStage.ROLLING_BACK if record.cause else DeploymentStage.REPLACING
@@ -306,6 +318,7 @@ class Deployer:
             note=describe_restored_variables(desired, record) or (preparation.note if preparation else None),
             waiting=self._store.problem or None if record.is_running and not record.cause else None,
             baked=True if record.is_rolling_forward and self._has_baked else None,
+            checks=record.checks,
         )
 
     @property
@@ -362,10 +375,12 @@ class Deployer:
         desired, replica_set = self._store.desired, self._replica_set
         new, failure = desired.get_version(desired.deployments[-1].new), None
         timer = asyncio.get_running_loop().call_later(RESPONSE_TIMEOUT_SECONDS, preparation.respond)
+        baseline: dict[str, int] = {}
         try:
             new = await preparation.run(
                 new, desired, replica_set.options, request.before, request.before_timeout
             )
+            baseline = await self._fetch_baseline(preparation, new)
         except LoadBalancerError as error:
             failure = _classify_preparation_error(error, is_resolved=preparation.resolved is not None)
         except Exception as error:  # The record must end, or it would block all later deployments.
@@ -387,6 +402,7 @@ class Deployer:
                 return desired.record(record.interrupt(now))
             if self._can_skip_canary(desired) or self._has_only_static_files(new.spec):
                 record = record.update(now, canary=100, bake=0.0)
+            record = record.update(now, page_baseline=baseline)
             return desired.start_rollout(record, new, now, is_baked=self._has_baked)
 
         await self._store.update(finish)
@@ -401,6 +417,18 @@ class Deployer:
                 for replica in replica_set.all_members():
                     if replica.identity.process in new.spec.process_types:
                         replica_set.set_target(replica, new)
+
+    async def _fetch_baseline(self, preparation: VersionPreparation, new: ServiceVersion) -> dict[str, int]:
+        """Return `Deployment.page_baseline`. A hung old version must not delay a rollback or a shutdown."""
+        baseline: dict[str, int] = {}
+
+        async def fetch(old: int) -> None:
+            baseline.update(await fetch_baseline(self._replica_set, old))
+
+        old = self.version
+        if old is not None and any(demands_stop_first(version.spec, WEB) for version in (old, new)):
+            await wait_for_first(preparation.cancelled, work=fetch(old.number))
+        return baseline
 
     def _has_only_static_files(self, spec: ServiceSpec) -> bool:
         """Return whether a new version has static files and will get no replica, so nothing can be baked."""

@@ -62,7 +62,7 @@ def log_restored_state(replica_set: ReplicaSet, version: ServiceVersion, *, has_
             reason=f"'{version.image}' now refers to another image than version {version.number}, which "
             f"uses {str(version.image_id)[:19]}",
             remedy=f"to replace them, run: {cli_hint('deploy', name)} "
-            "(docs/guides/zero-downtime-deployments.md#changed-options)",
+            "(docs/reference/deployments.md#changed-options)",
         )
 
 

@@ -9,7 +9,8 @@
 
 A rollout moves all replicas to a new version in batches. The first replicas are canaries, and the rest follow
 only after the canaries have served for the bake time. The deployment is rolled back if a replica of the new
-version is not ready in time, exits, or fails significantly more requests than the old version.
+version is not ready in time, fails a page check, exits, or fails significantly more requests than the old
+version.
 
 All process types move in the same deployment. Each has its own canaries and batches, but they share the bake
 time and the outcome.
@@ -59,6 +60,7 @@ class ObservedReplica:
         is_in_gap: Whether its old instance was stopped first, and its new one is not up yet.
         is_obsolete: Whether the version that the fleet is moving to lacks its process type. Such a replica is
             not replaced, and the deployment ends only when it is gone.
+        has_reserve: Whether its previous instance is kept for a rollback.
     """
 
     hostname: str
@@ -72,6 +74,7 @@ class ObservedReplica:
     process: str = WEB
     is_in_gap: bool = False
     is_obsolete: bool = False
+    has_reserve: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +143,12 @@ class RolloutStateMachine:
         """
         return self.stage is DeploymentStage.DONE or (self.is_rolling_forward and self._is_baked)
 
+    @property
+    def reserve_version(self) -> int | None:
+        """The old version while the instances that the canaries replace must keep running, otherwise None."""
+        is_on_trial = self.is_rolling_forward and self.rollout.bake > 0 and not self._is_baked
+        return self.rollout.old if is_on_trial or self.stage is DeploymentStage.ROLLING_BACK else None
+
     # Events
 
     def _is_candidate(self, version: int) -> bool:
@@ -171,6 +180,11 @@ class RolloutStateMachine:
                 self._retry_at[hostname] = now + backoff_delay(
                     INITIAL_BACKOFF_SECONDS, attempts - 1, MAX_BACKOFF_SECONDS
                 )
+
+    def record_check_failure(self, version: int, reason: str) -> None:
+        """Record that a page has failed its check, and roll back if `version` is the new one."""
+        if self._is_candidate(version):
+            self._roll_back(reason, RollbackCause.CHECK_FAILED)
 
     def postpone_replacement(self, hostname: str, now: float) -> None:
         """Schedule another attempt to replace a replica, after a failure that was not the version's fault."""
@@ -269,6 +283,7 @@ class RolloutStateMachine:
         in_progress = sum(
             replica.successor_version is not None
             or replica.is_draining
+            or (replica.has_reserve and self._is_baked)
             or (replica.version == rollout.new and not replica.is_up)
             for replica in replicas
         )
@@ -314,8 +329,22 @@ class RolloutStateMachine:
             for replica in replicas
             if replica.successor_version not in (None, rollout.old)
         ]
-        batches = (self._plan_rollback_batch(group, now) for group in _group_by_process(replicas))
+        groups = _group_by_process(replicas)
+        if self._is_restoring_web(replicas):
+            # Clients are waiting for the web replicas, whose starts should not compete with those of workers.
+            groups = [group for group in groups if group[0].process == WEB]
+        batches = (self._plan_rollback_batch(group, now) for group in groups)
         return [*cancellations, *(action for batch in batches for action in batch)]
+
+    def _is_restoring_web(self, replicas: Iterable[ObservedReplica]) -> bool:
+        """Return whether a web replica is on its way back to the old version. After a failed attempt, none
+        counts, because the web replicas may need the old workers.
+        """
+        return not self._attempts and any(
+            replica.version != self.rollout.old or replica.is_in_gap
+            for replica in replicas
+            if replica.process == WEB and not replica.is_obsolete
+        )
 
     def _plan_rollback_batch(self, replicas: Sequence[ObservedReplica], now: float) -> list[RolloutAction]:
         """Return the replacements that can start now among the replicas of one process type."""
@@ -362,7 +391,7 @@ def _all_at_version(replicas: Iterable[ObservedReplica], version: int | None) ->
     return all(
         replica.version == version
         and replica.successor_version is None
-        and not (replica.is_draining or replica.is_in_gap or replica.is_obsolete)
+        and not (replica.is_draining or replica.has_reserve or replica.is_in_gap or replica.is_obsolete)
         and replica.is_member
         for replica in replicas
     )

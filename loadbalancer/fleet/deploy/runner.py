@@ -12,10 +12,13 @@ import sys
 
 import structlog
 
+from loadbalancer.config.access_controls import select_dropped_access
 from loadbalancer.config.service_spec import WEB, ServiceVersion, get_spec
 from loadbalancer.errors import (
+    BackendError,
     EngineUnavailableError,
 )
+from loadbalancer.fleet.deploy.page_checker import PageChecker
 from loadbalancer.fleet.deploy.rollout import (
     ObservedReplica,
     ReplaceReplica,
@@ -25,8 +28,9 @@ from loadbalancer.fleet.deploy.rollout import (
 from loadbalancer.fleet.deploy.version_stats import VersionStats
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.fleet.model.page_check import PageCheck
 from loadbalancer.fleet.model.process_plan import choose_versions
-from loadbalancer.fleet.model.reason_codes import Reason
+from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.model.replica import Replica, ReplicaStatus
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.state.desired import (
@@ -51,7 +55,7 @@ class DeploymentRun:
     restart.
     """
 
-    def __init__(self, record: Deployment, desired: DesiredFleet) -> None:
+    def __init__(self, record: Deployment, desired: DesiredFleet, replica_set: ReplicaSet) -> None:
         self.record = record
         self.old = desired.find_version(record.old)
         self.new = desired.get_version(record.new)
@@ -60,6 +64,7 @@ class DeploymentRun:
             record = record.update(record.since, canary=100, bake=0.0, batch=sys.maxsize)
         self.state_machine = RolloutStateMachine(record)
         self.stats = VersionStats(record.old, record.new)
+        self.page_checker = PageChecker(replica_set, record.old, record.page_baseline, record.checks)
 
     @property
     def direction(self) -> tuple[ServiceVersion | None, ServiceVersion | None]:
@@ -67,6 +72,17 @@ class DeploymentRun:
         machine = self.state_machine
         is_forward = machine.is_rolling_forward or machine.stage is DeploymentStage.DONE
         return (self.old, self.new) if is_forward else (self.new, self.old)
+
+    def awaits_skew_window(self, desired: DesiredFleet) -> bool:
+        """Return whether the deployment may end only when no replaced instance lingers any more."""
+        if not self.record.is_config or not self.state_machine.is_rolling_forward:
+            return True  # After `deploy` and any rollback, scripts rely on the replaced version being gone.
+        if self.old is None or desired.change is None:
+            return False
+        if self.old.spec.static and self.stats.has_traffic:
+            return True  # The end of the deployment withdraws the static files that the last old pages need.
+        # A removed access control stays active while the old version is reachable.
+        return bool(select_dropped_access(desired.change.controls, desired.controls.get(self.old.number)))
 
 
 class RolloutRunner:
@@ -84,7 +100,13 @@ class RolloutRunner:
         self._store = store
         self._wall_clock = wall_clock
         self.run: DeploymentRun | None = None
+        self._initial_checker = PageChecker(replica_set, None, {})
         replica_set.observers.append(self)
+
+    @property
+    def initial_checks(self) -> tuple[PageCheck, ...]:
+        """The page checks of a project's first version, if it needed no upload and so had no deployment."""
+        return self._initial_checker.results
 
     def apply_state(self, desired: DesiredFleet) -> None:
         """Create, replace or discard the in-memory rollout so that it matches the running deployment in
@@ -94,7 +116,44 @@ class RolloutRunner:
         if record is None:
             self.run = None
         elif run is None or (run.record.id, run.record.rollback_keys) != (record.id, record.rollback_keys):
-            self.run = DeploymentRun(record, desired)
+            self.run = DeploymentRun(record, desired, self._replica_set)
+        self._apply_reserve()
+
+    def _apply_reserve(self) -> None:
+        """Keep, release or restore the instances that the canaries have replaced. A rollback restores them
+        regardless of the batch size, because it starts nothing. The caller must hold the replica set's lock.
+        """
+        run = self.run
+        self._replica_set.set_reserve_version(run.state_machine.reserve_version if run else None)
+        if run is None or run.old is None or run.state_machine.stage is not DeploymentStage.ROLLING_BACK:
+            return
+        for replica in self._replica_set.members():
+            reserve = replica.reserve_instance
+            if reserve is not None and reserve.version.number == run.old.number:
+                self._replica_set.set_target(replica, run.old)
+
+    async def check_pages(self, instance: Instance) -> None:
+        """Check the pages of a ready web instance, if its version is new.
+
+        Raises:
+            BackendError: The version must get no requests.
+        """
+        run = self.run
+        desired = self._store.desired
+        if run is None:
+            if self._replica_set.options.project and not (desired.deployments or desired.served):
+                await self._initial_checker.check(instance)
+            return
+        number = instance.version.number
+        if number in desired.served or number == run.record.old:
+            return  # A rollback is never blocked.
+        checker = run.page_checker
+        if number != run.new.number:  # Its deployment was superseded while the instance started.
+            checker = PageChecker(self._replica_set, run.record.old, run.record.page_baseline)
+        if (failed := await checker.check(instance)) is not None:
+            reason = Reason(failed.message, ReasonCode.PAGE_CHECK_FAILED, failed.output)
+            run.state_machine.record_check_failure(number, reason)
+            raise BackendError(reason)
 
     def resume(self) -> None:
         """Resume the deployment that the previous load balancer process left unfinished, if any."""
@@ -120,6 +179,8 @@ class RolloutRunner:
         is_suspended = self._store.desired.preparing or self._awaits_web_replicas(run)
         actions = [] if is_suspended else await self._plan_replacements(run)
         stage = run.state_machine.stage
+        async with replica_set.lock.write():
+            self._apply_reserve()  # Saving may be slow, and clients get errors until the route is switched.
         await self.persist_observed_state()
         if not self._store.is_persisted and run.state_machine.cause is None:
             return WRITE_RETRY_SECONDS
@@ -168,9 +229,10 @@ class RolloutRunner:
             desired = desired.add_members(replaced)
         if (run := self.run) is not None and (record := desired.running) is not None:
             machine = run.state_machine
-            if (machine.stage, machine.reason) != (record.stage, record.reason):
+            checks = run.page_checker.results
+            if (machine.stage, machine.reason, checks) != (record.stage, record.reason, record.checks):
                 progress = {"stage": machine.stage, "reason": machine.reason, "cause": machine.cause}
-                desired = desired.record(record.update(now, **progress))
+                desired = desired.record(record.update(now, checks=checks, **progress))
         current = desired.current_version
         if current and current.number != next(reversed(desired.served), None) and self._is_serving(current):
             desired = desired.mark_served(current.number, now)
@@ -203,7 +265,10 @@ class RolloutRunner:
             if run.stats.has_traffic:
                 run.state_machine.record_traffic()
             old, new = run.stats.get_outcomes()
-            observed = [_observe_replica(replica, types) for replica in replicas.values()]
+            awaits_skew = run.awaits_skew_window(self._store.desired)
+            observed = [
+                _observe_replica(replica, types, awaits_skew=awaits_skew) for replica in replicas.values()
+            ]
             actions = run.state_machine.step(observed, old, new, asyncio.get_running_loop().time())
         types = get_spec(run.direction[1]).process_types  # The step may have started a rollback.
         pairs = ((replicas[action.hostname], action) for action in actions)
@@ -246,7 +311,9 @@ class RolloutRunner:
             run.state_machine.record_start_failure(replica.hostname, number, message, now)
 
 
-def _observe_replica(replica: Replica, process_types: tuple[str, ...]) -> ObservedReplica:
+def _observe_replica(
+    replica: Replica, process_types: tuple[str, ...], *, awaits_skew: bool
+) -> ObservedReplica:
     return ObservedReplica(
         replica.hostname,
         replica.version.number,
@@ -255,7 +322,8 @@ def _observe_replica(replica: Replica, process_types: tuple[str, ...]) -> Observ
         down_count=replica.down_count
         + 2 * bool(replica.version.spec.upstream and not replica.serving_instance),
         successor_version=replica.successor_version,
-        is_draining=replica.is_draining,
+        is_draining=replica.is_draining or (replica.is_lingering and awaits_skew),
+        has_reserve=replica.reserve_instance is not None,
         is_member=replica.is_member,
         is_silent=any(instance.probe_history.suggests_busy for instance in replica.live_instances),
         process=replica.identity.process,

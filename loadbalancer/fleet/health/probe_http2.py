@@ -34,6 +34,7 @@ from loadbalancer.fleet.health.probe import (
 )
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.net.upstream_tls import connect
+from loadbalancer.routing.origin import Origin
 from loadbalancer.routing.upstream import authority
 
 WHOLE_SERVER = "/"
@@ -58,6 +59,8 @@ GOAWAY_FRAME_TYPE = 0x7
 
 @dataclass(slots=True)
 class _ProbeResponse:
+    """The part of an HTTP/2 response that has been read."""
+
     headers: dict[str, str] = field(default_factory=dict)
     """Headers and trailers."""
     body: bytes = b""
@@ -114,40 +117,46 @@ async def probe_http2(config: HeartbeatConfig, service: str, host: str, port: in
 
 
 async def _send_request(host: str, port: int, config: HeartbeatConfig, service: str) -> _ProbeResponse:
-    """Send the heartbeat request and return the response.
+    headers = [
+        (":method", "POST" if service else "GET"),
+        (":path", "/grpc.health.v1.Health/Check" if service else config.path),
+        (":scheme", config.origin.scheme if config.origin else "http"),
+        (":authority", config.host or authority(host, port)),
+        ("user-agent", USER_AGENT),
+        *config.extra_headers,
+    ]
+    if not service:
+        return await send_http2_request(host, port, config.origin, headers)
+    headers += [("content-type", "application/grpc"), ("te", "trailers")]
+    return await send_http2_request(host, port, config.origin, headers, encode_health_request(service))
+
+
+async def send_http2_request(
+    host: str, port: int, origin: Origin | None, headers: list[tuple[str, str]], body: bytes = b""
+) -> _ProbeResponse:
+    """Send a request on a new connection. Return the response, or only its head if the request has no body.
 
     Raises:
         OSError: The connection failed or broke.
         ProtocolError: The replica does not speak HTTP/2.
     """
     reader = asyncio.StreamReader()
-    writer = await connect(asyncio.StreamReaderProtocol(reader), host, port, config.origin, http2=True)
+    writer = await connect(asyncio.StreamReaderProtocol(reader), host, port, origin, http2=True)
     try:
         connection = h2.connection.H2Connection(h2.config.H2Configuration(header_encoding="latin-1"))
         connection.initiate_connection()
         # The request leaves before the replica's SETTINGS arrive, and only this size fits every limit.
         connection.encoder.header_table_size = 0
-        host_header = config.host or authority(host, port)
-        scheme = config.origin.scheme if config.origin else "http"
-        common_headers = [(":scheme", scheme), (":authority", host_header), ("user-agent", USER_AGENT)]
-        common_headers += config.extra_headers
-        if service:
-            path = "/grpc.health.v1.Health/Check"
-            headers = [("content-type", "application/grpc"), ("te", "trailers")]
-            connection.send_headers(1, [(":method", "POST"), (":path", path), *common_headers, *headers])
-            connection.send_data(1, encode_health_request(service), end_stream=True)
-        else:
-            path = config.path
-            connection.send_headers(
-                1, [(":method", "GET"), (":path", path), *common_headers], end_stream=True
-            )
+        connection.send_headers(1, headers, end_stream=not body)
+        if body:
+            connection.send_data(1, body, end_stream=True)
         response = _ProbeResponse()
         while True:
             writer.write(connection.data_to_send())
             frame = await _read_frame(reader, connection.max_inbound_frame_size)
             if _is_graceful_goaway(frame):
                 continue  # The response still follows, but h2 would reject every frame after a GOAWAY.
-            if _handle_events(connection.receive_data(frame), response, head_only=not service):
+            if _handle_events(connection.receive_data(frame), response, head_only=not body):
                 connection.close_connection()  # The rest of the response is not needed.
                 writer.write(connection.data_to_send())
                 return response
@@ -156,7 +165,7 @@ async def _send_request(host: str, port: int, config: HeartbeatConfig, service: 
 
 
 async def _read_frame(reader: asyncio.StreamReader, max_payload_bytes: int) -> bytes:
-    """Read one frame with its header (RFC 9113, section 4.1). Raises the same errors as `_send_request`."""
+    """Read one frame with its header (RFC 9113, section 4.1). See `send_http2_request` for the errors."""
     try:
         header = await reader.readexactly(FRAME_HEADER_BYTES)
         size = int.from_bytes(header[:3])

@@ -14,6 +14,7 @@ The modules, in reading order:
 - `output_feed`: an instance's output, with the time of each line.
 - `dependencies`: waits for the services that a fleet depends on.
 - `update_order`: whether a replica's new instance may run next to its old one.
+- `page_check`: judges a page of a new version against the old one.
 - `process_plan`: which process types run, and which workers to add and remove.
 - `names`: generated hostnames and ring numbers.
 - `reason_codes`: failure reasons with stable codes.

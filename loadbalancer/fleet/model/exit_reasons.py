@@ -166,6 +166,11 @@ def extract_log_tail(output: Iterable[str]) -> str:
     return " | ".join(lines)
 
 
+def starts_with_error(log_tail: str) -> bool:
+    """Return whether a result of `extract_log_tail` states the error of a stack trace."""
+    return _ERROR_LINE_PATTERN.match(log_tail) is not None
+
+
 def _iter_significant_lines(output: Iterable[str]) -> Iterator[str]:
     """Yield the output lines, truncated and made printable, except for stack frames and lines that match
     `_NOISE_PATTERN`.

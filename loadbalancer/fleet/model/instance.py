@@ -108,6 +108,8 @@ class InstancePhase(StrEnum):
     An instance is sidelined if it is too busy to answer heartbeats and a temporary replacement takes over.
     When the original instance returns to the rotation, the temporary replacement is sidelined in turn.
     """
+    RESERVE = "reserve"
+    """A canary has replaced the instance, which keeps running so that a rollback needs no start."""
     STOPPING = "ending"
     """The instance is draining or being stopped."""
 
@@ -252,7 +254,9 @@ class Instance:
     can_drain: bool = False
     """Whether the instance may finish its requests before it is stopped. A hung instance may not."""
     is_lingering: bool = False
-    """Whether the stopping instance still gets the requests to which another version responds with 404."""
+    """Whether the replaced instance still gets the requests to which another version responds with 404."""
+    lingers_until: float = 0.0
+    """The event loop time at which the skew window of a lingering instance ends."""
     output_recorded: "asyncio.Future[None] | None" = field(default=None, repr=False)
     """Resolved when the last output is in the log archive, or None if the output is not being recorded."""
     missed_at_deferral: int = 0
@@ -298,7 +302,7 @@ class Instance:
 
     @property
     def has_served(self) -> bool:
-        """Whether the instance has entered the rotation and is not stopping."""
+        """Whether the instance has entered the rotation, and is neither in reserve nor stopping."""
         return self.phase in (InstancePhase.SERVING, InstancePhase.SIDELINED)
 
     @property
@@ -512,6 +516,11 @@ class Instance:
                 request_headers=self.version.spec.upstream_headers,
             )
             self.upstream.record_server_kind(self.server_kind)
+        if self.phase is InstancePhase.RESERVE and self.upstream is not None:
+            self.upstream.share = 1.0  # The replica's reported load starts over too.
+            self.is_lingering = False
+            self.can_drain = False
+            self.mark_alive(now)  # It got no heartbeats meanwhile.
         self._set_phase(InstancePhase.SERVING)
         self.serving_since, self.last_heartbeat_at = now, self.last_heartbeat_at or now
 
@@ -521,6 +530,12 @@ class Instance:
         """
         self.has_hostname = False
         self._set_phase(InstancePhase.SIDELINED)
+
+    def keep_in_reserve(self) -> None:
+        """Take the instance out of rotation without stopping it, and give up its hostname."""
+        self.has_hostname = False
+        self.can_drain = True
+        self._set_phase(InstancePhase.RESERVE)
 
     def allow_drain(self) -> None:
         """Let the instance finish its requests when it is stopped."""
@@ -533,9 +548,15 @@ class Instance:
         self.can_drain = self.can_drain or self.has_served
         self._set_phase(InstancePhase.STOPPING)
 
-    def set_lingering(self, is_lingering: bool) -> None:
-        """Record whether the instance lingers. The change takes effect with the next routing snapshot."""
-        self.is_lingering = is_lingering
+    def start_lingering(self, until: float) -> None:
+        """Let the instance linger. The change takes effect with the next routing snapshot."""
+        self.is_lingering = True
+        self.lingers_until = until
+
+    def stop_lingering(self) -> None:
+        """End the skew window, and wake the instance's task in case it is waiting for that."""
+        self.is_lingering = False
+        self._set_phase(self.phase)
 
     def retry_stop(self) -> None:
         """Wake the instance's task so that it immediately retries a failed attempt to stop the instance."""

@@ -9,6 +9,7 @@ from loadbalancer.config.access_controls import Controls
 from loadbalancer.config.defaults import DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.model.autoscale_policy import AutoscaleOptions
+from loadbalancer.fleet.model.page_check import PageRequest
 from loadbalancer.fleet.model.timing import FleetTiming
 from loadbalancer.routing.snapshot import Snapshot
 from loadbalancer.routing.upstream import Upstream
@@ -41,6 +42,7 @@ class FleetOptions:
         is_leaving: Whether the configuration has dropped the service, so that it begins no change.
         project: The project whose `up` has set the options, or empty.
         commit: The Git commit of the code that `up` has uploaded.
+        page_requests: The requests with which a new version is checked before it gets traffic.
         canary: `Deployment.canary` for configuration changes.
         bake: `Deployment.bake` for configuration changes, or None to let it depend on the traffic.
         batch: `Deployment.batch` for configuration changes.
@@ -67,6 +69,7 @@ class FleetOptions:
     is_leaving: bool = False
     project: str = ""
     commit: str | None = None
+    page_requests: tuple[PageRequest, ...] = ()
     canary: int = DEFAULT_CANARY_PERCENT
     bake: float | None = None
     batch: int = DEFAULT_BATCH_SIZE

@@ -22,6 +22,8 @@ from loadbalancer.util.clock_and_random import WallClock, to_datetime, wall_time
 
 RECOVERED_REASON = "it was busy and is responding again"
 
+_REPLACED_PHASES = (InstancePhase.RESERVE, InstancePhase.STOPPING)
+
 MAX_FAILURES_IN_GAP = 3
 """After this many failed starts, a replica whose instance was stopped first counts as down like any other.
 That leaves one attempt for the old version after two for the new one.
@@ -131,8 +133,13 @@ class Replica:
 
     @property
     def live_instances(self) -> list[Instance]:
-        """The instances that are not stopping."""
-        return [instance for instance in self.instances if instance.phase is not InstancePhase.STOPPING]
+        """The instances that are neither in reserve nor stopping."""
+        return [instance for instance in self.instances if instance.phase not in _REPLACED_PHASES]
+
+    @property
+    def reserve_instance(self) -> Instance | None:
+        """The instance that is kept for a rollback, if there is one."""
+        return next((one for one in self.instances if one.phase is InstancePhase.RESERVE), None)
 
     @property
     def serving_instance(self) -> Instance | None:
@@ -231,10 +238,16 @@ class Replica:
 
     @property
     def is_draining(self) -> bool:
-        """Whether a previous instance is still draining or stopping."""
+        """Whether a previous instance is still draining or stopping, after its skew window."""
         return any(
-            instance.phase is InstancePhase.STOPPING and not instance.problem for instance in self.instances
+            instance.phase is InstancePhase.STOPPING and not (instance.problem or instance.is_lingering)
+            for instance in self.instances
         )
+
+    @property
+    def is_lingering(self) -> bool:
+        """Whether a previous instance is waiting for the end of its skew window before it stops."""
+        return any(one.is_lingering and one.phase is InstancePhase.STOPPING for one in self.instances)
 
     @property
     def state(self) -> ReplicaStatus:
@@ -333,6 +346,8 @@ class Replica:
         self.retry_now()
         if (serving := self.serving_instance) is not None and serving.version.number == version.number:
             self.generation = serving.generation  # The current instance stays.
+        elif (reserve := self.reserve_instance) is not None and reserve.version.number == version.number:
+            self.generation = reserve.generation
 
     def request_restart(self) -> None:
         """Make the reconciler replace the replica's instance with a new one of the same version."""
@@ -384,12 +399,15 @@ class Replica:
     def remove_instance(self, instance: Instance) -> None:
         self.instances.remove(instance)
 
-    def promote(self, instance: Instance, now: float) -> None:
+    def promote(self, instance: Instance, now: float, *, keeps_reserve: bool = False) -> None:
         """Make `instance` the serving instance.
 
         The previous serving instance is stopped if the change is due to a deployment or a restart. If both
         have the same revision, one is a temporary replacement for the other, and the previous one keeps
         running out of rotation.
+
+        Args:
+            keeps_reserve: Whether to keep the previous instance in reserve instead of stopping it.
         """
         previous, was_sidelined = self.serving_instance, instance.phase is InstancePhase.SIDELINED
         instance.start_serving(now)
@@ -403,17 +421,21 @@ class Replica:
                 RECOVERED_REASON if was_sidelined else "it is busy, so a temporary replacement is serving"
             )
             return
-        self._retire(previous, instance.version)
+        if keeps_reserve:
+            previous.keep_in_reserve()
+        else:
+            previous.stop()
+        self._record_swap(previous, instance.version)
 
     def stop_first(self, serving: Instance) -> None:
         """Stop the serving instance, so that its replacement can start."""
-        self._retire(serving, self.target)
+        serving.stop()
+        self._record_swap(serving, self.target)
         self.is_in_gap = True
         self._mark_state_changed()
 
-    def _retire(self, previous: Instance, version: ServiceVersion) -> None:
-        """Stop the instance `previous`, which an instance of `version` replaces."""
-        previous.stop()
+    def _record_swap(self, previous: Instance, version: ServiceVersion) -> None:
+        """Record that an instance of `version` replaces the instance `previous`."""
         self.swap_count += 1
         if previous.version.number == version.number:
             cause = previous.move_reason or Reason("a user requested it", ReasonCode.RESTART_REQUESTED)

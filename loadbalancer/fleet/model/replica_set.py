@@ -62,6 +62,8 @@ class ReplicaSet:
         """The replicas of the web process, which are on the ring."""
         self.workers: list[Replica] = []
         """The replicas of all other process types."""
+        self.reserve_version: int | None = None
+        """The version whose replaced web instances keep running, because a rollback may need them."""
         self.observers = [observer]
         self.reconcile_requested = asyncio.Event()
         self.request_reconcile = self.reconcile_requested.set
@@ -255,6 +257,13 @@ class ReplicaSet:
         replica.set_target(version)
         self.request_reconcile()
 
+    def set_reserve_version(self, number: int | None) -> None:
+        """Set `reserve_version`. The reconciler then stops the reserve instances of any other version."""
+        self.lock.check_writer()
+        if number != self.reserve_version:
+            self.reserve_version = number
+            self.request_reconcile()
+
     def record_missed_heartbeat(
         self, replica: Replica, instance: Instance, history: ProbeHistory, *, refused: bool
     ) -> None:
@@ -346,7 +355,7 @@ def _make_peer_entry(replica: Replica, instance: Instance) -> MemberListEntry:
     match instance.phase:
         case InstancePhase.SERVING:
             state = ReplicaStatus.UP if replica.should_run else ReplicaStatus.DRAINING
-        case InstancePhase.SIDELINED | InstancePhase.STOPPING:
+        case InstancePhase.SIDELINED | InstancePhase.RESERVE | InstancePhase.STOPPING:
             state = ReplicaStatus.DRAINING
         case _:
             state = ReplicaStatus.STARTING

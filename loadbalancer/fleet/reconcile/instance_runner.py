@@ -8,7 +8,7 @@ restarted without affecting the instance (see `SupervisedTask`).
 import asyncio
 import re
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 
 import structlog
 
@@ -91,6 +91,7 @@ class InstanceRunner:
 
     Args:
         on_started: Called with each instance that has been started or adopted.
+        check_pages: Must return before a web instance counts as ready. It may raise `BackendError`.
     """
 
     def __init__(
@@ -100,8 +101,11 @@ class InstanceRunner:
         replica_set: ReplicaSet,
         on_started: Callable[[Instance], None] = lambda _: None,
         list_dependencies: ListDependencies = list,
+        *,
+        check_pages: Callable[[Instance], Coroutine[None, None, None]],
     ) -> None:
         self._on_started = on_started
+        self._check_pages = check_pages
         self._list_dependencies = list_dependencies
         self._backend = backend
         self._probe = probe
@@ -139,6 +143,7 @@ class InstanceRunner:
             InstancePhase.READY: self._wait_for_promotion,
             InstancePhase.SERVING: self._serve,
             InstancePhase.SIDELINED: self._serve,
+            InstancePhase.RESERVE: self._wait_in_reserve,
             InstancePhase.STOPPING: self._terminate,
         }
         while instance in replica.instances:
@@ -187,6 +192,7 @@ class InstanceRunner:
                 )
             self._start_durations.append(self._clock() - started_at)
             await _check_exposure(instance)
+            await wait_for_first(phase_changed, work=self._check_pages(instance))
         except BackendError as error:
             await self._record_failure(instance, error)
         except Exception as error:
@@ -379,6 +385,17 @@ class InstanceRunner:
                 )
                 await asyncio.sleep(next(delays))
 
+    async def _wait_in_reserve(self, replica: Replica, instance: Instance) -> None:
+        """Wait until the instance is restored or released, exits, or reaches the end of its skew window."""
+        if instance.is_lingering:
+            await self._linger(replica, instance)
+            return
+        phase_changed = instance.phase_changed
+        await wait_for_first(instance.exited, instance.terminating, phase_changed)
+        if not phase_changed.done():
+            ended = instance.terminating if instance.terminating.done() else instance.exited
+            await self._record_failure(instance, BackendError(ended.result()))
+
     # Stopping
 
     async def _terminate(self, replica: Replica, instance: Instance) -> None:
@@ -432,17 +449,20 @@ class InstanceRunner:
 
     async def _linger(self, replica: Replica, instance: Instance) -> None:
         """Keep a replaced instance available for the assets of the pages that it has just served."""
+        phase = instance.phase
         if replica.should_run:
             await wait_for_first(
                 instance.exited,
                 instance.terminating,
-                instance.phase_changed,  # The replica is leaving.
+                instance.phase_changed,
                 self.forced_shutdown,
-                timeout=self._timing.skew,
+                timeout=max(0.0, instance.lingers_until - self._clock()),
             )
         async with self._replica_set.lock.write():
-            instance.set_lingering(False)
-            self._replica_set.publish()
+            if instance.phase is phase:  # An instance that leaves the reserve keeps the rest of its window.
+                instance.stop_lingering()
+                self._replica_set.publish()
+                self._replica_set.notify_changed()
 
     def _is_hung(self, instance: Instance) -> bool:
         """Return whether a stopping instance has missed too many heartbeats to be given time for a graceful

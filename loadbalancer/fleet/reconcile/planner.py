@@ -86,6 +86,7 @@ def plan_actions(
     *,
     copies_state: bool = False,
     start_first: Collection[str] = (),
+    reserve_version: int | None = None,
 ) -> list[ReconcileAction]:
     """Return the actions that bring each replica closer to having one healthy instance of its target version,
     or to being removed.
@@ -95,6 +96,7 @@ def plan_actions(
         copies_state: Whether the replicas hold replicated state in memory. If so, those that miss heartbeats
             are replaced one at a time.
         start_first: See `UpdateOrders`.
+        reserve_version: See `ReplicaSet.reserve_version`.
     """
     orders = UpdateOrders(replicas, start_first)
     unsettled = [replica for replica in replicas if not replica.is_settled]
@@ -115,7 +117,9 @@ def plan_actions(
     for replica in sorted(unsettled, key=lambda replica: replica.serving_instance is not None):
         if not replica.instances and replica.should_run and start_budget <= 0:
             continue  # Skip it cheaply, because a thousand replicas may be waiting for a start slot.
-        if not replica.should_run:
+        if reserve_action := _plan_reserve(replica, reserve_version, orders):
+            actions.append(reserve_action)
+        elif not replica.should_run:
             actions += _plan_removal(replica)
         elif leaving and _is_new(replica) and _has_predecessor(replica, leaving, orders):
             continue
@@ -152,6 +156,21 @@ def _has_predecessor(replica: Replica, leaving: Iterable[Replica], orders: Updat
         if is_removed_type and stops_first and orders.stops_first(other):
             return True
     return False
+
+
+def _plan_reserve(
+    replica: Replica, reserve_version: int | None, orders: UpdateOrders
+) -> ReconcileAction | None:
+    """Return the action that restores or stops a replica's reserve instance, or None if none is due."""
+    if (reserve := replica.reserve_instance) is None:
+        return None
+    if reserve.failure:
+        return ReconcileAction(ActionKind.STOP, replica, reserve, Reason.from_source(reserve.failure))
+    if replica.should_run and reserve.revision == replica.revision:
+        return ReconcileAction(ActionKind.PROMOTE, replica, reserve, "its version is restored")
+    if not replica.should_run or reserve.version.number != reserve_version or orders.stops_first(replica):
+        return ReconcileAction(ActionKind.STOP, replica, reserve, "it is no longer kept for a rollback")
+    return None
 
 
 def _plan_removal(replica: Replica) -> Iterable[ReconcileAction]:

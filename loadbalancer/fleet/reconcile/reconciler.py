@@ -8,7 +8,7 @@ Each pass holds the write lock, and does not wait for anything while it does.
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Coroutine, Sequence
 
 import structlog
 
@@ -66,6 +66,7 @@ class Reconciler:
     Args:
         on_replacement_failed: Called when a new instance fails to replace a running one.
         on_started: Called with each instance that has been started or adopted.
+        check_pages: See `InstanceRunner`.
     """
 
     def __init__(
@@ -76,11 +77,15 @@ class Reconciler:
         on_replacement_failed: Callable[[Replica, Instance], None],
         on_started: Callable[[Instance], None] = lambda _: None,
         list_dependencies: ListDependencies = list,
+        *,
+        check_pages: Callable[[Instance], Coroutine[None, None, None]],
     ) -> None:
         self._replica_set = replica_set
         self._on_replacement_failed = on_replacement_failed
         self._clock = asyncio.get_running_loop().time
-        self._runner = InstanceRunner(backend, probe, replica_set, on_started, list_dependencies)
+        self._runner = InstanceRunner(
+            backend, probe, replica_set, on_started, list_dependencies, check_pages=check_pages
+        )
         self._task = SupervisedTask(self._run, "fleet")
         self._is_outage = False
         self._shared_volumes: list[str] = []
@@ -145,6 +150,7 @@ class Reconciler:
                 options.timing,
                 copies_state=options.copies_state,
                 start_first=options.start_first,
+                reserve_version=self._replica_set.reserve_version,
             )
             orders = UpdateOrders(self._replica_set.all_replicas, options.start_first)
             touched = list({id(action.replica): action.replica for action in actions}.values())
@@ -267,7 +273,7 @@ class Reconciler:
 
     def _promote(self, replica: Replica, instance: Instance) -> None:
         previous = replica.serving_instance
-        replica.promote(instance, self._clock())
+        replica.promote(instance, self._clock(), keeps_reserve=self._should_keep_reserve(replica, instance))
         if previous is None:
             self._replica_set.emit_event("up", replica)
             if self._is_outage and not replica.is_worker:
@@ -278,8 +284,29 @@ class Reconciler:
         elif previous.revision == instance.revision:
             self._replica_set.emit_event("up", replica, replica.reason)
         else:
-            previous.set_lingering(self._should_linger(previous))
+            if not replica.is_worker and previous.version.number != instance.version.number:
+                self._end_earlier_skew_windows(previous)
+            if self._should_linger(previous):
+                previous.start_lingering(self._clock() + self._replica_set.options.timing.skew)
             self._replica_set.emit_event("replaced", replica)
+
+    def _should_keep_reserve(self, replica: Replica, successor: Instance) -> bool:
+        """Return whether the serving instance should keep running after `successor` has replaced it."""
+        serving = replica.serving_instance
+        if serving is None or serving.version.number == successor.version.number:
+            return False
+        # A worker would go on taking jobs, and a copy of replicated state would miss the writes.
+        if replica.is_worker or self._replica_set.options.copies_state:
+            return False
+        is_healthy = not serving.missed_heartbeats and replica.load.accepts_requests
+        return is_healthy and serving.version.number == self._replica_set.reserve_version
+
+    def _end_earlier_skew_windows(self, replaced: Instance) -> None:
+        """A request is retried only once, so it must not go to a version from an earlier deployment."""
+        for replica in self._replica_set.replicas:
+            for instance in replica.instances:
+                if instance.is_lingering and instance.version.number != replaced.version.number:
+                    instance.stop_lingering()
 
     def _should_linger(self, replaced: Instance) -> bool:
         """Return whether clients may still need assets that only this instance has: it was the last of its

@@ -22,6 +22,7 @@ from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_sp
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError, ConflictError, IdempotencyKeyReusedError
 from loadbalancer.fleet.model.instance import ReplicaIdentity
+from loadbalancer.fleet.model.page_check import PageCheck
 from loadbalancer.fleet.state import config_merge, migration
 from loadbalancer.fleet.state.changes import ChangeStage, ConfigChange
 from loadbalancer.fleet.state.cron import CronState
@@ -103,6 +104,8 @@ class Deployment(BaseModel):
             where the fingerprint identifies the request.
         rollback_keys: The idempotency keys of the requests that asked to return to version `old`.
         included_in: The id of a later deployment that took this one's place and includes its changes.
+        checks: The results for the `check-paths`, once all are known.
+        page_baseline: The old version's status for each of those paths, if it may stop before the check.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -123,6 +126,8 @@ class Deployment(BaseModel):
     keys: tuple[str, ...] = ()
     rollback_keys: tuple[str, ...] = ()
     included_in: int | None = None
+    checks: tuple[PageCheck, ...] = ()
+    page_baseline: dict[str, int] = {}
 
     @property
     def is_manual_rollback(self) -> bool:

@@ -44,7 +44,7 @@ class ReplicaStarter:
             spec=ServiceSpec(command=f'{PYTHON} -c "{SERVER}{program}"', start_timeout=START_TIMEOUT)
         )
         board = ReplicaSet(FakeEventRecorder(), FleetOptions(make_snapshot))
-        runner = InstanceRunner(self.backend, self.prober, board)
+        runner = InstanceRunner(self.backend, self.prober, board, check_pages=mock.AsyncMock())
         self.instance = Instance(IDENTITY, version)
         timeouts: list[asyncio.Timeout] = []
         real_timeout = asyncio.timeout

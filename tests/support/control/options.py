@@ -47,6 +47,7 @@ OPTIONS: dict[str, tuple[Any, dict[str, Any]]] = {
     "eject_after": (8, {"timing.eject_after": 8}),
     "eject_time": (33, {"timing.eject": 33}),
     "slow_start": (34, {"timing.slow_start": 34}),
+    "check_paths": ([], {"fleet.page_requests": ()}),
     "canary": (50, {"fleet.canary": 50}),
     "bake": (2.5, {"fleet.bake": 2.5}),
     "batch": (2, {"fleet.batch": 2}),

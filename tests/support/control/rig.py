@@ -37,12 +37,14 @@ from loadbalancer.control import process_context, service_controller
 from loadbalancer.control.control_plane import ControlPlane
 from loadbalancer.error_codes import ERROR_CODE_HEADER, ErrorCode
 from loadbalancer.fleet.autoscaler import RequestDemand
+from loadbalancer.fleet.deploy import page_checker
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.health.probe import HeartbeatOutcome
 from loadbalancer.fleet.health.probe_http2 import MultiProtocolProber
 from loadbalancer.fleet.member_list_announcer import MemberListClient
 from loadbalancer.fleet.model.exit_reasons import describe_exit
 from loadbalancer.fleet.model.instance import Instance, InstanceInspector
+from loadbalancer.fleet.model.page_check import PageResponse
 from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.services.accounting import RequestAccounting
 from loadbalancer.proxy.services.registry import ServiceRegistry
@@ -296,6 +298,9 @@ class ControlPlaneRig:
         records = (record for record in self.log if "exc_info" in record)
         return [record for record in records if not isinstance(record["exc_info"], TaskCancelledError)]
 
+    async def request_page(self, instance: Instance, *_: object) -> PageResponse:
+        return PageResponse(200)
+
     async def identify(self, host: str, port: int, spec: Any) -> ServerKind:
         return ServerKind.KEEP_ALIVE
 
@@ -339,6 +344,7 @@ def open_rig(seed: int = 1) -> Iterator[tuple[ControlPlaneRig, asyncio.Runner]]:
         world = ControlPlaneRig(Path(folder), stack.enter_context(capture_logs()), seed)
         stack.enter_context(mock.patch.dict("os.environ", XDG_STATE_HOME=folder))
         stack.enter_context(mock.patch.object(MultiProtocolProber, "probe", world.probe))
+        stack.enter_context(mock.patch.object(page_checker, "request_page", world.request_page))
         stack.enter_context(mock.patch.object(MultiProtocolProber, "identify", world.identify))
         stack.enter_context(mock.patch.object(process_context, "wall_time", wall))
         stack.enter_context(mock.patch.object(service_controller, "Fleet", partial(Fleet, wall_clock=wall)))

@@ -92,7 +92,7 @@ async def test_old_instance_drains_in_flight_requests() -> None:
         await fleet.deploy(QUICK_DEPLOYMENT)
         await wait_until(lambda: fleet.snapshot.upstreams[0] is not former, within=2)
         assert len(backend.engine.running) == 2
-        await advance_time(4.5)
+        await advance_time(QUICK_DEPLOYMENT.bake + 4.5)
         assert len(backend.engine.running) == 2, "it may finish"
         await advance_time(1.0)
         assert len(backend.engine.running) == 1, "the drain time is over"
@@ -199,7 +199,7 @@ async def test_rolls_back_crashed_canary() -> None:
     backend = FakeBackend()
     async with deploying_fleet(backend, DeploymentRequest(bake=10), replicas=3) as (fleet, _):
         await wait_until(lambda: get_stage(fleet) == "baking", within=5)
-        await wait_until(lambda: len(backend.engine.running) == 3, within=5)
+        await wait_until(lambda: backend.container("Server-1").version.number == 2, within=5)
         backend.crash("Server-1", "killed by SIGSEGV")
         await wait_until(lambda: get_stage(fleet) != "baking", within=1)
         await wait_for_stage(fleet, "rolled-back")

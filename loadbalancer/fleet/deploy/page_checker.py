@@ -1,0 +1,156 @@
+"""Requests the `check-paths` from a new version, before any of its replicas enters the rotation.
+
+The old version is asked only about a page that fails. Both then respond at nearly the same moment, so an
+outage that they share is not blamed on the new one.
+"""
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import suppress
+
+import structlog
+
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.errors import BackendError
+from loadbalancer.fleet.health.page_request import request_page
+from loadbalancer.fleet.model.exit_reasons import LOG_TAIL_SEARCH_LINES, extract_log_tail, starts_with_error
+from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.fleet.model.page_check import (
+    PageCheck,
+    PageRequest,
+    PageResponse,
+    describe_page,
+    judge_page,
+)
+from loadbalancer.fleet.model.reason_codes import Reason
+from loadbalancer.fleet.model.replica_set import ReplicaSet
+from loadbalancer.log_codes import LogCode
+
+RETRY_SECONDS = 0.5
+"""The pause between two requests for a page whose application may still be loading."""
+
+OUTPUT_ATTEMPTS = 5
+OUTPUT_POLL_SECONDS = 0.2
+OUTPUT_TIMEOUT_SECONDS = 10.0
+
+log = structlog.get_logger(__name__)
+
+
+class PageChecker:
+    """Checks the pages of one new version, on the first instance that becomes ready.
+
+    Args:
+        old: The number of the version to compare with, or None for a first version.
+        baseline: The result of `fetch_baseline`, which counts if the old version is no longer running.
+        results: What the previous load balancer process has found, if it has finished the check.
+    """
+
+    def __init__(
+        self,
+        replica_set: ReplicaSet,
+        old: int | None,
+        baseline: Mapping[str, int],
+        results: tuple[PageCheck, ...] = (),
+    ) -> None:
+        self._replica_set = replica_set
+        self._old = old
+        self._baseline = baseline
+        self._lock = asyncio.Lock()
+        self._clock = asyncio.get_running_loop().time
+        self.results = results
+
+    async def check(self, instance: Instance) -> PageCheck | None:
+        """Return the check that rejects the instance's version, or None if the instance may serve. While one
+        instance is being checked, the others wait for its results.
+        """
+        async with self._lock:
+            if not self.results and _has_pages(instance.version.spec):
+                self.results = await self._check_pages(instance)
+        return next((result for result in self.results if result.outcome == "failed"), None)
+
+    async def _check_pages(self, instance: Instance) -> tuple[PageCheck, ...]:
+        results = []
+        for request in self._replica_set.options.page_requests:
+            result = await self._check_page(instance, request)
+            if result is None:
+                continue
+            results.append(result)
+            if result.outcome == "failed":
+                break
+            if result.outcome == "warning":
+                reason = Reason(result.message, output=result.output)
+                log.warning("a page of the new version fails", code=LogCode.PAGE_CHECK_WARNING, reason=reason)
+        return tuple(results)
+
+    async def _check_page(self, instance: Instance, request: PageRequest) -> PageCheck | None:
+        """Return the result for one page, or None if the instance is a gRPC server."""
+        started_at = self._clock()
+        deadline = started_at + instance.version.spec.start_timeout
+        while True:
+            new = await _request(self._replica_set, instance, request)
+            if new.is_grpc and not request.is_listed:
+                return None
+            old = PageResponse() if new.is_ok else await self._request_from_old_version(request)
+            outcome = judge_page(request, new, old)
+            if outcome != "failed" or not new.may_be_starting or self._clock() >= deadline:
+                break
+            await asyncio.sleep(RETRY_SECONDS)
+        output = "" if outcome == "passed" else await _read_output(instance, new)
+        return PageCheck(
+            path=request.path,
+            outcome=outcome,
+            status=new.status,
+            old_status=old.status,
+            message=describe_page(request, new, old, instance.version.number, self._old),
+            output=output,
+            seconds=round(self._clock() - started_at, 3),
+        )
+
+    async def _request_from_old_version(self, request: PageRequest) -> PageResponse:
+        if (instance := _find_instance(self._replica_set, self._old)) is None:
+            return PageResponse(self._baseline.get(request.path))
+        return await _request(self._replica_set, instance, request)
+
+
+async def fetch_baseline(replica_set: ReplicaSet, old: int) -> dict[str, int]:
+    """Return the old version's status for each path, before `stop-first` stops that version."""
+    if (instance := _find_instance(replica_set, old)) is None:
+        return {}
+    baseline = {}
+    for request in replica_set.options.page_requests:
+        response = await _request(replica_set, instance, request)
+        if response.status is not None:
+            baseline[request.path] = response.status
+    return baseline
+
+
+def _has_pages(spec: ServiceSpec) -> bool:
+    return not (spec.upstream or (spec.is_http2 and spec.heartbeat_grpc))
+
+
+def _find_instance(replica_set: ReplicaSet, version: int | None) -> Instance | None:
+    """Return a running web instance of a version, preferably of a replica that is in rotation."""
+    for replica in sorted(replica_set.members(), key=lambda replica: not replica.is_in_rotation):
+        for instance in filter(None, (replica.instance, replica.reserve_instance)):
+            if instance.version.number == version and _has_pages(instance.version.spec):
+                return instance
+    return None
+
+
+async def _request(replica_set: ReplicaSet, instance: Instance, request: PageRequest) -> PageResponse:
+    timeout = instance.version.spec.start_timeout
+    return await request_page(instance, request, replica_set.replica_headers, timeout)
+
+
+async def _read_output(instance: Instance, response: PageResponse) -> str:
+    """Return the instance's last output. Many servers log an exception only after they have responded."""
+    tail = ""
+    with suppress(BackendError, TimeoutError):
+        async with asyncio.timeout(OUTPUT_TIMEOUT_SECONDS):
+            for _ in range(OUTPUT_ATTEMPTS if response.is_server_error else 1):
+                await asyncio.sleep(OUTPUT_POLL_SECONDS)
+                batches = instance.select_output(None)(LOG_TAIL_SEARCH_LINES, False)
+                tail = extract_log_tail([line async for lines in batches for line in lines])
+                if starts_with_error(tail):
+                    break
+    return tail

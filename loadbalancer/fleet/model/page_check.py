@@ -1,0 +1,108 @@
+"""Decides whether a page of a new version is worse than the same page of the old version. No I/O."""
+
+from dataclasses import dataclass
+
+from loadbalancer.api.deployments import CheckOutcome, PageCheckSchema
+
+_UNAVAILABLE_STATUSES = (502, 503, 504)
+
+
+@dataclass(frozen=True, slots=True)
+class PageRequest:
+    """A GET request for one of the `check-paths`.
+
+    Args:
+        path: The path and query string that a client would request.
+        stripped_prefix: The start of `path` that the proxy would remove, because of `strip-path`.
+        is_listed: Whether the user has named the path, and so expects it to exist.
+    """
+
+    path: str
+    host: str = "localhost"
+    scheme: str = "http"
+    stripped_prefix: str = ""
+    is_listed: bool = False
+
+    @property
+    def target(self) -> str:
+        """The path and query string that the replica receives."""
+        return "/" + self.path.removeprefix(self.stripped_prefix).removeprefix("/")
+
+
+@dataclass(frozen=True, slots=True)
+class PageResponse:
+    """A replica's reaction to a `PageRequest`.
+
+    Args:
+        status: None if the replica did not respond.
+        error: Why there was no response.
+        is_grpc: Whether the replica has reacted like a gRPC server, which has no pages.
+    """
+
+    status: int | None = None
+    error: str = ""
+    is_grpc: bool = False
+
+    @property
+    def is_ok(self) -> bool:
+        return self.status is not None and self.status < 400
+
+    @property
+    def is_server_error(self) -> bool:
+        """Whether the status is 500 or above, or there was no response."""
+        return self.status is None or self.status >= 500
+
+    @property
+    def may_be_starting(self) -> bool:
+        """Whether the status is what a server sends while the application behind it is still loading."""
+        return self.status in _UNAVAILABLE_STATUSES
+
+
+@dataclass(frozen=True, slots=True)
+class PageCheck:
+    """The stored result for one path. `PageCheckSchema` describes the fields."""
+
+    path: str
+    outcome: CheckOutcome
+    status: int | None
+    old_status: int | None
+    message: str
+    output: str
+    seconds: float
+
+    def as_dict(self) -> PageCheckSchema:
+        """Return the result as the admin API sends it."""
+        return {
+            "path": self.path,
+            "outcome": self.outcome,
+            "status": self.status,
+            "old_status": self.old_status,
+            "message": self.message,
+            "output": self.output,
+            "seconds": self.seconds,
+        }
+
+
+def judge_page(request: PageRequest, new: PageResponse, old: PageResponse) -> CheckOutcome:
+    """Compare the responses of two versions. An old version that is missing counts as not responding."""
+    if new.is_ok:
+        return "passed"
+    if new.is_server_error:
+        return "warning" if old.is_server_error else "failed"
+    if request.is_listed:
+        return "failed" if old.is_ok else "warning"
+    # Many APIs have nothing at their root, or demand a login there.
+    return "passed" if new.status == old.status else "warning"
+
+
+def describe_page(
+    request: PageRequest, new: PageResponse, old: PageResponse, new_version: int, old_version: int | None
+) -> str:
+    """Return the responses of two versions in words."""
+    result = f"no response ({new.error})" if new.status is None else new.status
+    message = f"GET {request.path} on version {new_version}: {result}"
+    if old.status is None:
+        return message
+    if old.status == new.status:
+        return f"{message}, as on version {old_version}"
+    return f"{message}, but version {old_version} responds with {old.status}"

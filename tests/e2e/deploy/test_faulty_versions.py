@@ -1,0 +1,33 @@
+"""Page checks and instant rollbacks with process replicas."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.faulty_versions import ProjectSite, check_all_faults, check_failing_home_page
+from tests.support.harness import PYTHON, LoadBalancer
+from tests.support.shop_project import describe
+
+
+@pytest.fixture
+def lb() -> Iterator[LoadBalancer]:
+    with LoadBalancer("--backend", "process", "--empty", replicas=None) as lb:
+        yield lb
+
+
+def test_old_version_outlasts_faulty_versions(lb: LoadBalancer, tmp_path: Path) -> None:
+    check_all_faults(ProjectSite(lb, tmp_path, PYTHON, 'folder = "."'))
+
+
+def test_stop_first_compares_with_the_stopped_version(lb: LoadBalancer, tmp_path: Path) -> None:
+    site = ProjectSite(lb, tmp_path, PYTHON, 'update-order = "stop-first"')
+    site.up("none", status=0)
+    check_failing_home_page(site)
+
+
+@pytest.mark.parametrize("code", ['folder = "."', ""])
+def test_first_version_only_gets_a_warning(lb: LoadBalancer, tmp_path: Path, code: str) -> None:
+    ProjectSite(lb, tmp_path, PYTHON, code).up("/", status=0)
+    (check,) = describe(lb, "deploy")["checks"]
+    assert (check["outcome"], check["status"], check["output"]) == ("warning", 500, "KeyError: 'STRIPE_KEY'")
