@@ -54,6 +54,8 @@ class ErrorCode(StrEnum):
     FILE_NOT_FOUND = "file_not_found"
     FLEET_IN_USE = "fleet_in_use"
     CODE_NOT_UPLOADED = "code_not_uploaded"
+    INCOMPLETE_BACKUP = "incomplete_backup"
+    INVALID_BACKUP = "invalid_backup"
     ROUTE_IN_USE = "route_in_use"
     VOLUME_IN_USE = "volume_in_use"
     CONFIRMATION_REQUIRED = "confirmation_required"

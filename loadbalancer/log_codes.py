@@ -24,6 +24,8 @@ class LogCode(StrEnum):
     APPLIED_CONFIG_RESTORED = "applied_config_restored"
     BACKGROUND_TASK_CANCELLED = "background_task_cancelled"
     BACKGROUND_TASK_FAILED = "background_task_failed"
+    BACKUP_FAILED = "backup_failed"
+    BACKUP_RESTORED = "backup_restored"
     BEFORE_COMMAND_SKIPPED = "before_command_skipped"
     BUFFER_FULL = "buffer_full"
     CERTIFICATES_NOT_SHARED = "certificates_not_shared"

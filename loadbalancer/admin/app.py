@@ -29,6 +29,7 @@ from loadbalancer.admin.common.service_context import (
 from loadbalancer.admin.idempotency import add_idempotency
 from loadbalancer.admin.openapi import AdminOpenApiProvider
 from loadbalancer.admin.routes.apply import ApplyFunction, DescribeChange, add_apply_route, add_change_route
+from loadbalancer.admin.routes.backup import BackupCommands, add_backup_routes
 from loadbalancer.admin.routes.certificates import add_certificate_routes
 from loadbalancer.admin.routes.cron import add_cron_routes
 from loadbalancer.admin.routes.dashboard import add_dashboard_routes
@@ -86,6 +87,7 @@ class AdminContext:
         recovery: Returns why the list of services had to be recovered from a copy, or "".
         describe_change: Returns the state of a configuration change of the addressed service.
         projects: Carries out `up` and `down`.
+        backups: Carries out `backup` and `restore`.
     """
 
     auth: AdminAuth
@@ -101,6 +103,7 @@ class AdminContext:
     warnings: Callable[[], Sequence[ConfigWarning]] = tuple
     describe_change: DescribeChange | None = None
     projects: ProjectCommands | None = None
+    backups: BackupCommands | None = None
     recovery: Callable[[], str] = str
 
 
@@ -161,6 +164,8 @@ def create_admin_app(context: AdminContext, role: str = "", *, needs_token: bool
         add_change_route(app, context.describe_change)
     if context.projects is not None:
         add_project_routes(app, context.projects)
+    if context.backups is not None:
+        add_backup_routes(app, context.backups)
     add_certificate_routes(app, context.certificates)
     add_dashboard_routes(app)
     return app

@@ -98,8 +98,8 @@ def add_idempotency(app: Quart) -> None:
     async def deduplicate() -> ResponseReturnValue | None:
         key = request.headers.get(KEY_HEADER, "")
         # Signing in twice is harmless, and a cached response could hand one session to two clients.
-        # The output of a command has no bound, and cannot be replayed.
-        is_exempt = request.path in ("/lb/session", "/lb/run")
+        # The output of a command and a backup have no bound, and cannot be replayed.
+        is_exempt = request.path in ("/lb/session", "/lb/run") or request.path.startswith("/lb/backup")
         if not key or not is_mutating(request.method, request.path) or is_exempt:
             return None
         if request.endpoint is None:  # No route matches, so nothing changes.

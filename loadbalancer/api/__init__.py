@@ -15,4 +15,5 @@ The modules, in reading order:
 - `uploads`: uploads of images and folders.
 - `status`: the state of the whole load balancer.
 - `plan`: the plan of a configuration change, and the responses that contain it.
+- `backup`: the result of a restore.
 """

@@ -22,4 +22,7 @@ The modules, in reading order:
 - `static_checks`: finds stale precompressed files, and pages that declare their own charset.
 - `static_manager`: copies the static files of versions into the store, and removes them.
 - `procfile_reader`: reads a version's Procfile from its folder or image.
+- `backup_format`: the manifest of a backup.
+- `backup_file`: writes and verifies a backup file.
+- `folder_archive`: packs and unpacks a version folder for a backup.
 """

@@ -1,6 +1,6 @@
 """Content-addressed on-disk store for version folders.
 
-    contents/DIGEST.KIND    one copy of each file that any manifest lists
+    contents/DIGEST.KIND    one copy of each file that has been uploaded and that a manifest lists
     NAME/                   a version folder
     NAME.listing            its manifest; a folder without one is incomplete
     NAME.shared             exists while the folder's files may be hard links into contents/
@@ -66,7 +66,12 @@ class FolderStore:
 
     def is_unchanged(self, name: str, entry: ManifestEntry) -> bool:
         """Return whether a file of a version folder still has its uploaded contents."""
-        return filecmp.cmp(self.root / name / entry.path, self._get_content_path(entry), shallow=False)
+        with (self.root / name / entry.path).open("rb") as file:
+            return compute_blob(read_blocks(file, entry.size + 1)).digest == entry.digest
+
+    def list_metadata_files(self, name: str) -> list[Path]:
+        """Return the files that a copy of a version folder needs, in the order in which to write them."""
+        return [self.root / f"{name}.built", self._get_manifest_path(name)]
 
     def find_missing(self, entries: Sequence[ManifestEntry]) -> list[int]:
         """Return the indices of the manifest entries whose contents are not stored yet. Identical files are

@@ -196,18 +196,22 @@ def build_load_archive(image: ImageUpload, files: Mapping[Blob, IO[bytes]]) -> I
         ),
     }
     for blob, file in files.items():
-        yield from _encode_tar_member(_get_blob_path(blob), blob.size, read_blocks(file, blob.size))
+        yield from _encode_file(_get_blob_path(blob), blob.size, read_blocks(file, blob.size))
     for path, text in texts.items():  # Metadata comes last, so a truncated archive does not load.
-        yield from _encode_tar_member(path, len(text), [text])
+        yield from _encode_file(path, len(text), [text])
     yield bytes(2 * tarfile.BLOCKSIZE)
 
 
-def _encode_tar_member(path: str, size: int, contents: Iterable[bytes]) -> Iterator[bytes]:
-    head = tarfile.TarInfo(path)
-    head.size = size
-    yield head.tobuf()
+def _encode_file(path: str, size: int, contents: Iterable[bytes]) -> Iterator[bytes]:
+    header = tarfile.TarInfo(path)
+    header.size = size
+    return encode_tar_member(header, contents)
+
+
+def encode_tar_member(header: tarfile.TarInfo, contents: Iterable[bytes]) -> Iterator[bytes]:
+    yield header.tobuf()
     yield from contents
-    if padding := -size % tarfile.BLOCKSIZE:
+    if padding := -header.size % tarfile.BLOCKSIZE:
         yield bytes(padding)
 
 

@@ -63,6 +63,14 @@ class PersistentPaths:
         if added := {path for path in paths if self._is_linked(name, path)} - linked:
             private_files.write_atomically(record, json.dumps(sorted(linked | added)).encode())
 
+    def locate(self, path: str) -> Path:
+        """Return where the data of a persistent path is, or would be."""
+        return (self._data / path).resolve()
+
+    def list_linked(self, name: str) -> list[str]:
+        """Return the configured paths at which a version folder holds the data or a link to it."""
+        return [path for path in self.read_paths() if self._is_linked(name, path)]
+
     def has_own_copy(self, name: str, path: str) -> bool:
         """Return whether a version folder has something else at `path` than the data that exists for it."""
         have_both = (self._data / path).exists() and (self._store.root / name / path).exists()

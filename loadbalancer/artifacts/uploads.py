@@ -28,7 +28,7 @@ MAX_CHUNK_BYTES = 1_000_000
 UPLOAD_TTL_SECONDS = 86_400.0
 """Age after which an unused upload expires. Expired uploads are removed when a new one starts."""
 
-_GZIP_WBITS = 31
+GZIP_WBITS = 31
 """The zlib `wbits` value for the gzip format, which includes a checksum and the length."""
 
 _SAMPLE_BYTES = 16_384
@@ -67,11 +67,11 @@ def compress_chunk(chunk: bytes) -> bytes:
     """
     sample = chunk[:_SAMPLE_BYTES] + chunk[-_SAMPLE_BYTES:]
     is_compressible = len(zlib.compress(sample, 1)) < 0.95 * len(sample)
-    return zlib.compress(chunk, 3 if is_compressible else 0, _GZIP_WBITS)
+    return zlib.compress(chunk, 3 if is_compressible else 0, GZIP_WBITS)
 
 
 def _decompress(body: bytes) -> bytes:
-    reader = zlib.decompressobj(_GZIP_WBITS)
+    reader = zlib.decompressobj(GZIP_WBITS)
     with suppress(zlib.error):
         chunk = reader.decompress(body, MAX_CHUNK_BYTES + 1)
         if reader.eof and not reader.unused_data and len(chunk) <= MAX_CHUNK_BYTES:
@@ -160,3 +160,14 @@ class UploadStore:
             with suppress(FileNotFoundError):
                 if file.stat().st_mtime < wall_time() - UPLOAD_TTL_SECONDS:
                     file.unlink()
+
+
+class SharedUploads(UploadStore):
+    """A view of an `UploadStore` that postpones removals, so that several imports can use the same blobs."""
+
+    def __init__(self, uploads: UploadStore) -> None:
+        vars(self).update(vars(uploads))
+        self.obsolete: set[Blob] = set()
+
+    def remove(self, blobs: Iterable[Blob]) -> None:
+        self.obsolete.update(blobs)

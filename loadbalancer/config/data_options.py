@@ -15,7 +15,7 @@ from loadbalancer.config.option_traits import (
 from loadbalancer.config.option_types import split_lines
 
 
-def _check_persistent_paths(paths: tuple[str, ...]) -> tuple[str, ...]:
+def check_persistent_paths(paths: tuple[str, ...]) -> tuple[str, ...]:
     parsed = [*map(PurePosixPath, paths)]
     for text, path in zip(paths, parsed, strict=True):
         is_outside = text.startswith(("/", "~")) or ".." in path.parts
@@ -32,7 +32,7 @@ class DataOptions(BaseModel):
     persist: Annotated[
         tuple[str, ...],
         BeforeValidator(split_lines),
-        AfterValidator(_check_persistent_paths),
+        AfterValidator(check_persistent_paths),
         HoldsPath("directory", base="version"),
         NeedsBackend(("process",), "applies only to processes; for containers, use volume"),
         NeedsReplicas(),

@@ -18,4 +18,7 @@ The modules, in reading order:
 - `process_context`: the state that a load balancer has both as leader and as standby.
 - `failure_causes`: codes for why a configuration was not applied.
 - `stop_timeout`: extends systemd's stop timeout during a shutdown.
+- `backup`: describes the services for a backup, and streams their code.
+- `restore`: restores a backup.
+- `certificate_backup`: copies certificates into a backup and back.
 """

@@ -16,6 +16,7 @@ from hypercorn.typing import ASGIReceiveCallable, ASGISendCallable, Scope
 from loadbalancer.admin.app import AdminContext, create_admin_app
 from loadbalancer.admin.auth.token_auth import AdminAuth
 from loadbalancer.admin.common.service_context import bind_service, current_service
+from loadbalancer.admin.routes.backup import BackupCommands
 from loadbalancer.admin.routes.services import GLOBAL_PATH_PREFIXES, split_service_path
 from loadbalancer.api.plan import (
     ApplyResult,
@@ -24,6 +25,7 @@ from loadbalancer.api.plan import (
 )
 from loadbalancer.config.loader.project_tables import ProjectRequest
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings, is_sample
+from loadbalancer.control.backup import BackupExporter
 from loadbalancer.control.change_plan import list_edits
 from loadbalancer.control.config_commands import ConfigCommands
 from loadbalancer.control.dependencies import observe_dependencies
@@ -33,6 +35,7 @@ from loadbalancer.control.htpasswd_reload import reload_users
 from loadbalancer.control.process_context import (
     BalancerProcessContext,
 )
+from loadbalancer.control.restore import BackupImporter
 from loadbalancer.control.service_controller import ServiceController, StartupContext
 from loadbalancer.control.service_manager import ServiceManager, bind_service_name
 from loadbalancer.error_codes import ErrorCode
@@ -132,12 +135,23 @@ class ControlPlane:
             owners=lambda: self._desired.owners,
             describe_change=lambda id: self._config.describe_change(current_service().service.name, id),
             projects=self,
+            backups=self._create_backup_commands(),
         )
         self._admin = create_admin_app(admin_context, role, needs_token=bool(settings.admin_token))
 
     @property
     def _desired(self) -> DesiredServices:
         return self._manager.store.desired
+
+    def _create_backup_commands(self) -> BackupCommands:
+        exporter = BackupExporter(self._context, self._manager)
+        importer = BackupImporter(self._context, self._manager, self._config, self._make_backend)
+        return BackupCommands(
+            exporter.describe,
+            exporter.export,
+            importer.check_empty,
+            lambda request, uploads: self._run_to_completion(importer.restore(request, uploads)),
+        )
 
     # Applying configurations
 

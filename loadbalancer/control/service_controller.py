@@ -108,7 +108,7 @@ class ServiceController:
         service = resolve_service(entry, context.settings)
         self._registered = context.registry.get_or_create(service)
         metrics = self._registered.metrics
-        self._backend = backend = make_backend(service)
+        self.backend = backend = make_backend(service)
         self.failure: LoadBalancerError | None = None
         """The error of the last attempt to start, reconfigure or remove the service, or None if that attempt
         succeeded.
@@ -409,8 +409,8 @@ class ServiceController:
         lists, according to `--members-path`.
         """
         self._prober.configure(build_health_check(settings))
-        self._backend.token = self._token if settings.members_path else None
-        self._backend.grace = settings.stop_timeout
+        self.backend.token = self._token if settings.members_path else None
+        self.backend.grace = settings.stop_timeout
         path, timeout = settings.members_path, settings.heartbeat_timeout
         if (path, timeout) == self._announcer_options:
             return

@@ -172,6 +172,22 @@ class ServiceManager:
 
         await self.store.update(change)
 
+    async def restore(
+        self, wanted: Sequence[ServiceEntry], active: Sequence[ServiceEntry], volume_owners: dict[str, str]
+    ) -> None:
+        """Like `update`, for the services of a backup. They keep the routes and access controls that were
+        `active`, because a change may have been incomplete. If the state cannot be saved, nothing changes.
+        """
+        services = tuple(entry.model_copy(update={"is_new": True}) for entry in active)
+
+        def change(state: DesiredServices) -> DesiredServices:
+            owners = state.volume_owners | volume_owners
+            return state.with_services(wanted, state.given).model_copy(
+                update={"services": services, "volume_owners": owners, "recovery": ""}
+            )
+
+        await self.store.update(change, strict=True)
+
     async def wait_until_applied(
         self, services: Sequence[ServiceEntry], project: str, *, force: bool = False
     ) -> None:

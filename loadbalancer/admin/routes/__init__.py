@@ -19,4 +19,5 @@ The modules, in reading order:
 - `ring`: `/lb/ring`.
 - `status`: `/lb/status`.
 - `dashboard`: serves the dashboard's static files at `/lb/`.
+- `backup`: `/lb/backup` and `/lb/restore`.
 """

@@ -24,7 +24,15 @@ from loadbalancer.fleet.api_views import VersionState
 
 SERVICE_PATH_PREFIX = "/lb/services/"
 
-GLOBAL_PATH_PREFIXES = ("/lb/services", "/lb/retired/", "/lb/projects/", "/lb/certificates", "/lb/session")
+GLOBAL_PATH_PREFIXES = (
+    "/lb/services",
+    "/lb/retired/",
+    "/lb/projects/",
+    "/lb/certificates",
+    "/lb/session",
+    "/lb/backup",
+    "/lb/restore",
+)
 """Prefixes of the admin paths that affect the whole load balancer rather than one service."""
 
 _SERVICE_EXTENSION = "loadbalancer.service"

@@ -14,7 +14,7 @@ from loadbalancer.admin.common.json_parsing import parse_json_object
 from loadbalancer.admin.common.response_schemas import FailureResponse
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.serializers import serialize_folder_upload, serialize_image_upload
-from loadbalancer.admin.common.service_context import current_service
+from loadbalancer.admin.common.service_context import current_service, get_current_service_name
 from loadbalancer.admin.common.validation import validate_fields
 from loadbalancer.api.uploads import (
     FolderRoot,
@@ -27,6 +27,7 @@ from loadbalancer.artifacts.disk import run_disk_io
 from loadbalancer.artifacts.folder_manager import FolderUpload
 from loadbalancer.artifacts.image import ImageReuse, ImageUpload
 from loadbalancer.artifacts.uploads import Blob, UploadStore
+from loadbalancer.config.defaults import DEFAULT_SERVICE
 from loadbalancer.config.settings import get_state_folder
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
@@ -91,7 +92,7 @@ def add_upload_routes(app: Quart) -> None:
     async def upload(digest: str) -> Response:
         """Upload a gzip-compressed chunk of a file, of up to 1,000,000 bytes."""
         chunk = validate_fields(UploadChunkQuery, {**request.args.to_dict(), "digest": digest})
-        uploads = _get_upload_store()
+        uploads = get_upload_store()
         add = partial(uploads.write_chunk, chunk, chunk.offset, await request.body)
         request.body.clear()  # Only the garbage collector frees a request, and hundreds would add up.
         return success_response(UploadProgress(received=await run_disk_io(uploads.folder, add)))
@@ -117,7 +118,7 @@ def add_upload_routes(app: Quart) -> None:
         )
         fleet = _get_open_fleet()
         images_in_use = {version.spec.image for version in fleet.desired.versions}
-        result = await fleet.image_loader().import_upload(image, _get_upload_store(), images_in_use)
+        result = await fleet.image_loader().import_upload(image, get_upload_store(), images_in_use)
         return success_response(serialize_image_upload(result))
 
     @app.post("/lb/images/reuse")
@@ -160,12 +161,13 @@ def add_upload_routes(app: Quart) -> None:
         )
         fleet = _get_open_fleet()
         is_idle = fleet.running_spec.is_static_only
-        result = await fleet.folders().import_upload(folder, _get_upload_store(), is_idle=is_idle)
+        result = await fleet.folders().import_upload(folder, get_upload_store(), is_idle=is_idle)
         return success_response(serialize_folder_upload(result))
 
 
-def _get_upload_store() -> UploadStore:
-    return UploadStore(get_state_folder() / "uploads", current_service().service.name)
+def get_upload_store() -> UploadStore:
+    """Return the addressed service's uploads. A server without services accepts them for `restore`."""
+    return UploadStore(get_state_folder() / "uploads", get_current_service_name() or DEFAULT_SERVICE)
 
 
 def _get_open_fleet() -> Fleet:

@@ -36,4 +36,5 @@ The modules, in reading order:
 - `state_store`: persists the desired state in the engine.
 - `legacy_state`: migrates state saved before release 1.0.
 - `removal`: lists the parts of a fleet for `loadbalancer destroy`.
+- `backup_driver`: exports images and finds volumes for a backup.
 """

@@ -20,6 +20,7 @@ from loadbalancer.backends.docker.client import ignore_not_found
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
 from loadbalancer.log_codes import LogCode
+from loadbalancer.util.clock_and_random import wall_time
 
 LABEL_FLEET = "loadbalancer.volume.fleet"
 """The label of a marker. Its value is the fleet name."""
@@ -177,6 +178,26 @@ class AnonymousVolumes:
         for target, volume in previous.mounts.items():
             if mounts[target] != volume and await self._exists(volume):
                 _log_unused(instance.identity, target, volume)
+
+    async def list_mounts(self) -> dict[ReplicaIdentity, dict[str, str]]:
+        """Return each replica's existing volumes by mount point. The identities have no hostname."""
+        filters = {"label": [f"{LABEL_FLEET}={self._fleet}"]}
+        listed: dict[str, Any] = await self._docker.volumes.list(filters=filters)  # type: ignore[no-untyped-call]
+        markers = [volume["Labels"] for volume in listed["Volumes"] or ()]
+        mounts_by_replica = {}
+        for labels in sorted(markers, key=lambda labels: int(labels[LABEL_ORDER])):
+            process, _, number = labels[LABEL_REPLICA].rpartition("-")
+            mounts = json.loads(labels[LABEL_MOUNTS]).items()
+            existing = {target: name for target, name in mounts if await self._exists(name)}
+            mounts_by_replica[ReplicaIdentity("", int(number), process)] = existing
+        return mounts_by_replica
+
+    async def assign(self, replica: ReplicaIdentity, mounts: dict[str, str]) -> None:
+        """Make a replica's next container take over the given volumes, unless the replica has its own."""
+        if not await self._list_markers(replica):
+            # The time avoids the name of a marker that was copied from another server without its labels.
+            config = _build_marker(self._fleet, replica, int(wall_time()), "", mounts)
+            await self._docker.volumes.create(config)  # type: ignore[no-untyped-call]
 
     async def _list_markers(self, replica: ReplicaIdentity) -> list[VolumeMarker]:
         """Return a replica's markers, oldest first. There are several only after an interrupted `record`."""

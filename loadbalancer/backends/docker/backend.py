@@ -22,6 +22,7 @@ from loadbalancer.artifacts.folder_manager import FolderManager
 from loadbalancer.backends.docker import client, compose_labels, network
 from loadbalancer.backends.docker.anonymous_volumes import AnonymousVolumes, find_anonymous_mounts
 from loadbalancer.backends.docker.api_errors import explain_api_error
+from loadbalancer.backends.docker.backup_driver import DockerBackupDriver
 from loadbalancer.backends.docker.client import (
     CALL_TIMEOUT_SECONDS,
     CONFLICT,
@@ -274,6 +275,11 @@ class DockerBackend(Backend):
 
     def folders(self) -> FolderManager:
         return self._folders
+
+    def backup_driver(self) -> DockerBackupDriver:
+        return DockerBackupDriver(
+            self._docker, self._volumes, self._anonymous_volumes, in_container=self._in_container
+        )
 
     def image_loader(self) -> ImageLoader:
         return self._image_loader

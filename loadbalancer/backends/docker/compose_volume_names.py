@@ -81,8 +81,21 @@ class ComposeVolumeResolver:
         parts = [volume.split(":", 1) for volume in spec.volumes if ":" in volume]
         return [f"{await self._resolve_source(name)}:{target}" for name, target in parts]
 
+    async def predict_source(self, name: str) -> str:
+        """Return the name in Docker of a mount's source, and create nothing. May raise `BackendError`."""
+        if self._is_literal(name):
+            return name
+        async with engine_call(f"find the volume '{name}'"):
+            listed: dict[str, Any] = await self._docker.volumes.list()  # type: ignore[no-untyped-call]
+            volumes = {volume["Name"]: volume["Labels"] or {} for volume in listed["Volumes"] or ()}
+            users = await self._find_users(name, volumes.values())
+        return resolve_volume_name(name, self._project, volumes, users)
+
+    def _is_literal(self, name: str) -> bool:
+        return not self._project or name.startswith(("/", f"{self._project}_"))
+
     async def _resolve_source(self, name: str) -> str:
-        if not self._project or name.startswith(("/", f"{self._project}_")):
+        if self._is_literal(name):
             return name
         async with self._lock, engine_call(f"find the volume '{name}'"):
             if name not in self._resolved:
@@ -94,9 +107,7 @@ class ComposeVolumeResolver:
         that it stays the same after a restart.
         """
         project = self._project
-        listed: dict[str, Any] = await self._docker.volumes.list()  # type: ignore[no-untyped-call]
-        volumes = {volume["Name"]: volume["Labels"] or {} for volume in listed["Volumes"] or ()}
-        chosen = resolve_volume_name(name, project, volumes, await self._find_users(name, volumes.values()))
+        chosen = await self.predict_source(name)
         if chosen == name:
             await self._create(f"loadbalancer-{project}-uses-{name}", {LABEL_USES: name})
             reason = (

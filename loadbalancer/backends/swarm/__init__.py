@@ -25,4 +25,5 @@ The modules, in reading order:
 - `state_store`: the configs that hold its revisions.
 - `client`: Engine API calls to a manager.
 - `removal`: lists the parts of a fleet for `loadbalancer destroy`.
+- `backup_driver`: the images, secrets and configs of a backup.
 """

@@ -27,6 +27,7 @@ from loadbalancer.backends.docker.network import ReplicaNetwork, inspect_own_con
 from loadbalancer.backends.interrupted_jobs import log_interrupted_job
 from loadbalancer.backends.replica_env import check_env_size
 from loadbalancer.backends.swarm import network, overlaps
+from loadbalancer.backends.swarm.backup_driver import SwarmBackupDriver
 from loadbalancer.backends.swarm.client import swarm_call
 from loadbalancer.backends.swarm.image_and_secret_refs import (
     fetch_platforms,
@@ -281,6 +282,9 @@ class SwarmBackend(Backend):
             return None
         digest = await find_registry_digest(self._docker, image.id, spec.image)
         return ImageRecord(digest or image.id, image.content_digest)
+
+    def backup_driver(self) -> SwarmBackupDriver:
+        return SwarmBackupDriver(self._docker, self._images)
 
     def image_loader(self) -> ImageDistributor:
         return self._images

@@ -19,7 +19,7 @@ from aiodocker import Docker
 
 from loadbalancer.artifacts.disk import READ_BLOCK_BYTES, run_disk_io
 from loadbalancer.artifacts.image import UNNAMED_IMAGE_REPOSITORY, ImageReuse, ImageUpload, ImageUploadResult
-from loadbalancer.artifacts.uploads import Blob, UploadStore
+from loadbalancer.artifacts.uploads import SharedUploads, UploadStore
 from loadbalancer.backends.docker.client import engine_call
 from loadbalancer.backends.docker.image_loader import ImageLoader
 from loadbalancer.backends.docker.images import (
@@ -53,17 +53,6 @@ INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 5.0, 3600.0
 """The first and the maximum delay before a node that could not get its images is tried again."""
 
 log = structlog.get_logger(__name__)
-
-
-class _SharedUploads(UploadStore):
-    """A view of an `UploadStore` that postpones removals, so that every node can be given the same blobs."""
-
-    def __init__(self, uploads: UploadStore) -> None:
-        vars(self).update(vars(uploads))
-        self.obsolete: set[Blob] = set()
-
-    def remove(self, blobs: Iterable[Blob]) -> None:
-        self.obsolete.update(blobs)
 
 
 class ImageDistributor:
@@ -105,7 +94,7 @@ class ImageDistributor:
         """
         unnamed = image.model_copy(update={"name": None})
         in_use = {*images_in_use, *map(self._format_name, self._retained or ())}
-        shared = _SharedUploads(uploads)
+        shared = SharedUploads(uploads)
 
         async def load_on(node_id: str, docker: Docker, image_id: str) -> None:
             try:

@@ -14,4 +14,5 @@ The modules, in reading order:
 - `upload`: uploads an image or a folder.
 - `resumable_transfer`: chunked uploads that survive connection failures.
 - `run_client`: connects the terminal to a remote command.
+- `backup`: downloads and uploads a backup.
 """

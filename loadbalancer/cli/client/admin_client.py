@@ -15,6 +15,7 @@ from loadbalancer.cli.client.waiting import RetryCondition, is_interrupted, is_r
 from loadbalancer.util.clock_and_random import new_token
 
 if TYPE_CHECKING:
+    from loadbalancer.api.backup import RestoreResult
     from loadbalancer.api.deployments import (
         DeploymentSchema,
         VariableList,
@@ -170,6 +171,22 @@ class AdminClient:
     def hot_restart(self, request: Fields) -> HotRestartResult:
         """Replace the process. A retry would do that twice, because no idempotency key outlives it."""
         return cast("HotRestartResult", self.call("POST", "/lb/hot-restart", request))
+
+    # Backups
+
+    def describe_backup(self) -> dict[str, Any]:
+        """Return a `ServerBackup` as JSON. The caller checks its format before parsing it."""
+        return cast("dict[str, Any]", self.call("POST", "/lb/backup", retry_if=is_interrupted))
+
+    def export_artifact(self, service: str, artifact: str, write: Callable[[bytes], object]) -> None:
+        path = _build_path("backup", service, artifact)
+        self.use_connection(lambda connection: connection.stream(path, write, "POST"))
+
+    def check_restorable(self) -> None:
+        self.call("GET", "/lb/restore")
+
+    def restore(self, request: Fields) -> RestoreResult:
+        return cast("RestoreResult", self.call("POST", "/lb/restore", request, retry_if=is_interrupted))
 
     # Configuration
 

@@ -23,4 +23,5 @@ The modules, in reading order:
 - `process_targets`: resolves arguments of the form `SERVICE.TYPE`.
 - `setup`: the `setup` command.
 - `dashboard`: the `dashboard` command.
+- `backup`: the commands `backup` and `restore`.
 """

@@ -9,6 +9,7 @@ from importlib import import_module
 import click
 
 _COMMANDS_BY_MODULE = {
+    "backup": ("backup", "restore"),
     "config": ("apply", "forget"),
     "cron": ("cron",),
     "dashboard": ("dashboard",),

@@ -34,7 +34,7 @@ COMMAND_GROUPS = {
     "Deploy": ("init", "up", "down", "rollback", "deploy"),
     "Inspect": ("status", "dashboard", "logs", "services", "versions", "env", "certificates"),
     "Operate": ("restart", "scale", "run", "exec", "jobs", "cron", "pause", "resume"),
-    "Server": ("setup", "serve", "unit", "apply", "hot-restart", "forget", "destroy"),
+    "Server": ("setup", "serve", "unit", "apply", "hot-restart", "backup", "restore", "forget", "destroy"),
 }
 """The commands by their heading in `--help`. All other commands follow them."""
 

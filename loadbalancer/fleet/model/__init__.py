@@ -26,4 +26,5 @@ The modules, in reading order:
 - `autoscale_policy`: computes the replica count from the load.
 - `member_list_delivery`: tracks the delivery of the member list to each replica.
 - `shared_secret`: the secret shared by the replicas and the load balancer.
+- `backup_driver`: how a backup reaches the images and volumes of a backend.
 """

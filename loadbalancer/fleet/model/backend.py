@@ -13,6 +13,7 @@ from loadbalancer.config.procfile import strip_procfile
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError
+from loadbalancer.fleet.model.backup_driver import BackupDriver
 from loadbalancer.fleet.model.external import drop_own_replicas
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.shared_secret import FleetToken
@@ -137,6 +138,9 @@ class Backend(Protocol):
         raise BadRequestError(
             "this backend does not accept uploaded images", code=ErrorCode.UNSUPPORTED_BY_BACKEND
         )
+
+    def backup_driver(self) -> BackupDriver:
+        return BackupDriver()
 
     def folders(self) -> FolderManager:
         """Return the manager of the folders that hold each version's files. Raise `BadRequestError` if the

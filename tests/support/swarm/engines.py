@@ -175,6 +175,7 @@ class SwarmLoadBalancer(LoadBalancer):
     """A load balancer whose replicas are services of a Swarm. It runs in the network of an anchor.
 
     Args:
+        replicas: The number of replicas, or None for a load balancer without a service.
         node: The manager whose engine it uses; by default, the first.
         command: The command of the replicas; by default, they run `REPLICA` from a config.
     """
@@ -182,14 +183,24 @@ class SwarmLoadBalancer(LoadBalancer):
     wait_timeout = WAIT_TIMEOUT_SECONDS
 
     def __init__(
-        self, anchor: OverlayNetwork, *options: str, replicas: int = 3, node: str = "", command: str = ""
+        self,
+        anchor: OverlayNetwork,
+        *options: str,
+        replicas: int | None = 3,
+        node: str = "",
+        command: str = "",
     ) -> None:
         config = () if command else ("--swarm-config", f"{anchor.name}:/replica.py")
-        super().__init__(
-            *("--backend", "swarm", "--fleet", anchor.name, "--network", anchor.name, "--image", IMAGE),
+        service = (
+            *("--network", anchor.name, "--image", IMAGE),
             *(*config, "--command", command or "python /replica.py"),
             *("--env", "HOST=0.0.0.0", "--start-timeout", "60", "--connect-timeout", "5"),
-            *("--drain-timeout", "1", "--stop-timeout", "5", "--heartbeat-timeout", "5", *options),
+            *("--drain-timeout", "1", "--stop-timeout", "5", "--heartbeat-timeout", "5"),
+        )
+        super().__init__(
+            *("--backend", "swarm", "--fleet", anchor.name),
+            *(("--empty",) if replicas is None else service),
+            *options,
             replicas=replicas,
         )
         self.anchor = anchor

@@ -1,0 +1,129 @@
+"""Exports the images of a service for a backup, and finds its volumes."""
+
+import asyncio
+import json
+from collections import defaultdict
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import AsyncExitStack
+
+from aiodocker import Docker
+from aiodocker.exceptions import DockerError
+
+from loadbalancer.artifacts.backup_format import ExternalData
+from loadbalancer.artifacts.disk import READ_BLOCK_BYTES
+from loadbalancer.backends.docker.anonymous_volumes import AnonymousVolumes
+from loadbalancer.backends.docker.client import engine_call, ignore_not_found
+from loadbalancer.backends.docker.compose_volume_names import ComposeVolumeResolver
+from loadbalancer.backends.docker.images import describe_removed_image, get_image_id, tag_image
+from loadbalancer.config.mounts import list_data_mounts
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import BackendError
+from loadbalancer.fleet.model.backup_driver import BackupDriver, DataLookup, look_up_path
+from loadbalancer.fleet.model.instance import ReplicaIdentity
+
+EXPORT_IDLE_TIMEOUT_SECONDS = 1800.0
+"""The classic image store copies a whole image to disk before it sends the first byte."""
+
+
+class EngineBackupDriver(BackupDriver):
+    """What the drivers of the Docker and Swarm backends share."""
+
+    def __init__(self, docker: Docker) -> None:
+        self._docker = docker
+
+    async def needs_image(self, version: ServiceVersion) -> bool:
+        if version.image_id is None:
+            return False
+        if await get_image_id(self._docker, version.image_id) is None:
+            raise BackendError(describe_removed_image(version), code=ErrorCode.IMAGE_NOT_FOUND)
+        return True
+
+    async def export_image(self, image_id: str) -> AsyncGenerator[bytes]:
+        path = f"images/{image_id}/get"
+        async with AsyncExitStack() as stack:
+            async with engine_call("export the image", timeout=EXPORT_IDLE_TIMEOUT_SECONDS):
+                details = await self._docker.images.inspect(image_id)
+                # The containerd store knows the other platforms of a pulled image, but lacks their layers.
+                platform = json.dumps({"os": details["Os"], "architecture": details["Architecture"]})
+                try:
+                    request = self._docker._query(path, params={"platform": platform})
+                    response = await stack.enter_async_context(request)
+                except DockerError:
+                    response = await stack.enter_async_context(self._docker._query(path))
+            while True:
+                async with engine_call("export the image", timeout=EXPORT_IDLE_TIMEOUT_SECONDS):
+                    block = await response.content.read(READ_BLOCK_BYTES)
+                if not block:
+                    return
+                yield block
+
+    async def list_data(self, spec: ServiceSpec) -> list[ExternalData]:
+        sources = (mount.source for mount in list_data_mounts(spec.volumes) if mount.source)
+        return [
+            ExternalData(kind="path" if source.startswith("/") else "volume", name=source, location=source)
+            for source in sources
+        ]
+
+    async def prepare_start(self, version: ServiceVersion, data: Sequence[ExternalData]) -> None:
+        """Give the image its configured name, so that the next `up` finds it. A name in use is not moved."""
+        name = version.spec.image
+        if version.image_id is None or "@" in name or await get_image_id(self._docker, name):
+            return
+        if await get_image_id(self._docker, version.image_id):
+            await tag_image(self._docker, version.image_id, name)
+
+
+class DockerBackupDriver(EngineBackupDriver):
+    """The driver of the Docker backend. A load balancer `in_container` cannot see the host's paths."""
+
+    def __init__(
+        self,
+        docker: Docker,
+        volumes: ComposeVolumeResolver,
+        anonymous_volumes: AnonymousVolumes,
+        *,
+        in_container: bool,
+    ) -> None:
+        super().__init__(docker)
+        self._volumes = volumes
+        self._anonymous_volumes = anonymous_volumes
+        self._in_container = in_container
+
+    async def list_data(self, spec: ServiceSpec) -> list[ExternalData]:
+        listed = [
+            data.model_copy(update={"location": await self._volumes.predict_source(data.name)})
+            for data in await super().list_data(spec)
+        ]
+        async with engine_call("list the volumes"):
+            mounts_by_replica = await self._anonymous_volumes.list_mounts()
+        for identity, mounts in mounts_by_replica.items():
+            replica = (identity.process, identity.number)
+            listed += (
+                ExternalData(kind="anonymous volume", name=target, location=volume, replica=replica)
+                for target, volume in mounts.items()
+            )
+        return listed
+
+    async def look_up(self, data: ExternalData) -> DataLookup:
+        if data.kind == "path":
+            if self._in_container:
+                return DataLookup(data.location, exists=None)
+            return await asyncio.to_thread(look_up_path, data.location)
+        volume = await self._volumes.predict_source(data.name) if data.kind == "volume" else data.location
+        async with engine_call(f"find the volume '{volume}'"):
+            with ignore_not_found():
+                await self._docker.volumes.get(volume)  # type: ignore[no-untyped-call]
+                return DataLookup(volume, exists=True)
+        return DataLookup(volume, exists=False)
+
+    async def prepare_start(self, version: ServiceVersion, data: Sequence[ExternalData]) -> None:
+        """Also give each replica its anonymous volumes back."""
+        await super().prepare_start(version, data)
+        mounts_by_replica: defaultdict[tuple[str, int], dict[str, str]] = defaultdict(dict)
+        for volume in data:
+            if volume.replica is not None:
+                mounts_by_replica[volume.replica][volume.name] = volume.location
+        async with engine_call("record the anonymous volumes"):
+            for (process, number), mounts in mounts_by_replica.items():
+                await self._anonymous_volumes.assign(ReplicaIdentity("", number, process), mounts)

@@ -1,0 +1,54 @@
+"""The interface through which a backup reaches the images and volumes of a backend."""
+
+import os
+from collections.abc import AsyncGenerator, Sequence
+from typing import NamedTuple
+
+from loadbalancer.artifacts.backup_format import ExternalData
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import BadRequestError
+
+
+class DataLookup(NamedTuple):
+    """Where this server expects some data. `exists` is None if the load balancer cannot look there."""
+
+    location: str
+    exists: bool | None
+
+
+def look_up_path(path: str) -> DataLookup:
+    try:
+        os.stat(path)
+    except FileNotFoundError:
+        return DataLookup(path, exists=False)
+    except OSError:
+        return DataLookup(path, exists=None)
+    return DataLookup(path, exists=True)
+
+
+class BackupDriver:
+    """The driver of a backend without images and volumes. Methods of subclasses may raise `BackendError`."""
+
+    async def needs_image(self, version: ServiceVersion) -> bool:
+        """Return whether a backup must contain the image of a version.
+
+        Raises:
+            BackendError: It must, but the image is gone. The code is `IMAGE_NOT_FOUND`.
+        """
+        return False
+
+    def export_image(self, image_id: str) -> AsyncGenerator[bytes]:
+        """Yield an image in the format of `docker save`."""
+        raise BadRequestError("process replicas have no image", code=ErrorCode.UNSUPPORTED_BY_BACKEND)
+
+    async def list_data(self, spec: ServiceSpec) -> list[ExternalData]:
+        """Return what the replicas of `spec` mount."""
+        return []
+
+    async def look_up(self, data: ExternalData) -> DataLookup:
+        """Look for data that another server has listed. This changes nothing."""
+        return look_up_path(data.location)
+
+    async def prepare_start(self, version: ServiceVersion, data: Sequence[ExternalData]) -> None:
+        """Recreate what the engine knew about a restored service, whose current version is `version`."""

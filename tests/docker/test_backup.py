@@ -1,0 +1,172 @@
+"""`backup`, `restore` and damaged state with containers. A second fleet stands for the second server."""
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from analysis.harness.docker_cli import docker, list_state_volumes
+from loadbalancer.backends.docker.client import connect
+from loadbalancer.backends.docker.state_store import VolumeStorage
+from loadbalancer.control.desired_state import DesiredServices
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.fleet.model.storage import StateCorruptedError
+from tests.support.deployments import assert_succeeds, url_of
+from tests.support.docker.engine import list_containers
+from tests.support.docker.systemd_server import ACME_OPTIONS, LOGIN, SITE, run_server
+from tests.support.folders import write_files
+from tests.support.harness import LoadBalancer, eventually, loadbalancer
+from tests.support.shop_project import describe, get, run_in
+
+DOCKERFILE = """
+FROM python:3.13-slim
+COPY public /site
+VOLUME /site/anonymous
+STOPSIGNAL SIGINT
+CMD ["python", "-m", "http.server", "--directory", "/site", "5000"]
+"""
+
+
+@contextmanager
+def run_fleet(name: str) -> Iterator[LoadBalancer]:
+    """Run an empty server. Afterwards, remove its state and its images."""
+    try:
+        with LoadBalancer("--backend", "docker", "--empty", "--fleet", name, replicas=None) as lb:
+            yield lb
+    finally:
+        assert_succeeds(loadbalancer("destroy", name, "--backend", "docker", "--yes"))
+
+
+def deploy(lb: LoadBalancer, project: Path, service: str, number: int, options: str = "") -> None:
+    table = f'[service.{service}]\nhost = "shop.test"\nbuild = "."\nreplicas = 1\nskew-window = 0\n{options}'
+    files = {"public/index.html": f"{service} {number}", "Dockerfile": DOCKERFILE, "lb.toml": table}
+    assert_succeeds(run_in(write_files(project, files), lb, "up"))
+
+
+def remove_images(ids: set[str]) -> None:
+    if present := ids & {*docker("images", "--all", "--quiet", "--no-trunc").split()}:
+        docker("rmi", "--force", *present)
+
+
+def list_images(lb: LoadBalancer, service: str) -> set[str]:
+    return {version["image_id"] for version in describe(lb, "versions", service)["versions"]}
+
+
+def test_restores_images_and_volumes(fleet: str, tmp_path: Path) -> None:
+    file = str(tmp_path / "backup.tar")
+    volume = f"{fleet}-data"
+    with run_fleet(f"{fleet}-old") as old:
+        for number in (1, 2):
+            deploy(old, tmp_path / "shop", fleet, number, f'volume = "{volume}:/data"')
+        (container,) = list_containers(f"{fleet}-old.{fleet}")
+        docker("exec", container, "sh", "-c", "printf kept > /site/anonymous/file")
+        images = list_images(old, fleet)
+        saved = loadbalancer("backup", file, "--url", url_of(old))
+        assert_succeeds(saved)
+        assert all(name in saved.stderr for name in (volume, "/site/anonymous", "Compose"))
+    remove_images(images)
+    docker("volume", "rm", volume)
+
+    with run_fleet(f"{fleet}-new") as new:
+        refused = loadbalancer("restore", file, "--url", url_of(new))
+        assert refused.error_code is ErrorCode.CONFIRMATION_REQUIRED
+        assert volume in refused.stderr
+        docker("volume", "create", volume)
+        assert_succeeds(loadbalancer("restore", file, "--url", url_of(new)))
+        assert get(new, "/").body.decode() == f"{fleet} 2"
+        assert get(new, "/anonymous/file").body == b"kept"
+        assert describe(new, "versions", fleet)["current"] == 2
+        assert_succeeds(loadbalancer("rollback", "--service", fleet, "--url", url_of(new)))
+        assert get(new, "/").body.decode() == f"{fleet} 1"
+    docker("volume", "rm", volume)
+
+
+async def test_state_volume_without_labels_is_damaged(fleet: str) -> None:
+    def lose_labels(volume: str) -> None:
+        docker("volume", "rm", volume)
+        docker("volume", "create", volume)
+
+    def reset() -> None:
+        subprocess.run(["sh", "-c", storage.reset_command], check=True, capture_output=True)
+
+    async with connect() as engine:
+        storage = VolumeStorage(engine, fleet)
+        await storage.write_state(DesiredServices(retired=("shop",)).serialize())
+        fallback, primary = sorted(list_state_volumes(fleet))
+        lose_labels(primary)
+        state = await DesiredServices.load(storage)
+        assert state is not None
+        assert state.retired == ("shop",)
+        assert primary in state.recovery
+        lose_labels(fallback)
+        with pytest.raises(StateCorruptedError):
+            await DesiredServices.load(storage)
+        reset()
+        assert await DesiredServices.load(storage) is None
+
+
+def measure_client(lb: LoadBalancer, *arguments: str) -> int:
+    """Run a command in a process of its own, and return that process's peak memory in MiB."""
+    # The peak in `getrusage` would include the memory of this process, from before the `exec`.
+    report = "import atexit, runpy; atexit.register(lambda: print(open('/proc/self/status').read()))"
+    program = f"{report}; runpy.run_module('loadbalancer', run_name='__main__')"
+    command = [sys.executable, "-c", program, *arguments, "--url", url_of(lb)]
+    output = subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
+    return int(output.partition("VmHWM:")[2].split()[0]) >> 10
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+def test_memory_does_not_grow_with_2_gb_of_images(fleet: str, tmp_path: Path) -> None:
+    file = tmp_path / "backup.tar"
+    fill = ("sh", "-c", "head -c 2000000000 /dev/urandom > /large")
+    subprocess.run(["docker", "run", "--name", fleet, "python:3.13-slim", *fill], check=True)
+    subprocess.run(["docker", "commit", fleet, fleet], check=True)
+    docker("rm", fleet)
+    table = f'[service.{fleet}]\nimage = "{fleet}"\ncommand = "python -m http.server 5000"\nreplicas = 1'
+    growth = {}
+    with run_fleet(f"{fleet}-old") as old:
+        assert_succeeds(run_in(write_files(tmp_path / "shop", {"lb.toml": table}), old, "up"))
+        idle_client = measure_client(old, "services")
+        idle_server = old.peak_memory()
+        growth["backup, client"] = measure_client(old, "backup", str(file)) - idle_client
+        growth["backup, server"] = old.peak_memory() - idle_server
+    docker("rmi", fleet)
+    assert file.stat().st_size > 2e9
+    with run_fleet(f"{fleet}-new") as new:
+        idle_server = new.peak_memory()
+        growth["restore, client"] = measure_client(new, "restore", str(file)) - idle_client
+        growth["restore, server"] = new.peak_memory() - idle_server
+        assert new.call("HEAD", "/large").headers["Content-Length"] == "2000000000"
+    docker("rmi", fleet)
+    file.unlink()
+    print(f"growth of the peak memory in MiB: {growth}")
+    assert max(growth.values()) << 20 <= 100e6
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1800)
+def test_restore_over_ssh_orders_no_certificate(tmp_path: Path) -> None:
+    read_certificate = f"find /var/lib/loadbalancer -name {SITE}.pem -exec sha256sum {{}} +"
+    with run_server(tmp_path) as server:
+        server.client("setup", LOGIN, "--backend", "process", *ACME_OPTIONS, "--yes")
+        procfile = "web: python3 -m http.server --bind 127.0.0.1 $PORT\n"
+        write_files(server.project, {"index.html": "shop", "Procfile": procfile})
+        (server.project / "large").write_bytes(os.urandom(5_000_000))
+        server.client("init", "--server", LOGIN, "--host", SITE)
+        server.client("up")
+        eventually(lambda: server.get() == (200, "shop"), "the site has a certificate", 120)
+        certificate = server.shell(read_certificate)
+        print(server.client("backup", "../backup.tar"))
+        server.shell(
+            "systemctl stop loadbalancer; find /var/lib/loadbalancer -mindepth 1 -delete; "
+            "systemctl start loadbalancer"
+        )
+        print(server.client("restore", "../backup.tar"))
+        server.client("certificates", "--retry")
+        assert server.get() == (200, "shop")
+        assert server.shell(read_certificate) == certificate != ""

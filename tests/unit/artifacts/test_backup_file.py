@@ -1,0 +1,79 @@
+"""Damaged backup files and folder archives."""
+
+import io
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from loadbalancer.artifacts.backup_file import BackupReader, BackupWriter
+from loadbalancer.artifacts.backup_format import BackupManifest, InvalidBackupError
+from loadbalancer.artifacts.folder_archive import check_complete, pack_folder, unpack_folder
+from loadbalancer.artifacts.folder_store import FolderStore
+from loadbalancer.artifacts.uploads import compute_blob
+
+NAME = "20260101-000000-00000000"
+
+
+def write_backup(format: int = 1) -> bytes:
+    blob = compute_blob([b"the code"])
+    manifest = {
+        "format": format,
+        "release": "1.2.0",
+        "created_at": "2026-01-01T00:00:00Z",
+        "backend": "process",
+        "machine": "x86_64",
+        "services": [],
+        "volume_owners": {},
+        "certificates": None,
+        "notes": [],
+        "problems": [],
+        "images": {},
+        "folders": {NAME: blob},
+    }
+    file = io.BytesIO()
+    writer = BackupWriter(file)
+    writer.add_blob(blob, io.BytesIO(b"the code"))
+    writer.finish(BackupManifest.model_validate(manifest))
+    return file.getvalue()
+
+
+def verify(data: bytes) -> None:
+    BackupReader(io.BytesIO(data)).verify(lambda size: None)
+
+
+def test_rejects_truncated_modified_and_newer_files() -> None:
+    data = write_backup()
+    verify(data)
+    truncated = [data[:size] for size in range(0, len(data.rstrip(b"\0")), 16)]
+    modified = [data.replace(part, part.upper()) for part in (b"the code", b"process", b"blobs")]
+    for damaged in (*truncated, *modified, write_backup(format=2)):
+        with pytest.raises(InvalidBackupError):
+            verify(damaged)
+
+
+@pytest.mark.parametrize("path", ["../file", f"{NAME}/../../file", f"{NAME}/link/file", "persistent.json"])
+def test_unpacks_nothing_outside_the_folder(tmp_path: Path, path: str) -> None:
+    file = io.BytesIO()
+    members = {NAME: tarfile.DIRTYPE, f"{NAME}/link": tarfile.SYMTYPE, path: tarfile.REGTYPE}
+    with tarfile.open(fileobj=file, mode="w:gz") as archive:
+        for name, kind in members.items():
+            header = tarfile.TarInfo(name)
+            header.type = kind
+            header.linkname = str(tmp_path)
+            archive.addfile(header)
+    with pytest.raises(InvalidBackupError):
+        unpack_folder(FolderStore(tmp_path / "root"), NAME, io.BytesIO(file.getvalue()), "/old")
+    assert [*tmp_path.rglob("*")] == [tmp_path / "root"]
+
+
+def test_folder_that_is_removed_during_a_backup_is_incomplete(tmp_path: Path) -> None:
+    store = FolderStore(tmp_path)
+    store.create(NAME, [])
+    blocks = pack_folder(store, NAME)
+    received = [next(blocks)]
+    store.remove(NAME)
+    with pytest.raises(FileNotFoundError):
+        received.extend(blocks)
+    with pytest.raises(ValueError, match="ended"):
+        check_complete(io.BytesIO(b"".join(received)))
