@@ -58,7 +58,9 @@ def is_related(ours: ProjectOrigin, theirs: ProjectOrigin) -> bool:
         shared = {*ours["repository"], *ours["commits"]} & {*theirs["repository"], *theirs["commits"]}
         # Amending the first commit leaves no hash in common.
         return bool(shared) or (is_same_checkout and ours["hosts"] == theirs["hosts"])
-    return is_same_checkout or shares_host or ours["hosts"] == theirs["hosts"]
+    # Two copies outside Git, such as the exports of a CI job, have nothing else to compare.
+    is_untracked = not (ours["repository"] or theirs["repository"])
+    return is_same_checkout or shares_host or (is_untracked and ours["hosts"] == theirs["hosts"])
 
 
 def extend_origin(ours: ProjectOrigin, deployed: Iterable[ProjectOrigin]) -> ProjectOrigin:

@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.api.status import ProjectOrigin
+from loadbalancer.cli.project.origin import is_related
 from loadbalancer.error_codes import ErrorCode
 from tests.support.assertions import assert_mentions
 from tests.support.deployments import assert_succeeds, url_of
@@ -113,6 +115,12 @@ def test_only_clones_share_the_name_of_a_directory(tmp_path: Path, lb: LoadBalan
     (line,) = re.findall(r'name = ".*"', refused.stderr)
     (other / "lb.toml").write_text(f"[project]\n{line}\n{(other / 'lb.toml').read_text()}")
     assert_succeeds(run(other, lb, "up"))
+
+
+def test_a_repository_does_not_replace_a_project_outside_git() -> None:
+    untracked = ProjectOrigin(file="lb.toml", checkout="a", repository=[], commits=[], hosts=[])
+    assert not is_related({**untracked, "checkout": "b", "repository": ["root"]}, untracked)
+    assert is_related({**untracked, "repository": ["root"]}, untracked)
 
 
 def test_other_files_and_names_of_one_directory(tmp_path: Path, lb: LoadBalancer) -> None:
