@@ -4,6 +4,8 @@ from typing import Literal, NotRequired
 
 from typing_extensions import TypedDict
 
+from loadbalancer.api.plan import PlanNote
+
 Stage = Literal["idle", "replacing", "baking", "rolling-back", "done", "rolled-back", "failed"]
 
 Outcome = Literal["pending", "succeeded", "failed"]
@@ -76,6 +78,7 @@ class DeploymentSchema(_PreviousVersion):
         checks: The results of the page checks, once all have ended.
         jobs: The IDs of its commands in `/lb/jobs`.
         note: What the user should know about the deployment.
+        data_notes: Warnings about data. Only the response that starts the deployment has them.
         outcome: Whether the command's change serves. It requires `id` or `key` in the query.
     """
 
@@ -93,6 +96,7 @@ class DeploymentSchema(_PreviousVersion):
     checks: NotRequired[list[PageCheckSchema]]
     jobs: NotRequired[list[str]]
     note: NotRequired[str]
+    data_notes: NotRequired[list[PlanNote]]
     outcome: NotRequired[Outcome]
     failure: NotRequired[FailureDetails]
 

@@ -7,7 +7,7 @@ from typing_extensions import TypedDict
 
 Action = Literal["add", "update", "remove"]
 
-DataNoteCode = Literal["detaches_data", "shares_data", "leaves_files"]
+DataNoteCode = Literal["detaches_data", "shares_data", "leaves_files", "seeds_data"]
 DATA_NOTE_CODES = get_args(DataNoteCode)
 
 NoteCode = Literal[

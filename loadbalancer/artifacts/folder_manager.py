@@ -9,7 +9,7 @@ import asyncio
 from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
@@ -64,15 +64,25 @@ class FolderUploadResult:
 
 @dataclass(frozen=True, slots=True)
 class FolderData:
-    """The data in a version folder that a new folder would not get.
+    """What a switch from the running version's folder to another one does to the service's files.
 
     Args:
         written: The paths that the application has written, and that are not persistent.
-        diverged: The persistent paths of which the folder has a copy of its own.
+        diverged: The persistent paths of which the running folder has a copy of its own.
+        unlinked: The paths that are persistent in the running folder, but no longer in `persist`.
+        shadowed: The persistent paths at which the data hides other files of the new folder.
+        seeded: The persistent paths whose first data comes from the new folder.
+        running_folder: The absolute path of the running folder.
+        new_folder: The absolute path of the new folder.
     """
 
     written: Sequence[str] = ()
     diverged: Sequence[str] = ()
+    unlinked: Sequence[str] = ()
+    shadowed: Sequence[str] = ()
+    seeded: Sequence[str] = ()
+    running_folder: str = ""
+    new_folder: str = ""
 
 
 class FolderManager:
@@ -193,14 +203,33 @@ class FolderManager:
         """Record that whatever a folder contains now is code or build output."""
         await run_disk_io(self.root, partial(self._store.mark_built, name))
 
-    async def find_data(self, name: str, persistent: Sequence[str], ignored: Sequence[str]) -> FolderData:
-        """Return what a new folder with the given `persistent` paths would lack of the folder `name`."""
+    async def compare_data(
+        self, running: str, new: str, persistent: Sequence[str], ignored: Sequence[str]
+    ) -> FolderData:
+        """Return the effects of a switch from the folder `running` to `new`. Either name may be empty."""
+        paths = self._persistent
 
-        def find() -> FolderData:
-            diverged = [path for path in persistent if self._persistent.has_own_copy(name, path)]
-            return FolderData(list_written_paths(self._store, name, [*persistent, *ignored]), diverged)
+        def compare() -> FolderData:
+            result = FolderData(running_folder=str(self.root / running), new_folder=str(self.root / new))
+            if running and self.has(running):
+                result = replace(
+                    result,
+                    written=list_written_paths(self._store, running, [*persistent, *ignored]),
+                    diverged=[path for path in persistent if paths.has_own_copy(running, path)],
+                    unlinked=[path for path in paths.read_linked_paths(running) if path not in persistent],
+                )
+            if new and self.has(new):
+                data = {path: paths.find_data(running, path) for path in persistent}
+                differing = [path for path in persistent if paths.has_other_files(new, path, data[path])]
+                result = replace(
+                    result,
+                    shadowed=[path for path in differing if data[path]],
+                    seeded=[path for path in differing if not data[path]],
+                )
+            return result
 
-        return await run_disk_io(self.root, find) if self.has(name) else FolderData()
+        async with self._link_lock:
+            return await run_disk_io(self.root, compare)
 
     async def remove_all(self) -> None:
         """Remove the folders of a deleted service. Its persistent data moves to another directory."""

@@ -11,6 +11,7 @@ writes. After a move, old and new SQLite connections would use different journal
 database. All links are relative, so the whole directory can be moved or restored elsewhere.
 """
 
+import filecmp
 import json
 import os
 from collections.abc import Sequence
@@ -53,15 +54,38 @@ class PersistentPaths:
         """Make `paths` in a version folder lead to the data. The first folder that has a path provides it.
 
         Args:
-            may_replace: Whether the folder's own copy may give way to a link. No program may be using it.
+            may_replace: Whether to move the folder's own copy aside. Pass False while a program runs there.
         """
-        record = self._store.root / f"{name}.linked"
-        linked = {*_read_list(record)}
+        linked = {*self.read_linked_paths(name)}
         for path in paths:
             # If a program has replaced a link, its file is newer than the data. The plan reports that.
             self._link_path(name, path, may_replace=may_replace and path not in linked)
         if added := {path for path in paths if self._is_linked(name, path)} - linked:
-            private_files.write_atomically(record, json.dumps(sorted(linked | added)).encode())
+            private_files.write_atomically(
+                self._get_record(name), json.dumps(sorted(linked | added)).encode()
+            )
+
+    def read_linked_paths(self, name: str) -> list[str]:
+        return _read_list(self._get_record(name))
+
+    def _get_record(self, name: str) -> Path:
+        return self._store.root / f"{name}.linked"
+
+    def find_data(self, current: str, path: str) -> Path | None:
+        """Return the data of `path`. Until the path is linked, the folder `current` has it, if any."""
+        places = [self._data, self._store.root / current] if current else [self._data]
+        return next((place / path for place in places if (place / path).exists()), None)
+
+    def has_other_files(self, name: str, path: str, data: Path | None) -> bool:
+        """Return whether a version folder's own copy of `path` has a file that `data` lacks or differs in."""
+        folder = self._store.root / name
+        own = folder / REPLACED_DIRECTORY / path if self._is_linked(name, path) else folder / path
+        # The pattern skips placeholders such as `.gitkeep`.
+        for file in filter(Path.is_file, own.rglob("[!.]*") if own.is_dir() else [own]):
+            kept = data / file.relative_to(own) if data else None
+            if not (kept and kept.is_file() and filecmp.cmp(file, kept, shallow=False)):
+                return True
+        return False
 
     def locate(self, path: str) -> Path:
         """Return where the data of a persistent path is, or would be."""

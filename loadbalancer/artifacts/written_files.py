@@ -31,6 +31,8 @@ def list_written_paths(store: FolderStore, name: str, ignored: Collection[str]) 
     skipped = {*map(Path, ignored)}
     uploaded = {Path(entry.path): entry for entry in store.read_entries(name)}
     code_directories = {parent for path in uploaded if path.name[0] != "." for parent in path.parents}
+    # A directory that contains a persistent path cannot become persistent as a whole.
+    code_directories |= {parent for path in skipped for parent in path.parents}
     built_at = store.read_build_time(name)
     written = set()
     for path in _walk(folder, skipped):

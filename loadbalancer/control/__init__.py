@@ -6,6 +6,7 @@ The modules, in reading order:
 - `htpasswd_reload`: reloads the htpasswd files of applied services.
 - `change_status`: derives the status of a service's change from the stored state. No I/O.
 - `route_cutover`: decides which routes and access controls are active during a change. No I/O.
+- `data_checks`: looks at a service's folders for the facts that `data_notes` needs.
 - `data_notes`: finds the steps of a plan that would detach or share data.
 - `projects`: decides which services are wanted when a project changes its own. No I/O.
 - `change_plan`: turns the stored state and a change request into a plan. No I/O.

@@ -98,17 +98,19 @@ def plan_change(
             # A service that an earlier command has removed may still be stopping.
             if name in previous or name in request.removed or not (request.project or entry.project):
                 changes.append(_make_change(name, "remove"))
+            if name in observed:
+                notes += data_notes.check_removed_service(name, observed[name].data)
         elif name in request.specs:
             service = observed.get(name, ObservedService())
             # What a settled service still lacks, such as the removal of a held access control, is not
             # something that this request changes.
             before = previous.get(name) if service.is_settled else active.get(name)
             keys = before.diff(entry) if before else []
-            notes += data_notes.list_shared_volumes(entry, previous.get(name), writers, owners, dropped)
-            notes += data_notes.list_detached_paths(entry, previous.get(name), service.data)
+            notes += data_notes.check_shared_volumes(entry, previous.get(name), writers, owners, dropped)
+            notes += data_notes.check_detached_paths(entry, previous.get(name), service.data)
             if service.desired is None:
                 if request.project:
-                    notes += data_notes.list_renamed_paths(entry, [previous[other] for other in dropped])
+                    notes += data_notes.check_renamed_paths(entry, [previous[other] for other in dropped])
                 changes.append(_make_change(name, "add", keys))
                 continue
             spec = request.specs[name]
@@ -128,7 +130,7 @@ def plan_change(
                 # plan after its other services have changed, which is too late for a question.
                 if not request.project or spec.container_template is not None:
                     configured = running.spec
-                notes += data_notes.list_detached_volumes(
+                notes += data_notes.check_detached_volumes(
                     name, running.spec, planned.version.spec, configured
                 )
             if change["keys"]:

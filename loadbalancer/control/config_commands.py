@@ -31,6 +31,7 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings, list_restart_options
 from loadbalancer.control import projects
 from loadbalancer.control.change_plan import ChangePlan, ChangeRequest, ObservedService, plan_change
+from loadbalancer.control.data_checks import compare_folders
 from loadbalancer.control.desired_state import DesiredServices, LoadedConfig, ServiceEntry, index_by_name
 from loadbalancer.control.failure_causes import ConfigFailureCause, log_config_failure
 from loadbalancer.control.process_context import (
@@ -344,7 +345,7 @@ class ConfigCommands:
     async def _plan(self, request: ChangeRequest) -> ChangePlan:
         observed = {}
         for name, controller in [*self._manager.controllers.items()]:
-            if name in request.specs or name == DEFAULT_SERVICE:
+            if name in request.specs or name in request.removed or name == DEFAULT_SERVICE:
                 observed[name] = await _observe(controller, request)
                 await yield_if_needed()
         return await run_in_steps(plan_change(self._desired, observed, request))
@@ -371,11 +372,12 @@ async def _observe(controller: ServiceController, request: ChangeRequest) -> Obs
         elif spec.image and not spec.code and projects.list_rolled_back(fleet.desired):
             image = await fleet.history.find_image(spec)
     data = FolderData()
-    running = fleet.running_spec
-    if spec is not None and request.project and running.files and spec.files != running.files:
+    if spec is not None and request.project:
         entry = index_by_name(request.services)[controller.active.name]
-        static = [directory for _, directory in running.static]
-        data = await fleet.folders().find_data(running.files, entry.persistent_paths, static)
+        data = await compare_folders(fleet, fleet.running_spec, spec.files, entry.persistent_paths)
+    elif controller.active.name in request.removed:
+        # No later `up` can warn, because a removed service has no running version.
+        data = await compare_folders(fleet, fleet.running_spec, "", controller.active.persistent_paths)
     change = controller.change
     return ObservedService(
         desired=fleet.desired if controller.has_version else None,

@@ -6,11 +6,13 @@ else, the note asks the client for a confirmation.
 
 import json
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import PurePosixPath
 from posixpath import normpath
 
 from loadbalancer.api.plan import PlanNote, make_data_note
 from loadbalancer.artifacts.folder_manager import FolderData
+from loadbalancer.artifacts.persistent_paths import REPLACED_DIRECTORY
 from loadbalancer.config.mounts import Mount, list_data_mounts
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.control.desired_state import ServiceEntry, describe_owner
@@ -20,7 +22,7 @@ from loadbalancer.errors import ConflictError
 MAX_LISTED_PATHS = 10
 
 
-def list_detached_volumes(
+def check_detached_volumes(
     name: str, running: ServiceSpec, planned: ServiceSpec, configured: ServiceSpec | None
 ) -> Iterator[PlanNote]:
     """Yield a note for each writable volume of the running version that the planned version lacks.
@@ -29,19 +31,23 @@ def list_detached_volumes(
         configured: What the same file asked for last time, or None if the service came from another file.
     """
     kept = {*map(_describe_volume, list_data_mounts(planned.all_volumes))}
+    places = {(mount.source, mount.target) for mount in list_data_mounts(planned.all_volumes)}
     known = {*map(_describe_volume, list_data_mounts(configured.all_volumes if configured else ()))}
     for mount in list_data_mounts(running.all_volumes):
         volume = _describe_volume(mount)
         if mount.is_writable and volume not in kept:
             message = f"the new version does not mount {volume}; its data stays on the server"
             yield make_data_note(name, "detaches_data", message, is_edited=volume in known)
+        elif mount.is_writable and (mount.source, mount.target) not in places:
+            message = f"the new version no longer mounts {volume} at {mount.target}"
+            yield make_data_note(name, "detaches_data", message, is_edited=True)
 
 
 def _describe_volume(mount: Mount) -> str:
     return f"the volume {mount.source}" if mount.source else f"the anonymous volume at {mount.target}"
 
 
-def list_shared_volumes(
+def check_shared_volumes(
     entry: ServiceEntry,
     previous: ServiceEntry | None,
     writers: Mapping[str, Sequence[ServiceEntry]],
@@ -69,7 +75,7 @@ def list_shared_volumes(
         moves_with_service = previous is not None and previous.project == owner and not is_new
         remedy = f'to share the data, add shared-volume = "{source}"'
         if owner != entry.project and not moves_with_service:
-            message = f"the volume {source} belongs to {describe_owner(owner)}; use another one, or {remedy}"
+            message = f"the volume {source} belongs to {describe_owner(owner)}; choose another name; {remedy}"
             if is_new and entry.project:
                 raise ConflictError(
                     f"volume of the service {entry.name}: {message}", code=ErrorCode.VOLUME_IN_USE
@@ -93,40 +99,62 @@ def index_writers(services: Sequence[ServiceEntry]) -> dict[str, list[ServiceEnt
     return writers
 
 
-def list_detached_paths(
+def check_detached_paths(
     entry: ServiceEntry, previous: ServiceEntry | None, data: FolderData
 ) -> Iterator[PlanNote]:
     """Yield notes about the files of process replicas that the next folder will not have."""
-    for path in previous.persistent_paths if previous else ():
-        if not any(map(PurePosixPath(path).is_relative_to, entry.persistent_paths)):
+    is_same_file = not entry.project or (previous or entry).project == entry.project
+    configured = previous.persistent_paths if previous else ()
+    data = replace(data, unlinked=[*dict.fromkeys([*configured, *data.unlinked])])
+    return check_folder_data(entry.name, entry.persistent_paths, data, is_edited=is_same_file)
+
+
+def check_folder_data(
+    name: str, persistent: Sequence[str], data: FolderData, *, is_edited: bool = True
+) -> Iterator[PlanNote]:
+    """Yield the notes about a switch to another folder. `is_edited` is true if the user set `persist`."""
+    for path in data.unlinked:
+        if not any(map(PurePosixPath(path).is_relative_to, persistent)):
             message = (
-                f"persist no longer has {path}, so new code starts without it; its data stays on the server"
+                f"`{path}` is no longer in persist, so new code starts without it; it stays on the server"
             )
-            is_edited = not entry.project or (previous or entry).project == entry.project
-            yield make_data_note(entry.name, "detaches_data", message, is_edited=is_edited)
+            yield make_data_note(name, "detaches_data", message, is_edited=is_edited)
     for path in data.diverged:
         message = (
-            f"the running version has its own {path}, but the new one gets what persist has kept earlier; "
-            "`loadbalancer versions` shows the folder from which to copy it"
+            f"the running version's `{path}` is not the persistent copy that the next version gets; "
+            f"it stays in {data.running_folder}, and `loadbalancer exec` can copy it from there"
         )
-        yield make_data_note(entry.name, "detaches_data", message, is_edited=False)
+        yield make_data_note(name, "detaches_data", message, is_edited=False)
+    for path in data.shadowed:
+        message = (
+            f"`{path}` is persistent, so the next version's own files at that path are not used; "
+            f"they stay in {data.new_folder}/{REPLACED_DIRECTORY}"
+        )
+        yield PlanNote(service=name, code="leaves_files", message=message)
+    for path in data.seeded:
+        message = f"the uploaded `{path}` becomes the persistent data, even if this deployment fails"
+        yield PlanNote(service=name, code="seeds_data", message=message)
     if data.written:
         listed = data.written[:MAX_LISTED_PATHS]
         rest = f" and {len(data.written) - len(listed)} more" if listed != data.written else ""
-        kept = [
-            path
-            for path in entry.persistent_paths
-            if not any(map(PurePosixPath(path).is_relative_to, listed))
-        ]
         message = (
-            f"the new version starts without what the running one has written: {', '.join(listed)}{rest}; "
-            f"to keep that, set persist = {json.dumps([*kept, *listed], ensure_ascii=False)}; if the new "
-            "version already runs, first run `loadbalancer rollback`"
+            f"the running version has written files that no other version gets: {', '.join(listed)}{rest}; "
+            f"to keep them, deploy persist = {json.dumps([*persistent, *listed], ensure_ascii=False)} while "
+            "that version runs (`loadbalancer rollback` can return to it)"
         )
-        yield PlanNote(service=entry.name, code="leaves_files", message=message)
+        yield PlanNote(service=name, code="leaves_files", message=message)
 
 
-def list_renamed_paths(entry: ServiceEntry, dropped: Sequence[ServiceEntry]) -> Iterator[PlanNote]:
+def check_removed_service(name: str, data: FolderData) -> Iterator[PlanNote]:
+    if data.written:
+        message = (
+            f"has written files outside persist, such as {data.written[0]}; they stay in "
+            f"{data.running_folder}, and a later `up` with other code starts without them"
+        )
+        yield PlanNote(service=name, code="leaves_files", message=message)
+
+
+def check_renamed_paths(entry: ServiceEntry, dropped: Sequence[ServiceEntry]) -> Iterator[PlanNote]:
     """Yield a note if a new service seems to be a renamed one, whose persistent paths it does not get."""
     for other in dropped:
         if common := sorted({*entry.persistent_paths} & {*other.persistent_paths}):

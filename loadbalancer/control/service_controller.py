@@ -8,11 +8,13 @@ from dataclasses import dataclass, replace
 
 import structlog
 
+from loadbalancer.api.plan import PlanNote
 from loadbalancer.config.access_controls import Controls, select_access
 from loadbalancer.config.service_options import ServiceOptions
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings, is_sample
 from loadbalancer.control.change_status import ChangeStatus, ServiceProgress, evaluate_change
+from loadbalancer.control.data_checks import check_switch
 from loadbalancer.control.desired_state import ServiceEntry
 from loadbalancer.control.failure_causes import log_config_failure
 from loadbalancer.control.process_context import BalancerProcessContext
@@ -170,6 +172,9 @@ class ServiceController:
     def project(self) -> str:
         """The project that the service belongs to, or "" if it belongs to none."""
         return (self.wanted or self.active).project
+
+    async def check_data(self, running: ServiceSpec, new: ServiceSpec) -> list[PlanNote]:
+        return await check_switch(self.fleet, running, new, self.active.persistent_paths)
 
     @property
     def env_sources(self) -> Mapping[str, str]:

@@ -1,6 +1,7 @@
 """Persistent paths in version folders, without replicas."""
 
 import asyncio
+import os
 import shutil
 from pathlib import Path
 
@@ -41,3 +42,19 @@ def test_uploaded_and_older_copies_never_replace_the_data(tmp_path: Path) -> Non
         assert raised.value.code is ErrorCode.FOLDER_NOT_FOUND
 
     asyncio.run(check())
+
+
+async def test_comparison_finds_hidden_and_unlinked_paths(tmp_path: Path) -> None:
+    code = write_files(tmp_path / "code", {"app.py": ""})
+    folders = FolderManager(tmp_path / "folders", tuple)
+    folders.retain(())
+    older, current = [await folders.copy(code) for _ in range(2)]
+    write_files(folders.root / older, {"data/app.db": "real"})
+    write_files(folders.root / current, {"data/app.db": "fresh", "data/photo.jpg": ""})
+    os.utime(folders.root / f"{current}.listing", (0, 0))
+    await folders.persist(["data/app.db"], current)
+
+    rollback = await folders.compare_data(current, older, ["data/app.db"], ())
+    assert rollback.shadowed == ["data/app.db"]
+    assert rollback.written == ["data/photo.jpg"]
+    assert (await folders.compare_data(current, "", (), ())).unlinked == ["data/app.db"]

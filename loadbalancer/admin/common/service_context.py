@@ -8,6 +8,8 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Protocol
 
+from loadbalancer.api.plan import PlanNote
+from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import LoadBalancerError
@@ -45,6 +47,9 @@ class ManagedService(Protocol):
     @property
     def env_sources(self) -> Mapping[str, str]:
         """The env file of each configured variable that comes from one."""
+
+    async def check_data(self, running: ServiceSpec, new: ServiceSpec) -> list[PlanNote]:
+        """Return the warnings about data for a switch between two versions."""
 
 
 _current_service: ContextVar[ManagedService | None] = ContextVar("service")

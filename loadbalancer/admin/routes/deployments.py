@@ -18,7 +18,7 @@ from loadbalancer.admin.common.serializers import serialize_version
 from loadbalancer.admin.common.service_context import current_service
 from loadbalancer.admin.common.validation import allow_null, code_for, format_validation_error
 from loadbalancer.admin.idempotency import KEY_HEADER, fingerprint_request
-from loadbalancer.api.deployments import VersionList
+from loadbalancer.api.deployments import DeploymentSchema, VersionList
 from loadbalancer.artifacts.uploads import Digest
 from loadbalancer.config.command_line import describe_shell_operator, find_shell_operator
 from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS, DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
@@ -29,6 +29,7 @@ from loadbalancer.config.validators import RESERVED_VARIABLES, check_image, is_v
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError, UnknownDeploymentError
 from loadbalancer.fleet.deploy.request import DeploymentRequest
+from loadbalancer.fleet.state.desired import ServiceVersion
 
 MAX_BAKE_SECONDS = 86_400.0
 """Upper limit of a deployment's `bake` time, during which the canary replicas are monitored: one day."""
@@ -259,6 +260,17 @@ async def _read_key() -> str:
     return f"{key}:{(await fingerprint_request()).hex()[:16]}" if key else ""
 
 
+async def _respond_with_data_notes(state: DeploymentSchema, previous: ServiceVersion | None) -> Response:
+    """Respond to a request that has started a switch away from the version `previous`."""
+    service = current_service()
+    target = state["from"] if state["state"] in ("rolling-back", "rolled-back") else state["to"]
+    specs = {version.number: version.spec for version in service.fleet.desired.versions}
+    spec = specs.get(target["version"]) if target else None
+    if previous and spec and (notes := await service.check_data(previous.spec, spec)):
+        state["data_notes"] = notes
+    return success_response(state, 202)
+
+
 def add_deployment_routes(app: Quart) -> None:
 
     @app.post("/lb/deploy")
@@ -272,11 +284,12 @@ def add_deployment_routes(app: Quart) -> None:
         """Start a rolling deployment of a new version. Responds without waiting for it to finish."""
         parsed = parse_deploy_request(await request.body)
         fleet, key = current_service().fleet, await _read_key()
+        previous = fleet.desired.current_version
         if isinstance(parsed, int):
             state = await fleet.roll_back(parsed, key)
         else:
             state = await fleet.deploy(parsed, key)
-        return success_response(state.as_dict(), 202)
+        return await _respond_with_data_notes(state.as_dict(), previous)
 
     @app.get("/lb/deploy")
     @document_querystring(DeploymentQuery)
@@ -307,8 +320,10 @@ def add_deployment_routes(app: Quart) -> None:
         """Start a rollback, during or after a deployment. Responds without waiting for it to finish."""
         parsed = parse_query(RollbackQuery, _QUERY_ERROR_MESSAGES)
         key = await _read_key()
-        state = await current_service().fleet.roll_back(parsed.version, key)
-        return success_response(state.as_dict(), 202)
+        fleet = current_service().fleet
+        previous = fleet.desired.current_version
+        state = await fleet.roll_back(parsed.version, key)
+        return await _respond_with_data_notes(state.as_dict(), previous)
 
     @app.get("/lb/versions")
     @document_response(VersionsResponse)

@@ -26,7 +26,7 @@ from loadbalancer.cli.compose.connection import COMPOSE_FILES, read_remembered_p
 from loadbalancer.cli.compose.image import IMAGE_OPTION
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output.change_progress import describe_change
-from loadbalancer.cli.output.plan_notes import confirm_notes
+from loadbalancer.cli.output.plan_notes import confirm_notes, print_notes
 from loadbalancer.cli.project.lookup import Project
 from loadbalancer.util.printable import make_printable
 
@@ -207,6 +207,7 @@ def down(
     changed = {change["service"] for change in changes}
     for change in changes:
         print(describe_change(change, change["keys"]))
+    print_notes(read_plan(removed)["notes"])
     failures = removed["failures"]
     for name in (name for name in names if name not in changed):
         if name in listed["retired"]:

@@ -17,6 +17,7 @@ from loadbalancer.cli.output.deployment_steps import (
 )
 from loadbalancer.cli.output.hints import add_destination
 from loadbalancer.cli.output.outcome import name_version, shorten_commit
+from loadbalancer.cli.output.plan_notes import print_notes
 from loadbalancer.cli.output.steps import Step, print_step
 from loadbalancer.config.defaults import DEFAULT_SERVICE, UNNAMED_IMAGE_REPOSITORY
 from loadbalancer.error_codes import ErrorCode
@@ -53,6 +54,7 @@ def wait_for_deployment(
         if not is_rollback:  # A rollback may reuse the record of the deployment that ran them.
             steps.print_jobs(client, ids)
 
+    print_notes(initial.get("data_notes", ()))
     is_rollback = initial.get("cause") == "manual"
     steps = printer or DeploymentPrinter()
     try:

@@ -51,6 +51,7 @@ class ProjectDeployment:
         self._names = names
         self._client = client
         self._lacks_code = False
+        self._printed_notes: list[PlanNote] = []
 
     def print_plan(self, *, builds: bool) -> list[PlanNote]:
         """Have the server check the file, and print what would change. Only a build tells whether an image
@@ -83,6 +84,7 @@ class ProjectDeployment:
         if "plan" not in result:
             notes = [{"service": None, "code": "notice", "message": text} for text in result["notes"]]
         print_notes(notes)
+        self._printed_notes = notes
         print_dropped(result["dropped"])
         return notes
 
@@ -106,6 +108,9 @@ class ProjectDeployment:
                     self._upload(service, service.code)
         else:
             raise CommandError("the server keeps losing the uploaded code; check its log")
+        # Only now can the server compare the uploaded files with the persistent data.
+        notes = [note for note in read_plan(applied)["notes"] if note not in self._printed_notes]
+        print_notes(note for note in notes if note["code"] in ("leaves_files", "seeds_data"))
         failures = follow_changes(applied, self._client, printers)
         if not failures:
             changed = {change["service"] for change in read_plan(applied)["changes"]}

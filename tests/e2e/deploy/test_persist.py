@@ -121,6 +121,25 @@ def test_following_the_warning_recovers_the_files(tmp_path: Path) -> None:
         assert_succeeds(up(lb, tmp_path, 2, PERSIST, "--yes"))
 
 
+def test_every_command_names_the_files_that_it_leaves_behind(tmp_path: Path) -> None:
+    options = 'persist = ["media"]'
+    with LoadBalancer(replicas=1) as lb:
+        write_files(tmp_path, {"media/logo": "first"})
+        assert "`media` becomes the persistent data" in up(lb, tmp_path, 0, options).stderr
+        assert "`media`" not in up(lb, tmp_path, 1, options).stderr
+        write_files(tmp_path, {"media/logo": "second"})
+        warnings = up(lb, tmp_path, 2, options).stderr
+        assert f"{find_folder(lb)}/.replaced-by-persist" in warnings
+        target = ("--service", "shop", "--url", url_of(lb))
+        for result in (
+            loadbalancer("deploy", "--folder", str(tmp_path), "--bake", "0", *target),
+            loadbalancer("rollback", *target),
+            run_in(tmp_path, lb, "down"),
+        ):
+            assert_succeeds(result)
+            assert "db.sqlite3" in result.stderr
+
+
 def test_up_replaces_a_lost_folder(tmp_path: Path) -> None:
     options = f'{PERSIST}\nrelease-command = "mktemp -p media"'
     with LoadBalancer(replicas=1) as lb:

@@ -88,7 +88,7 @@ class FakeFolders:
     def has(self, name: str) -> bool:
         return name in self.contents
 
-    async def find_data(self, name: str, persistent: object, ignored: object) -> FolderData:
+    async def compare_data(self, running: str, new: str, persistent: object, ignored: object) -> FolderData:
         return FolderData()
 
 

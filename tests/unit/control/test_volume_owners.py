@@ -8,7 +8,7 @@ import pytest
 from loadbalancer.api.plan import make_data_note
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output.plan_notes import confirm_notes
-from loadbalancer.control.data_notes import list_shared_volumes
+from loadbalancer.control.data_notes import check_shared_volumes
 from loadbalancer.control.desired_state import DesiredServices, ServiceEntry
 from loadbalancer.error_codes import ErrorCode
 from tests.support.control.rig import ControlPlaneRig, scenario
@@ -83,7 +83,7 @@ async def test_removing_a_renamed_service_ends_the_sharing(world: ControlPlaneRi
 def test_sharing_in_the_state_of_an_earlier_release_only_warns() -> None:
     shop, blog = (ServiceEntry(name=name, project=name, options={"volume": ["data:/db"]}) for name in "ab")
     owners = DesiredServices(wanted=(shop, blog)).find_volume_owners()
-    [note] = list_shared_volumes(blog, blog, {}, owners, ())
+    [note] = check_shared_volumes(blog, blog, {}, owners, ())
     assert (note["code"], note["needs_confirmation"]) == ("shares_data", False)
 
 
