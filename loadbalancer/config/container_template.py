@@ -122,7 +122,7 @@ def _reduce_inspect_data(details: Mapping[str, Any]) -> dict[str, Any]:
         "image_id": details["Image"],
         "body": json.dumps(body, sort_keys=True, separators=(",", ":")),
         "networks": sorted(endpoints, key=lambda name: (name != primary, name)),
-        "volumes": _list_volumes(config, host),
+        "volumes": list_volumes(config, host),
         "has_healthcheck": bool(build_healthcheck_command(config)),
     }
 
@@ -135,7 +135,7 @@ def _reduce_endpoint(endpoint: Mapping[str, Any]) -> dict[str, Any]:
     return settings
 
 
-def _list_volumes(config: Mapping[str, Any], host: Mapping[str, Any]) -> list[str]:
+def list_volumes(config: Mapping[str, Any], host: Mapping[str, Any]) -> list[str]:
     """Return a container's volumes and bind mounts. The engine takes them from three places."""
     by_target = {normpath(target): target for target in config.get("Volumes") or ()}
     for bind in host.get("Binds") or ():

@@ -1,10 +1,11 @@
 """`up` and `down` on unchanged Compose projects, with the real Docker Compose."""
 
 import json
+import socket
 
 from analysis.harness.docker_cli import docker
 from tests.support.docker.user_project import DOCKERFILE, SECRET, UserProject
-from tests.support.harness import eventually, request
+from tests.support.harness import eventually, free_port, request
 from tests.support.readme import find_commands
 
 WITH_DATABASE = """\
@@ -140,7 +141,7 @@ def test_one_container_at_a_time_has_the_volume_and_down_keeps_it(project: UserP
     assert (project.list_replicas("notes"), project.list_services()) == ([], [])
 
 
-def test_a_failed_first_run_blocks_nothing_and_keeps_an_anonymous_volume(project: UserProject) -> None:
+def test_a_failed_up_restores_the_old_container_with_its_anonymous_volume(project: UserProject) -> None:
     project.write("compose.yaml", WITH_SQLITE.replace("data:/data", "/data"))
     project.compose("up", "--detach")
     eventually(lambda: project.get_release() == "one", "Compose's own container serves")
@@ -153,7 +154,11 @@ def test_a_failed_first_run_blocks_nothing_and_keeps_an_anonymous_volume(project
 
     project.write("compose.override.yaml", "x-loadbalancer: {response-header: ['X-Price: 5$$']}")
     project.write("release", "store fails")
-    project.loadbalancer("up", status=1)
+    assert "store is broken" in project.loadbalancer("up", status=1)
+    eventually(lambda: project.get_release() == "one", "Compose's own container serves again")
+    assert project.get_start("notes").split()[0] == container.split()[0]
+    assert (project.list_replicas("notes"), project.list_services()) == ([], ["notes"])
+    project.add_row()
     project.write("release", "two")
     project.loadbalancer("up")
     assert request(project.port, "GET", "/").headers["X-Price"] == "5$"
@@ -166,6 +171,20 @@ def test_a_failed_first_run_blocks_nothing_and_keeps_an_anonymous_volume(project
     assert project.get_start("notes") != own
     assert project.list_replicas("notes") == replicas
     assert request(project.port, "POST", "/", b"x" * 1001).status == 413
+
+    own = project.get_start("notes")
+    with socket.create_server(("", free_port())) as taken:
+        port = taken.getsockname()[1]
+        settings = {"host": "localhost", "tls-local": True, "port": port, "http-port": 0}
+        project.write("compose.override.yaml", json.dumps({"x-loadbalancer": settings}))
+        assert str(port) in project.loadbalancer("up", status=2)
+    assert project.get_start("notes") == own
+
+    project.write("compose.override.yaml", "x-loadbalancer: {max-body: 2000}")
+    project.write("release", "store fails")
+    assert "store is broken" in project.loadbalancer("up", status=1)
+    assert project.get_start("notes").split()[0] == own.split()[0]
+    project.check_rows()
 
     project.loadbalancer("down", "notes")
     assert (project.list_replicas("notes"), project.list_services()) == ([], [])

@@ -92,7 +92,7 @@ class EngineStateStore:
         """
         async with engine_call("read the saved state"):
             objects = await self._object_store.list_objects()
-        if (text := _decode_newest(objects)) is None:
+        if (text := decode_newest(objects)) is None:
             raise StateCorruptedError(f"{_sort_newest_first(objects)[0].id} has lost its contents")
         return text
 
@@ -105,7 +105,7 @@ class EngineStateStore:
         """Return the saved state if it is intact and a release up to 1.0.0 wrote it, else an empty string."""
         async with engine_call("read the saved state"):
             objects = await self._object_store.list_objects()
-        return "" if any(stored.release for stored in objects) else _decode_newest(objects) or ""
+        return "" if any(stored.release for stored in objects) else decode_newest(objects) or ""
 
     async def is_older_than(self, time: str) -> bool:
         """Whether the saved state was written more than one second before `time`, an ISO 8601 timestamp from
@@ -132,7 +132,7 @@ class EngineStateStore:
                 await self._object_store.remove(stored)
 
 
-def _decode_newest(objects: list[EngineStateObject]) -> str | None:
+def decode_newest(objects: list[EngineStateObject]) -> str | None:
     """Return the state text from the object with the highest sequence number. Return an empty string if there
     are no objects, or None if the text cannot be decoded.
     """

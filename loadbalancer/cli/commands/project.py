@@ -30,7 +30,7 @@ from loadbalancer.cli.output.plan_notes import confirm_notes, print_notes
 from loadbalancer.cli.project.lookup import Project
 from loadbalancer.util.printable import make_printable
 
-_COMPOSE_PARAMETERS = ("files", "env_files", "profiles", "workers", "lb_image")
+_COMPOSE_PARAMETERS = ("files", "env_files", "profiles", "workers", "lb_image", "pull", "remove_orphans")
 _SERVER_PARAMETERS = ("file", "destination", "url", "token")
 
 
@@ -117,6 +117,16 @@ def _is_compose_project() -> bool:
     multiple=True,
     help="Compose: a service to deploy and roll back together with the web service.",
 )
+@click.option(
+    "--pull",
+    type=click.Choice(["always", "missing"]),
+    default="missing",
+    show_default=True,
+    help="Compose: when to pull the images that are not built.",
+)
+@click.option(
+    "--remove-orphans", is_flag=True, help="Compose: remove the containers of services that the files lack."
+)
 @_add_project_options
 def up(
     names: tuple[str, ...],
@@ -125,6 +135,8 @@ def up(
     dry_run: bool,
     yes: bool,
     workers: tuple[str, ...],
+    pull: str,
+    remove_orphans: bool,
     lb_image: str | None,
     client: AdminClient,
     **compose_options: tuple[str, ...],
@@ -142,11 +154,11 @@ def up(
         from loadbalancer.cli.compose.deployment import ComposeDeployment
 
         given = ComposeOptions(project_name=project_name, **compose_options)
-        compose = ComposeDeployment(given, names, workers, lb_image)
+        compose = ComposeDeployment(given, names, workers, lb_image, remove_orphans=remove_orphans)
         if dry_run:
             compose.print_plan()
         else:
-            compose.run()
+            compose.run(yes=yes, pull=pull == "always")
         return
 
     from loadbalancer.cli.project.deployment import ProjectDeployment, explain_project_errors

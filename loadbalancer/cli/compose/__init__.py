@@ -3,6 +3,8 @@
 The modules, in reading order:
 
 - `deployment`: the steps of `up`.
+- `transaction`: replaces containers, and restores them after a failure.
+- `successor`: creates the load balancer's container beside the one that it replaces.
 - `removal`: the steps of `down`.
 - `project`: finds a project, and runs Docker Compose on it.
 - `choices`: the services and options that `up` remembers.
@@ -13,6 +15,13 @@ The modules, in reading order:
 - `networks`: refuses an edit of a network that is in use.
 - `builds`: builds the project's images, and keeps the IDs of unchanged ones.
 - `plan`: the order of the steps, and the options of each process.
+- `observed`: the project's containers and saved state on the engine.
+- `identity`: compares the project's name and options with those that it runs with.
+- `comparison`: compares mounts, networks and replica counts, with the help of `mounts`.
+- `orphans`: the containers of services that the files no longer have.
+- `host_ports`: refuses a port that is taken.
+- `upgrades`: whether the load balancer's container stays.
+- `restarts`: the services that need a restart although they are unchanged.
 - `description`: puts a plan into words.
 - `definitions`: the Compose services that `up` adds.
 - `tables`: turns a plan into a service's table, as in `lb.toml`.

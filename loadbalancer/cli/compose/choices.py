@@ -1,16 +1,19 @@
 """What the user has chosen for a project, so that a bare `up` is enough the second time.
 
 The choices are stored in a label of an empty volume, as the desired state is. They are therefore the same for
-every client, outlast `down`, and can change without a new container.
+every client, outlast `down`, and can change without a new container. A prune deletes that volume, so each
+load balancer has a copy in its state volume, which is in use.
 """
 
 import json
+import os
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Self
 
 from pydantic import BaseModel, ConfigDict, ValidationError
 
-from loadbalancer.cli.compose.connection import run_docker
+from loadbalancer.cli.compose.connection import COMPOSE_FILES, list_load_balancers, run_docker
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.error_codes import ErrorCode
 
@@ -18,6 +21,8 @@ LABEL_PROJECT = "loadbalancer.choices.project"
 LABEL_ORDER = "loadbalancer.choices.order"
 """A label cannot change, so each write creates a volume with the next number. The highest number counts."""
 LABEL_TEXT = "loadbalancer.choices.text"
+
+_COPY_PATH = "/var/lib/loadbalancer/compose-choices.json"
 
 
 class ComposeOptions(BaseModel):
@@ -53,24 +58,56 @@ def _choose(given: Sequence[str], stored: Sequence[str]) -> tuple[str, ...]:
     return tuple(filter(None, given or stored))
 
 
+def normalize_files(files: Sequence[str]) -> tuple[str, ...]:
+    """Return Compose files in a form that does not depend on how they were named, or on whether they were."""
+    paths = [os.path.relpath(file) for file in files if file] or [COMPOSE_FILES[0]]
+    defaults = (
+        COMPOSE_FILES[0] if path.replace(".override", "") in COMPOSE_FILES else path for path in paths
+    )
+    return tuple(dict.fromkeys(defaults))
+
+
+def list_selected_files(options: ComposeOptions) -> tuple[str, ...]:
+    """Return the Compose files that the options or the environment name."""
+    variable = os.environ.get("COMPOSE_FILE")
+    return options.files or (tuple(variable.split(os.pathsep)) if variable else ())
+
+
 class Choices(BaseModel):
     """The stored choices of one project.
 
     Args:
         webs: The workers of each web service.
+        original_names: The first name of each web service that has been renamed.
+        directory: The project's directory. Release 1.1.0 did not store it.
+        selected_files: The result of `list_selected_files`, which that release did not store either.
     """
 
     model_config = ConfigDict(frozen=True)
 
     options: ComposeOptions = ComposeOptions()
     webs: dict[str, tuple[str, ...]] = {}
+    original_names: dict[str, str] = {}
+    directory: str | None = None
+    selected_files: tuple[str, ...] | None = None
+
+    def get_original_name(self, web: str) -> str:
+        return self.original_names.get(web, web)
+
+    def applies_to(self, given: ComposeOptions) -> bool:
+        """Return whether a command means the files with which these options came."""
+        if self.selected_files is None:
+            files, own = given.files, self.options.files
+        else:
+            files, own = list_selected_files(given), self.selected_files
+        return not files or normalize_files(files) == normalize_files(own)
 
 
 def read_choices(project: str) -> Choices:
     """Return the stored choices of a project, which are empty before its first `up`."""
     volumes = _list_volumes(project)
     if not volumes:
-        return Choices()
+        return _read_copy(project)
     _, name, text = volumes[-1]
     try:
         return Choices.model_validate_json(text)
@@ -89,12 +126,32 @@ def write_choices(project: str, choices: Choices) -> None:
     if volumes and volumes[-1][2] == text:
         return
     if choices.webs:
+        for container in list_load_balancers(project):  # First, so that an interrupted write is repeated.
+            if container.is_running:
+                write_copy(container.name, choices)
         order = volumes[-1][0] + 1 if volumes else 1
         labels = {LABEL_PROJECT: project, LABEL_ORDER: order, LABEL_TEXT: text}
         options = (f"--label={name}={value}" for name, value in labels.items())
         run_docker("volume", "create", *options, f"loadbalancer-choices-{order}-{project}")
     if volumes:
         run_docker("volume", "rm", *(name for _, name, _ in volumes))
+
+
+def write_copy(container: str, choices: Choices) -> None:
+    """Copy the choices into the state volume of a running load balancer."""
+    script = 'printf %s "$1" > "$0.new" && mv "$0.new" "$0"'
+    run_docker("exec", container, "sh", "-c", script, _COPY_PATH, choices.model_dump_json())
+
+
+def _read_copy(project: str) -> Choices:
+    for container in list_load_balancers(project):
+        # Release 1.1.0 made no copy. `identity.check_options` then refuses to deploy with other files.
+        with suppress(CommandError, ValidationError):
+            # The container may be stopped, and on some engines, `docker cp` fails for this container.
+            image = run_docker("container", "inspect", "--format={{.Image}}", container.name)
+            options = ("--rm", "--network=none", f"--volumes-from={container.name}:ro", "--entrypoint=cat")
+            return Choices.model_validate_json(run_docker("run", *options, image, _COPY_PATH))
+    return Choices()
 
 
 def _list_volumes(project: str) -> list[tuple[int, str, str]]:

@@ -35,6 +35,9 @@ ADMIN_LISTEN = f"unix:{CONTAINER_SOCKET}"
 SERVICE_LABEL = "loadbalancer.compose.service"
 """Marks the container of a load balancer. The value is the name of the service that it runs."""
 
+PENDING_SUFFIX = "-loadbalancer-pending"
+"""Ends the name of a load balancer's container while `up` may still restore its predecessor."""
+
 COMPOSE_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 
 DEFAULT_ENGINE_SOCKET = "/var/run/docker.sock"
@@ -245,7 +248,9 @@ def find_load_balancers() -> list[LoadBalancerContainer]:
             "Docker Engine; run "
             "`loadbalancer up`, check DOCKER_HOST and the Docker context, or pass --url"
         )
-    return matching
+    # While `up` replaces a load balancer, its service has a stopped container too.
+    running = {container.service for container in matching if container.is_running}
+    return [container for container in matching if container.is_running or container.service not in running]
 
 
 def _defines_load_balancer() -> bool:

@@ -46,7 +46,7 @@ def build_own_model(plan: Plan, web: WebPlan, image: str, engine_socket: str) ->
     """
     name = web.web.service
     original = plan.model["services"][name]
-    volume = get_state_volume(name)
+    volume = get_state_volume(web.original_service)
     service = {key: original[key] for key in (*_ADDRESS_KEYS, "networks") if key in original}
     if web.settings.uses_https:
         service["ports"] = list_https_ports(web)

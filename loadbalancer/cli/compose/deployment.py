@@ -1,30 +1,64 @@
-"""The steps of `up` for a Compose project: plan, build, start the dependencies, deploy, start the rest."""
+"""The steps of `up` for a Compose project: plan, build, check, start dependencies, deploy, start the rest."""
 
 import copy
 import json
 import shlex
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager
+from dataclasses import replace
+from functools import cached_property
 
+from loadbalancer.api.plan import PlanNote
 from loadbalancer.backends.docker.anonymous_volumes import build_handover_marker
+from loadbalancer.backends.docker.compose_labels import LABEL_PROJECT
+from loadbalancer.backends.docker.container_config import LABEL_HOSTNAME, get_labels
 from loadbalancer.cli.client.admin_client import AdminClient
-from loadbalancer.cli.compose import connection, definitions, description, removal, tables
+from loadbalancer.cli.compose import (
+    comparison,
+    connection,
+    definitions,
+    description,
+    host_ports,
+    identity,
+    orphans,
+    removal,
+    restarts,
+    selection,
+    successor,
+    tables,
+    transaction,
+    upgrades,
+)
 from loadbalancer.cli.compose import model as queries
 from loadbalancer.cli.compose.builds import build_images
-from loadbalancer.cli.compose.choices import Choices, ComposeOptions, write_choices
-from loadbalancer.cli.compose.connection import SERVICE_LABEL, run_docker
+from loadbalancer.cli.compose.choices import (
+    Choices,
+    ComposeOptions,
+    list_selected_files,
+    read_choices,
+    write_choices,
+    write_copy,
+)
+from loadbalancer.cli.compose.connection import run_docker
 from loadbalancer.cli.compose.description import ContainerChange
 from loadbalancer.cli.compose.image import choose_image, ensure_image, has_image
 from loadbalancer.cli.compose.model import Model
 from loadbalancer.cli.compose.networks import check_networks
-from loadbalancer.cli.compose.plan import ImageDefaults, Plan, WebPlan, build_plan
+from loadbalancer.cli.compose.observed import (
+    ObservedProject,
+    get_name,
+    get_service,
+    is_running,
+    observe_project,
+)
+from loadbalancer.cli.compose.plan import ImageDefaults, Plan, WebPlan, build_plan, get_fleet
 from loadbalancer.cli.compose.project import Container, load_project
-from loadbalancer.cli.compose.selection import select_webs
+from loadbalancer.cli.compose.transaction import Transaction, UndoRecord
 from loadbalancer.cli.errors import CommandError
+from loadbalancer.cli.output.plan_notes import confirm_notes, print_notes
 from loadbalancer.cli.project.deployment import ProjectDeployment
 from loadbalancer.cli.project.file import ServiceTable
-from loadbalancer.config.service_spec import WEB
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.util.printable import make_printable
 
 _UNCHANGED = "nothing was deployed"
@@ -36,62 +70,111 @@ class ComposeDeployment:
     Args:
         names: The web services on the command line.
         workers: The values of `--worker`.
-        prebuilt: The load balancer's image, or None to build one.
+        prebuilt: The load balancer's image. An empty name asks for one that is built from this
+            installation, and None keeps the image of an existing load balancer, except in an upgrade.
 
     Raises:
         ProjectRefusedError: The project or a service cannot be found.
     """
 
     def __init__(
-        self, given: ComposeOptions, names: Sequence[str], workers: Sequence[str], prebuilt: str | None
+        self,
+        given: ComposeOptions,
+        names: Sequence[str],
+        workers: Sequence[str],
+        prebuilt: str | None,
+        *,
+        remove_orphans: bool = False,
     ) -> None:
+        self._given = given
+        self._prebuilt = prebuilt
+        self._removes_orphans = remove_orphans or orphans.is_variable_on("COMPOSE_REMOVE_ORPHANS")
         self._project = load_project(given)
         self._model = self._project.model
-        self._webs = select_webs(self._model, self._project.stored.webs, names, workers)
+        self._observed = self._observe()
+        identity.check_options(self._project, given, self._observed)
+        self._stored = self._follow_rename(names)
+        self._webs = selection.select_webs(self._model, self._stored.webs, names, workers)
         self._choices = Choices(
-            options=self._project.options, webs={**self._project.stored.webs, **self._webs}
+            options=self._project.options,
+            webs={**self._stored.webs, **self._webs},
+            original_names=self._stored.original_names,
+            directory=self._project.directory,
+            selected_files=list_selected_files(self._project.options),
         )
+        selection.check_original_names(self._choices)
         self._deployed = [name for web, its_workers in self._webs.items() for name in (web, *its_workers)]
-        self._prebuilt = prebuilt
-        self._image = choose_image(prebuilt)
         self._engine_socket = connection.find_engine_socket()
 
     def print_plan(self) -> None:
         """Print what `run` would do with the images that are there. Nothing is built, pulled or changed."""
+        for pending in self._observed.list_pending():
+            print(f"{get_service(pending)}: an earlier `up` has not ended, and is first completed or undone")
         check_networks(self._project)
         plan, service_tables = self._make_plan(self._deployed)
         self._print(plan, service_tables)
-        if not has_image(self._image):
+        print_notes(self._list_notes(plan, self._find_orphans(plan)))
+        if has_image(self._image):
+            self._check_ports(plan)
+        else:
             print(
                 f"the load balancer's image {self._image} will be {'pulled' if self._prebuilt else 'built'}"
             )
 
-    def run(self) -> None:
+    def run(self, *, yes: bool = False, pull: bool = False) -> None:
         """Deploy the project.
+
+        Args:
+            yes: Whether to accept a plan that detaches or shares data.
+            pull: Whether to pull the images that the engine already has.
 
         Raises:
             CommandError: A step has failed. A web service that has served keeps its version.
         """
-        self._make_plan(())  # A refusal should not have to wait for the build.
-        check_networks(self._project)
-        self._prepare_images()
-        plan, service_tables = self._make_plan(self._deployed)
-        self._print(plan, service_tables)
-        if plan.needs:
-            self._project.run_model(
-                definitions.build_gate_model(plan, self._image),
-                *("run", "--rm", "-T", definitions.GATE_SERVICE),
-                failure=f"a dependency or a migration has failed, and {_UNCHANGED}; for its output, run: "
-                + self._format_command("logs", *plan.before),
-            )
-        for web, table in zip(plan.webs, service_tables, strict=True):
-            self._deploy(plan, web, table)
-        if plan.after:
-            self._project.run(
-                *("up", "--detach", "--no-deps", "--no-build", *plan.after),
-                failure="the new version serves, but Compose could not start the other services; see its "
-                "message above",
-            )
+        with transaction.interrupt_on_signals():
+            self._recover()
+            self._make_plan(())  # A refusal should not have to wait for the build.
+            check_networks(self._project)
+            self._prepare_images(pull=pull)
+            plan, service_tables = self._make_plan(self._deployed)
+            self._print(plan, service_tables)
+            found = self._find_orphans(plan)
+            notes = [*self._list_notes(plan, found)]
+            print_notes(notes)
+            self._check_ports(plan)
+            confirm_notes(notes, yes=yes)
+            self._apply(plan, service_tables, found if self._removes_orphans else [])
+
+    # Planning
+
+    def _observe(self) -> ObservedProject:
+        stored = self._project.stored
+        services = {*self._model["services"], *map(stored.get_original_name, stored.webs)}
+        return observe_project(self._project, {get_fleet(self._project.name, name) for name in services})
+
+    def _follow_rename(self, names: Sequence[str]) -> Choices:
+        stored = self._project.stored
+        missing = self._project.select_undefined(stored.webs) if stored.applies_to(self._given) else []
+        if len(missing) != 1:
+            return stored
+        existing = {*map(get_service, self._observed.list_plain())}
+        return selection.follow_rename(self._model, stored, missing[0], names, existing)
+
+    @cached_property
+    def _kept_images(self) -> dict[str, str]:
+        """The image of each web service's load balancer that neither an upgrade nor a request replaces."""
+        images = {}
+        for web in self._webs if self._prebuilt is None else ():
+            fleet = get_fleet(self._project.name, self._choices.get_original_name(web))
+            own = self._observed.find_load_balancer(fleet)
+            if own is not None and not upgrades.is_upgrade(own) and has_image(own["Config"]["Image"]):
+                images[web] = own["Config"]["Image"]
+        return images
+
+    @cached_property
+    def _image(self) -> str:
+        """The image of new load balancers, and of the containers that run only for a moment."""
+        return next(iter(self._kept_images.values()), None) or choose_image(self._prebuilt)
 
     def _format_command(self, *arguments: str) -> str:
         return shlex.join(["docker", "compose", *self._project.options.to_arguments(), *arguments])
@@ -104,12 +187,12 @@ class ComposeDeployment:
                 config = json.loads(run_docker("image", "inspect", "--format={{json .Config}}", "--", image))
                 ports, volumes = config.get("ExposedPorts") or (), config.get("Volumes") or ()
                 images[name] = ImageDefaults(tuple(ports), tuple(volumes))
-        plan = build_plan(self._model, self._webs, self._project.stored.webs, images)
+        plan = build_plan(self._model, self._webs, self._stored.webs, images, self._choices.original_names)
+        plan = comparison.apply_scaling(plan, self._observed)
         return plan, [tables.read_table(plan, web, self._project.directory) for web in plan.webs]
 
     def _print(self, plan: Plan, service_tables: Sequence[ServiceTable]) -> None:
-        found = self._project.inspect_services([*self._webs])
-        changes = {web.web.service: self._find_change(plan, web, found[web.web.service]) for web in plan.webs}
+        changes = {web.web.service: self._find_change(plan, web) for web in plan.webs}
         options = self._project.options.model_copy(update={"project_name": None})
         title = " ".join(["project", self._project.name, *options.to_arguments()])
         for line in (title, *description.describe_plan(plan, changes)):
@@ -119,118 +202,254 @@ class ComposeDeployment:
         for warning in (*warnings, *(warning for table in service_tables for warning in table.warnings)):
             print(make_printable(f"warning: {warning}"), file=sys.stderr)
 
-    def _find_change(self, plan: Plan, web: WebPlan, containers: Sequence[Container]) -> ContainerChange:
-        own = next(filter(_is_load_balancer, containers), None)
+    def _list_notes(self, plan: Plan, found: Sequence[orphans.Orphan]) -> Iterator[PlanNote]:
+        """Yield the results of comparing the plan with what runs."""
+        observed = self._observed
+        names = sorted({get_labels(container)[LABEL_PROJECT] for container in observed.other_projects})
+        others = {name: read_choices(name) for name in names}
+        yield from identity.list_notes(self._project, self._given, observed, others)
+        yield from comparison.list_notes(self._project, plan, observed)
+        yield from restarts.list_changed_files(plan, observed)
+        for orphan in found:
+            yield from orphans.list_notes(orphan, plan, observed, removes=self._removes_orphans)
+        for name in self._deployed:
+            for container in observed.list_plain(name):
+                diff = run_docker("diff", container["Id"]).splitlines()
+                yield from comparison.list_discarded_files(name, container, diff)
+
+    def _find_orphans(self, plan: Plan) -> list[orphans.Orphan]:
+        names = orphans.list_orphaned_services(self._project, self._observed)
+        return [orphans.compare_orphan(name, self._with_own_ports(plan), self._observed) for name in names]
+
+    def _check_ports(self, plan: Plan) -> None:
+        services = self._with_own_ports(plan).model["services"]
+        host_ports.check_ports({name: services[name] for name in plan.services}, self._observed, self._image)
+
+    def _with_own_ports(self, plan: Plan) -> Plan:
+        """Return the plan with the ports that each load balancer publishes, which differ with HTTPS."""
+        services = dict(plan.model["services"])
+        for web in plan.webs:
+            name = web.web.service
+            own = self._build_own_model(plan, web)["services"][name]
+            services[name] = {**services[name], "ports": own.get("ports", [])}
+        return replace(plan, model={**plan.model, "services": services})
+
+    def _find_change(self, plan: Plan, web: WebPlan) -> ContainerChange:
+        name = web.web.service
+        plain = self._observed.list_plain(name)
+        own = self._observed.find_load_balancer(web.fleet)
         if own is None:
-            return ContainerChange.TAKE_OVER if any(map(_is_running, containers)) else ContainerChange.CREATE
-        wanted = self._build_own_model(plan, web)["services"][web.web.service]["labels"]
+            return ContainerChange.TAKE_OVER if any(map(is_running, plain)) else ContainerChange.CREATE
         is_current = (
-            len(containers) == 1
-            and own["Config"]["Labels"].get(definitions.DIGEST_LABEL) == wanted[definitions.DIGEST_LABEL]
-            and has_image(self._image)
-            and own["Image"] == run_docker("image", "inspect", "--format={{.Id}}", "--", self._image)
+            upgrades.has_definition(own, self._build_own_model(plan, web)["services"][name])
+            and not plain
+            and get_service(own) == name
+            and (name in self._kept_images or self._has_new_image(own))
         )
         return ContainerChange.KEEP if is_current else ContainerChange.RECREATE
 
-    def _build_own_model(self, plan: Plan, web: WebPlan) -> Model:
-        return definitions.build_own_model(plan, web, self._image, self._engine_socket)
+    def _has_new_image(self, own: Container) -> bool:
+        inspect = ("image", "inspect", "--format={{.Id}}", "--", self._image)
+        return has_image(self._image) and own["Image"] == run_docker(*inspect)
 
-    def _prepare_images(self) -> None:
+    def _build_own_model(self, plan: Plan, web: WebPlan) -> Model:
+        name = web.web.service
+        image = self._kept_images.get(name, self._image)
+        model = definitions.build_own_model(plan, web, image, self._engine_socket)
+        model["services"][name]["labels"] |= upgrades.build_labels(self._model, name)
+        return model
+
+    # Changing
+
+    def _recover(self) -> None:
+        for pending in self._observed.list_pending():
+            outcome = "completed" if Transaction.recover(self._project, self._observed, pending) else "undone"
+            print(f"{get_service(pending)}: an earlier `up` did not end, and is now {outcome}", flush=True)
+            self._observed = self._observe()
+
+    def _prepare_images(self, *, pull: bool) -> None:
         services = self._model["services"]
-        build_images(self._project, self._choices.webs, f"the build has failed, and {_UNCHANGED}")
+        webs = [*map(self._choices.get_original_name, self._choices.webs)]
+        build_images(self._project, webs, f"the build has failed, and {_UNCHANGED}")
         built = {queries.get_image(self._model, name) for name in services if "build" in services[name]}
         missing = [
             name
-            for name in self._deployed
+            for name in (services if pull else self._deployed)
             if (image := queries.get_image(self._model, name)) not in built
-            and (services[name].get("pull_policy") == "always" or not has_image(image))
+            and (pull or services[name].get("pull_policy") == "always" or not has_image(image))
         ]
         if missing:
-            self._project.run("pull", *missing, failure=f"an image cannot be pulled, and {_UNCHANGED}")
-        ensure_image(self._prebuilt)
+            # `compose pull` skips an image that is there if its service has the policy `missing`.
+            policy = ["--policy=always"] if pull else []
+            self._project.run(
+                "pull", *policy, *missing, failure=f"an image cannot be pulled, and {_UNCHANGED}"
+            )
+        if not self._kept_images:
+            ensure_image(self._prebuilt)
+
+    def _apply(
+        self, plan: Plan, service_tables: Sequence[ServiceTable], removed: Sequence[orphans.Orphan]
+    ) -> None:
+        before = self._observed
+        # These outlast a failure, or a bare `up` after the fix would deploy with other variables.
+        write_choices(self._project.name, self._choices)
+        connection.remember_project(self._project.name)
+        # The old version may need an orphan, so each runs for as long as it is in nobody's way.
+        early = [orphan for orphan in removed if orphan.successors - {*plan.after}]
+        with self._retiring(early):
+            if plan.needs:
+                self._project.run_model(
+                    definitions.build_gate_model(plan, self._image),
+                    *("run", "--rm", "-T", definitions.GATE_SERVICE),
+                    failure=f"a dependency or a migration has failed, and {_UNCHANGED}; for its output, run: "
+                    + self._format_command("logs", *plan.before),
+                )
+            for web, table in zip(plan.webs, service_tables, strict=True):
+                self._deploy(plan, web, table)
+        with self._retiring([orphan for orphan in removed if orphan not in early]):
+            if plan.after:
+                self._project.run(
+                    *("up", "--detach", "--no-deps", "--no-build", *plan.after),
+                    failure="the new version serves, but Compose could not start the other services; see its "
+                    "message above",
+                )
+        if restarts.list_triggers(plan):
+            self._restart_dependents(plan, before)
+
+    def _retiring(self, removed: Sequence[orphans.Orphan]) -> AbstractContextManager[None]:
+        running = {container["Id"] for container in filter(is_running, self._observed.containers)}
+
+        def stop_successors() -> None:
+            found = self._project.find_running([name for orphan in removed for name in orphan.successors])
+            transaction.apply_to_containers("stop", [id for id in found if id not in running])
+
+        return transaction.retiring([one for orphan in removed for one in orphan.containers], stop_successors)
 
     def _deploy(self, plan: Plan, web: WebPlan, table: ServiceTable) -> None:
         name = web.web.service
         tables.set_templates(table, web, self._create_templates(plan, web))
-        found = self._project.inspect_services([process.service for process in web.processes])
-        change = self._find_change(plan, web, found[name])
-        is_new = change in (ContainerChange.CREATE, ContainerChange.TAKE_OVER)
+        if self._find_change(plan, web) is not ContainerChange.KEEP:
+            self._observed = self._observe()  # The build and the migrations may have taken minutes.
+        own = self._observed.find_load_balancer(web.fleet)
+        plain = [one for process in web.processes for one in self._observed.list_plain(process.service)]
+        self._prepare_fleet(web)
+        if own is not None and self._find_change(plan, web) is ContainerChange.KEEP:
+            with transaction.retiring(plain):  # These are workers that have just been named.
+                if not is_running(own):
+                    own = self._start_load_balancer(plan, web)
+                    self._restart_proxies(plan, update=False)
+                elif own["State"].get("Health", {}).get("Status") != "healthy":  # It may have just started.
+                    connection.wait_until_ready(connection.build_container_url(get_name(own)))
+                self._send(get_name(own), table)
+        elif own is not None or plain:
+            self._replace(plan, web, table, own, plain)
+            own = self._project.inspect_services([name])[name][0]
+        else:
+            own = self._create(plan, web, table)
+        print(f"{name}: {description.describe_address(plan, web, own)}", flush=True)
+
+    def _prepare_fleet(self, web: WebPlan) -> None:
+        """Keep a new load balancer from starting an old version, and pass the anonymous volumes of Compose's
+        containers to the replicas.
+        """
+        observed = self._observed
         # Replicas that have lost only their load balancer are adopted instead.
         if (
-            is_new
+            observed.find_load_balancer(web.fleet) is None
+            and (observed.list_plain(web.web.service) or not observed.list_replicas(web.fleet))
             and removal.has_remains(web.fleet)
-            and (found[name] or not removal.list_replicas(web.fleet))
         ):
-            removal.destroy_fleet(self._project.name, name, web.fleet, self._image)
-        write_choices(self._project.name, self._choices)
-        connection.remember_project(self._project.name)
-        replaced = _stop_compose_containers(web, found)
-        if is_new:
-            self._deploy_first_version(plan, web, table, replaced)
-            return
-        try:
-            own = self._start_load_balancer(plan, web, change)
-            if change is not ContainerChange.KEEP or not _is_running(found[name][0]):
-                self._restart_proxies(plan, update=False)
-            self._send(own, table)
-        except CommandError:
-            # The old version lacks a worker that has just been named, so Compose's container runs again.
-            if running := [container["Id"] for container in replaced if _is_running(container)]:
-                run_docker("start", *running)
-            raise
-        _remove(replaced)
-        print(f"{name}: {description.describe_address(plan, web, own)}", flush=True)
+            removal.destroy_fleet(self._project.name, web.original_service, web.fleet, self._image)
+        fleet = f"{web.fleet}.{web.web.name}"
+        for process in web.processes:
+            for container in observed.list_plain(process.service)[:1]:
+                if marker := build_handover_marker(fleet, web.get_process_type(process), container):
+                    labels = (f"--label={name}={value}" for name, value in marker["Labels"].items())
+                    run_docker("volume", "create", *labels, marker["Name"])
 
-    def _deploy_first_version(
-        self, plan: Plan, web: WebPlan, table: ServiceTable, replaced: Sequence[Container]
-    ) -> None:
-        name = web.web.service
-        _remove(replaced)
+    def _create(self, plan: Plan, web: WebPlan, table: ServiceTable) -> Container:
+        """Deploy a service that has no container. After a failure, the load balancer stays for its logs."""
         try:
-            own = self._start_load_balancer(plan, web, ContainerChange.CREATE)
-            self._restart_proxies(plan, update=True)
-            if waiting := self._without_dependent_workers(web, table):
-                self._send(own, waiting)
-            self._send(own, table)
+            own = self._start_load_balancer(plan, web)
+            self._send_first_version(plan, web, table, get_name(own))
         except CommandError as error:
             raise CommandError(
-                f"{error}\n{name} has no version to fall back on; run `loadbalancer up` again after a fix, "
-                f"or return to Compose with: {self._format_command('up', '--detach')}",
+                f"{error}\n{web.web.service} has no version to fall back on; run `loadbalancer up` again "
+                f"after a fix, or return to Compose with: {self._format_command('up', '--detach')}",
                 code=error.code,
             ) from None
-        print(f"{name}: {description.describe_address(plan, web, own)}", flush=True)
+        return own
+
+    def _replace(
+        self, plan: Plan, web: WebPlan, table: ServiceTable, own: Container | None, plain: Sequence[Container]
+    ) -> None:
+        """Deploy with a new load balancer, in place of the previous one or of Compose's containers."""
+        replaced = [own, *plain] if own else plain
+        model = self._build_own_model(plan, web)
+        record = UndoRecord(
+            name=successor.get_final_name(model, web.web.service),
+            fleet=web.fleet,
+            replaced=[container["Id"] for container in replaced],
+            running=[container["Id"] for container in filter(is_running, replaced)],
+            is_takeover=own is None,
+            replicas=[replica["Id"] for replica in self._observed.list_replicas(web.fleet)],
+            workers=[
+                worker.service
+                for worker in web.workers
+                if any(map(is_running, self._observed.list_replicas(web.fleet, worker.name)))
+            ],
+            proxies=[*plan.proxies],
+        )
+        change = Transaction(self._project, record)
+        with change:
+            labels = {transaction.UNDO_LABEL: record.model_dump_json()}
+            successor.create_successor(self._project, model, web.web.service, replaced, labels)
+            change.switch()
+            write_copy(change.container, self._choices)
+            if own is None:
+                self._send_first_version(plan, web, table, change.container)
+            else:
+                self._restart_proxies(plan, update=False)
+                self._send(change.container, table)
+
+    def _send_first_version(self, plan: Plan, web: WebPlan, table: ServiceTable, container: str) -> None:
+        self._restart_proxies(plan, update=True)
+        if waiting := self._without_dependent_workers(web, table):
+            self._send(container, waiting)
+        self._send(container, table)
 
     def _create_templates(self, plan: Plan, web: WebPlan) -> dict[str, Container]:
-        """Let Compose create a stopped container for the web service and each worker, and inspect them."""
-        names = [process.service + definitions.TEMPLATE_SUFFIX for process in web.processes]
-        try:
-            self._project.run_model(
-                definitions.build_template_model(plan, web),
-                *("--progress=quiet", "up", "--no-start", "--no-deps", "--force-recreate", *names),
-                failure=f"Compose cannot create the containers of {web.web.service}, and {_UNCHANGED}",
-            )
-        finally:
-            found = self._project.remove_services(names)
-        if not all(found.values()):
-            raise CommandError(
-                f"another command has removed the containers that Compose created, and {_UNCHANGED}; run "
-                "only one `up` of a project at a time",
-                code=ErrorCode.DOCKER_ERROR,
-            )
-        return {name.removesuffix(definitions.TEMPLATE_SUFFIX): found[name][0] for name in names}
+        services = [process.service for process in web.processes]
+        names = [service + definitions.TEMPLATE_SUFFIX for service in services]
+        templates = self._project.create_templates(definitions.build_template_model(plan, web), names)
+        return dict(zip(services, templates, strict=True))
 
-    def _start_load_balancer(self, plan: Plan, web: WebPlan, change: ContainerChange) -> Container:
-        """Start the load balancer unless it runs, and return its container."""
+    def _start_load_balancer(self, plan: Plan, web: WebPlan) -> Container:
+        """Start a load balancer that is stopped or missing, and return its container."""
         name = web.web.service
         self._project.run_model(
             self._build_own_model(plan, web),
-            *("up", "--detach", "--no-deps", name),
-            "--no-recreate" if change is ContainerChange.KEEP else "--force-recreate",
+            *("up", "--detach", "--no-deps", "--no-recreate", name),
             failure=f"Compose cannot start the load balancer as {name}; see its message above",
         )
         own = self._project.inspect_services([name])[name][0]
-        connection.wait_until_ready(_get_admin_url(own))
+        connection.wait_until_ready(connection.build_container_url(get_name(own)))
+        write_copy(get_name(own), self._choices)
         return own
+
+    def _restart_dependents(self, plan: Plan, before: ObservedProject) -> None:
+        after = self._observe()
+        for name, dependency in restarts.find_due_restarts(plan, before, after).items():
+            containers = [*filter(is_running, after.list_containers(plan, name))]
+            found = plan.find_process(name)
+            if found and (own := after.find_load_balancer(found[0].fleet)):
+                with AdminClient(connection.build_container_url(get_name(own))) as client:
+                    for replica in containers:
+                        hostname = get_labels(replica)[LABEL_HOSTNAME]
+                        client.for_service(found[0].web.name).restart_replica(hostname)
+            else:
+                run_docker("restart", *(container["Id"] for container in containers))
+            print(f"{name}: restarted, because {dependency} has changed", flush=True)
 
     def _restart_proxies(self, plan: Plan, *, update: bool) -> None:
         """Restart the running proxies, because nginx resolves a name only when it starts.
@@ -239,19 +458,14 @@ class ComposeDeployment:
             update: Whether Compose updates them first. Compose 2.26 recreates a service when it first starts
                 it without its dependencies, which would otherwise be a second interruption.
         """
-        running = self._find_running(plan.proxies)
+        running = self._project.find_running(plan.proxies)
         if update and running:
             self._project.run(
                 *("up", "--detach", "--no-deps", "--no-build", *dict.fromkeys(running.values())),
                 failure="Compose cannot update the proxy; see its message above",
             )
-        if unchanged := running.keys() & self._find_running(plan.proxies).keys():
+        if unchanged := running.keys() & self._project.find_running(plan.proxies).keys():
             run_docker("restart", *unchanged)
-
-    def _find_running(self, names: Sequence[str]) -> dict[str, str]:
-        """Return the service of each running container of the named services, by container ID."""
-        found = self._project.inspect_services(names) if names else {}
-        return {container["Id"]: name for name in found for container in filter(_is_running, found[name])}
 
     def _without_dependent_workers(self, web: WebPlan, table: ServiceTable) -> ServiceTable | None:
         """Return a table in which the workers that depend on the web service do not run yet, or None if there
@@ -267,43 +481,8 @@ class ComposeDeployment:
             waiting.options["process"][worker.name]["replicas"] = 0
         return waiting if dependent else None
 
-    def _send(self, own: Container, table: ServiceTable) -> None:
-        with AdminClient(_get_admin_url(own)) as client:
+    def _send(self, container: str, table: ServiceTable) -> None:
+        with AdminClient(connection.build_container_url(container)) as client:
             deployment = ProjectDeployment(self._project.name[:63], [table], [table.name], client)
             deployment.print_plan(builds=True)
             deployment.run()
-
-
-def _is_load_balancer(container: Container) -> bool:
-    return SERVICE_LABEL in container["Config"]["Labels"]
-
-
-def _is_running(container: Container) -> bool:
-    return bool(container["State"]["Running"])
-
-
-def _get_admin_url(own: Container) -> str:
-    return connection.build_container_url(own["Name"].removeprefix("/"))
-
-
-def _stop_compose_containers(web: WebPlan, found: dict[str, list[Container]]) -> list[Container]:
-    """Stop and return Compose's own containers of the web service and the workers. Their anonymous volumes
-    pass to the first replicas.
-    """
-    stopped: list[Container] = []
-    for process in web.processes:
-        containers = [container for container in found[process.service] if not _is_load_balancer(container)]
-        stopped += containers
-        kind = WEB if process is web.web else process.name
-        fleet = f"{web.fleet}.{web.web.name}"
-        if containers and (marker := build_handover_marker(fleet, kind, containers[0])):
-            labels = (f"--label={name}={value}" for name, value in marker["Labels"].items())
-            run_docker("volume", "create", *labels, marker["Name"])
-    if stopped:
-        run_docker("stop", *(container["Id"] for container in stopped))
-    return stopped
-
-
-def _remove(containers: Sequence[Container]) -> None:
-    if containers:  # With --force, a container that Compose has removed meanwhile is no error.
-        run_docker("rm", "--force", *(container["Id"] for container in containers))

@@ -21,7 +21,7 @@ class ContainerChange(Enum):
     CREATE = "a load balancer takes the service's place"
     TAKE_OVER = (
         "a load balancer replaces the running container, which interrupts requests once, until the first "
-        "replica is ready"
+        "replica is ready; after a failure, the old container runs again"
     )
     RECREATE = (
         "the load balancer is recreated, because its own settings or its version changed; this interrupts "
@@ -55,16 +55,36 @@ def _describe_web(plan: Plan, web: WebPlan, change: ContainerChange) -> Iterator
         yield f"it serves HTTPS, and publishes {ports} instead of the service's port"
     if definitions.is_behind_proxy(plan, web) and "trusted_proxies" not in web.settings.own:
         yield "it trusts the forwarding headers of proxies at private addresses"
+    elif not web.settings.uses_https and "trusted_proxies" not in web.settings.own:
+        yield (
+            "it replaces X-Forwarded-For and X-Forwarded-Proto; if a proxy on the host or elsewhere sets "
+            f"them, add trusted-proxies to {EXTENSION}"
+        )
+    options = web.web.options
+    yield (
+        f"a response may stall for {float(options['response_timeout']):g} s (response-timeout), and a "
+        f"deployment gives a request {float(options['drain_timeout']):g} s to finish (drain-timeout)"
+    )
     for proxy in plan.proxies:
         yield f"{proxy} stays in front, and is restarted to look {name} up again"
     yield "the Docker socket is mounted into the load balancer, which gives it root access to the machine"
-    yield f"`docker compose exec {name}` will enter the load balancer; use `loadbalancer run` instead"
+    yield f"`docker compose exec {name}` will enter the load balancer; use `loadbalancer exec` instead"
+    yield (
+        f"`docker compose run` or `up` of a service that depends on {name} will remove the load balancer, "
+        "unless you pass --no-deps"
+    )
+    if change is not ContainerChange.RECREATE:
+        yield "this and every later version gets new containers, without the files written outside volumes"
 
 
 def _describe_process(process: ProcessPlan, title: str) -> str:
-    count = process.options["replicas"]
-    line = f"{title}: {count} replica{'' if str(count) == '1' else 's'}, {process.options['update_order']}"
-    return f"{line}, because {process.reason}" if process.reason else line
+    count = f"{process.count} replica{'' if process.count == 1 else 's'}"
+    if process.scaled_to is not None:
+        count += f" (scaled from {process.options['replicas']})"
+    line = f"{title}: {count}, {process.options['update_order']}"
+    if process.count > 1 and process.options["update_order"] == "stop-first":
+        line += " for each in turn"
+    return f"{line}, because {process.reason}" if process.reason and process.scaled_to is None else line
 
 
 def describe_address(plan: Plan, web: WebPlan, container: Mapping[str, Any]) -> str:
@@ -98,13 +118,7 @@ def list_warnings(plan: Plan, managed: set[str]) -> Iterator[str]:
         for process in web.processes:
             for source in _list_source_mounts(services[process.service]):
                 yield f"{process.service}: mounts source code from {source}, which a rollback cannot restore"
-            if process.anonymous_volumes:
-                yield (
-                    f"{process.service}: after `down` or a plain `docker compose up`, the anonymous volume "
-                    f"at {', '.join(process.anonymous_volumes)} may be replaced by an empty one; give data "
-                    "that matters a named volume"
-                )
-        if web.web.reason and plan.proxies:
+        if web.web.reason and web.web.count == 1 and plan.proxies:
             yield (
                 f"{name}: requests wait while it restarts, and fail if that outlasts the timeout of "
                 f"{plan.proxies[0]}; if two versions can share the volume, set deploy.update_config.order to "

@@ -44,6 +44,11 @@ def get_image(model: Model, name: str) -> str:
     return str(model["services"][name].get("image") or f"{model['name']}-{name}")
 
 
+def count_replicas(service: Service) -> int:
+    deploy = service.get("deploy") or {}
+    return int(deploy.get("replicas", service.get("scale", 1)) or 0)
+
+
 def is_proxy(name: str, service: Service) -> bool:
     return not PROXIES.isdisjoint(_list_keywords(name, service))
 

@@ -13,12 +13,19 @@ from loadbalancer.cli.compose.model import Model, ProjectRefusedError, Service
 from loadbalancer.cli.compose.selection import Webs, suggest_workers
 from loadbalancer.cli.compose.settings import EXTENSION, Table, WebSettings, read_settings
 from loadbalancer.config.option_types import split_lines
+from loadbalancer.config.service_spec import WEB
 from loadbalancer.error_codes import ErrorCode
 
 START_TIMEOUT_SECONDS = 300
 """Many images run their migrations when they start. A queued request waits just as long."""
 
+RESPONSE_TIMEOUT_SECONDS = 3600
+"""Under plain Compose, nothing limits the time that a response takes."""
+
+MIN_DRAIN_SECONDS = 10
+
 _WEB_DEFAULTS = {
+    "response_timeout": RESPONSE_TIMEOUT_SECONDS,
     "start_timeout": START_TIMEOUT_SECONDS,
     "wake_timeout": START_TIMEOUT_SECONDS,
     "queue_timeout": START_TIMEOUT_SECONDS,
@@ -49,6 +56,7 @@ class ProcessPlan:
         options: The table, without the container template.
         reason: Why the update order is `stop-first`, if the user has not chosen it.
         anonymous_volumes: Their mount points.
+        scaled_to: The replica count that stays in effect instead of the configured one, as after `scale`.
     """
 
     service: str
@@ -56,6 +64,12 @@ class ProcessPlan:
     options: Table = field(repr=False)
     reason: str
     anonymous_volumes: tuple[str, ...]
+    scaled_to: int | None = None
+
+    @property
+    def count(self) -> int:
+        """The number of replicas after the deployment. The options must have been validated."""
+        return int(float(self.options["replicas"])) if self.scaled_to is None else self.scaled_to
 
 
 @dataclass(frozen=True)
@@ -64,6 +78,7 @@ class WebPlan:
 
     Args:
         port: The port on which the web service listens, or None until its image is there to tell.
+        original_service: The service's name at its first `up`. The fleet and its state keep that name.
     """
 
     fleet: str
@@ -71,10 +86,14 @@ class WebPlan:
     workers: tuple[ProcessPlan, ...]
     port: int | None
     settings: WebSettings
+    original_service: str
 
     @property
     def processes(self) -> tuple[ProcessPlan, ...]:
         return (self.web, *self.workers)
+
+    def get_process_type(self, process: ProcessPlan) -> str:
+        return WEB if process.service == self.web.service else process.name
 
 
 @dataclass(frozen=True)
@@ -95,13 +114,34 @@ class Plan:
     after: tuple[str, ...]
     proxies: tuple[str, ...]
 
+    @property
+    def services(self) -> list[str]:
+        """All services that this `up` starts or updates."""
+        deployed = (process.service for web in self.webs for process in web.processes)
+        return [*self.before, *deployed, *self.after]
 
-def build_plan(model: Model, webs: Webs, stored: Webs, images: Mapping[str, ImageDefaults]) -> Plan:
+    def find_process(self, service: str) -> tuple[WebPlan, str] | None:
+        """Return the load balancer and the process type of a service, or None if Compose runs it."""
+        for web in self.webs:
+            for process in web.processes:
+                if process.service == service:
+                    return web, web.get_process_type(process)
+        return None
+
+
+def build_plan(
+    model: Model,
+    webs: Webs,
+    stored: Webs,
+    images: Mapping[str, ImageDefaults],
+    original_names: Mapping[str, str] | None = None,
+) -> Plan:
     """Return the plan for deploying `webs`.
 
     Args:
         stored: The project's web services from earlier runs. Those that are not in `webs` are left alone.
         images: The image of each service, if it has been built or pulled.
+        original_names: The first name of each web service that has been renamed.
 
     Raises:
         ProjectRefusedError: The project cannot run this way. The message names the key.
@@ -110,7 +150,10 @@ def build_plan(model: Model, webs: Webs, stored: Webs, images: Mapping[str, Imag
     managed = {name for web, workers in {**stored, **webs}.items() for name in (web, *workers)}
     limits.check_keys(model, managed)
     others = sorted(services.keys() - managed)
-    plans = tuple(_plan_web(model, web, workers, images) for web, workers in webs.items())
+    plans = tuple(
+        _plan_web(model, web, (original_names or {}).get(web, web), workers, images)
+        for web, workers in webs.items()
+    )
     prefixes = [plan.web.name for plan in plans]
     prefixes += [f"{plan.web.name}-{worker.name}" for plan in plans for worker in plan.workers]
     limits.check_replica_names(model, prefixes)
@@ -118,6 +161,8 @@ def build_plan(model: Model, webs: Webs, stored: Webs, images: Mapping[str, Imag
     deployed = [process.service for plan in plans for process in plan.processes]
     # A service that runs the new code must not get it before the deployment has succeeded.
     followers = {name for web in webs for name in suggest_workers(model, web, managed)}
+    # A former worker must not start beside its replicas, which the deployment removes.
+    followers |= {name for workers in stored.values() for name in workers}
     needs = dict.fromkeys(_list_independent(model, {*managed, *proxies, *followers}), _STARTED)
     needs |= _collect_needs(model, deployed, managed)
     before = needs.keys() | queries.collect_dependencies(model, needs)
@@ -169,14 +214,17 @@ def get_fleet(project: str, web: str) -> str:
 
 
 def _plan_web(
-    model: Model, web: str, workers: tuple[str, ...], images: Mapping[str, ImageDefaults]
+    model: Model, web: str, original: str, workers: tuple[str, ...], images: Mapping[str, ImageDefaults]
 ) -> WebPlan:
     settings = read_settings(model, web)
     port = _choose_port(web, model["services"][web], settings, images.get(web))
     defaults: Table = {**_WEB_DEFAULTS, **({"replica_port": port} if port else {})}
     if host := _get_first_host(settings):  # Django logs a traceback for each request with another host.
         defaults["heartbeat_host"] = host
-    name = to_valid_name(web, 32)
+    # Under plain Compose, a request has the grace period to finish.
+    grace = queries.parse_duration(model["services"][web].get("stop_grace_period", ""))
+    defaults["drain_timeout"] = max(grace, MIN_DRAIN_SECONDS)
+    name = to_valid_name(original, 32)
     name = "web" if name == "default" else name
     web_plan = _plan_process(model, web, name, defaults | settings.options, images, is_worker=False)
     worker_plans: dict[str, ProcessPlan] = {}
@@ -186,7 +234,8 @@ def _plan_web(
             process += "-worker"
         options = settings.processes.get(worker, {})
         worker_plans[process] = _plan_process(model, worker, process, options, images, is_worker=True)
-    return WebPlan(get_fleet(model["name"], web), web_plan, (*worker_plans.values(),), port, settings)
+    fleet = get_fleet(model["name"], original)
+    return WebPlan(fleet, web_plan, (*worker_plans.values(),), port, settings, original)
 
 
 def _get_first_host(settings: WebSettings) -> str:
@@ -207,7 +256,7 @@ def _plan_process(
     service = model["services"][service_name]
     deploy = service.get("deploy") or {}
     options = {
-        "replicas": deploy.get("replicas", service.get("scale", 1)),
+        "replicas": queries.count_replicas(service),
         "stop_timeout": queries.parse_duration(service.get("stop_grace_period", "10s")),
         **given,
     }
@@ -219,6 +268,8 @@ def _plan_process(
             reason = "a single worker may be a scheduler"
         elif volume := _find_writable_volume(service) or next(iter(anonymous), ""):
             reason = f"two versions could corrupt the volume {volume}"
+    elif not order and anonymous:
+        reason = f"each replica passes its anonymous volume {anonymous[0]} on"
     options["update_order"] = order or ("stop-first" if reason else "start-first")
     return ProcessPlan(service_name, name, options, reason, anonymous)
 

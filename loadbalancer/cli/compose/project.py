@@ -3,7 +3,7 @@
 import json
 import os
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
@@ -21,7 +21,8 @@ Container = dict[str, Any]
 """The output of `docker inspect` for one container."""
 
 _ENVIRONMENT = {
-    # The templates are orphans while they exist, and so are the services of inactive profiles.
+    # The templates are orphans while they exist, and so are the services of inactive profiles. The
+    # module `orphans` deals with the real ones.
     "COMPOSE_IGNORE_ORPHANS": "1",
     "COMPOSE_REMOVE_ORPHANS": "0",
 }
@@ -87,6 +88,39 @@ class ComposeProject:
             found[container["Config"]["Labels"][compose_labels.LABEL_SERVICE]].append(container)
         return found
 
+    def find_running(self, names: Sequence[str]) -> dict[str, str]:
+        """Return the service of each running container of the named services, by container ID."""
+        found = self.inspect_services(names) if names else {}
+        return {one["Id"]: name for name in found for one in found[name] if one["State"]["Running"]}
+
+    def select_undefined(self, names: Collection[str]) -> list[str]:
+        """Return those of the services that the files do not have, even in an inactive profile."""
+        missing = {*names} - self.model["services"].keys()
+        if not missing:
+            return []
+        argv = [*self.options.to_arguments(), "--profile=*", "config", "--services"]
+        result = _call_compose(argv, None, subprocess.PIPE)
+        # An inactive service may lack its env file. Nothing is then known to be undefined.
+        return [] if result.returncode else sorted(missing - {*result.stdout.split()})
+
+    def create_templates(self, model: Model, names: Sequence[str]) -> list[Container]:
+        """Let Compose create a stopped container for each of the services, and return what they were."""
+        try:
+            self.run_model(
+                model,
+                *("--progress=quiet", "up", "--no-start", "--no-deps", "--force-recreate", *names),
+                failure="Compose cannot create the containers, and nothing was deployed",
+            )
+        finally:
+            found = self.remove_services(names)
+        if not all(found.values()):
+            raise CommandError(
+                "another command has removed the containers that Compose created, and nothing was deployed; "
+                "run only one `up` of a project at a time",
+                code=ErrorCode.DOCKER_ERROR,
+            )
+        return [found[name][0] for name in names]
+
     def remove_services(self, names: Sequence[str]) -> dict[str, list[Container]]:
         """Remove the containers of the services with their anonymous volumes, and return what they were."""
         found = self.inspect_services(names)
@@ -96,7 +130,8 @@ class ComposeProject:
 
 
 def load_project(given: ComposeOptions) -> ComposeProject:
-    """Return the project that the options select. Missing options are those of its previous `up`.
+    """Return the project that the options select. Missing options are those of its previous `up`, unless
+    that used other files.
 
     Raises:
         ProjectRefusedError: Compose rejects the files, or several projects run from this directory.
@@ -104,17 +139,20 @@ def load_project(given: ComposeOptions) -> ComposeProject:
     if "-" in given.files:
         raise ProjectRefusedError("--file: standard input cannot be read again; name a file")
     named = given.project_name or os.environ.get("COMPOSE_PROJECT_NAME")
-    candidates = [named] if named else read_remembered_projects()
+    known = {name: read_choices(name) for name in ([named] if named else read_remembered_projects())}
+    candidates = [name for name, choices in known.items() if choices.applies_to(given)]
     if len(candidates) > 1:
         raise ProjectRefusedError(
             f"several projects run from this directory: {', '.join(candidates)}; pass --project-name"
         )
-    stored = read_choices(candidates[0]) if candidates else Choices()
+    stored = known[candidates[0]] if candidates else Choices()
     options = given.with_defaults(stored.options)
     model = _read_model(options)
     if [model["name"]] != candidates:
-        stored = read_choices(model["name"])
-        if (its_options := given.with_defaults(stored.options)) != options:
+        stored = known.get(model["name"]) or read_choices(model["name"])
+        its_options = given.with_defaults(stored.options if stored.applies_to(given) else ComposeOptions())
+        # A project whose `name` was edited has no options yet, but still needs its files.
+        if stored.webs and its_options != options:
             options = its_options
             model = _read_model(options)
     return ComposeProject(options, model, stored)

@@ -22,8 +22,8 @@ def take_down(given: ComposeOptions, names: Sequence[str], prebuilt: str | None)
     The volumes of the project stay.
     """
     project = load_project(given)
-    containers = {one.web_service: one.name for one in list_load_balancers(project.name)}
-    known = [*dict.fromkeys((*project.stored.webs, *containers))]
+    containers = list_load_balancers(project.name)
+    known = [*dict.fromkeys((*project.stored.webs, *(one.web_service for one in containers)))]
     for name in names:
         if name not in known:
             raise ProjectRefusedError(
@@ -32,19 +32,24 @@ def take_down(given: ComposeOptions, names: Sequence[str], prebuilt: str | None)
             )
     for web in names or reversed(known):
         image = None
-        if container := containers.get(web):
+        # An `up` that was killed may have left two.
+        for container in (one.name for one in containers if one.web_service == web):
             image = run_docker("container", "inspect", "--format={{.Image}}", container)
             run_docker("stop", container)  # The load balancer drains and removes its replicas.
             run_docker("rm", container)
-        if has_remains(fleet := get_fleet(project.name, web)):
-            destroy_fleet(project.name, web, fleet, image or ensure_image(prebuilt))
+        original = project.stored.get_original_name(web)
+        if has_remains(fleet := get_fleet(project.name, original)):
+            destroy_fleet(project.name, original, fleet, image or ensure_image(prebuilt))
         print(f"{web}: removed, with its workers and its versions", flush=True)
         # An `up` that was killed may have left the containers of its templates.
         services = (web, *project.stored.webs.get(web, ()))
         project.remove_services([service + definitions.TEMPLATE_SUFFIX for service in services])
     if names:
         webs = {web: workers for web, workers in project.stored.webs.items() if web not in names}
-        write_choices(project.name, project.stored.model_copy(update={"webs": webs}))
+        originals = {web: name for web, name in project.stored.original_names.items() if web in webs}
+        write_choices(
+            project.name, project.stored.model_copy(update={"webs": webs, "original_names": originals})
+        )
         if not webs:
             connection.forget_project(project.name)
     else:
@@ -55,7 +60,8 @@ def take_down(given: ComposeOptions, names: Sequence[str], prebuilt: str | None)
 def list_replicas(fleet: str) -> list[str]:
     """Return the IDs of the containers of a fleet's services, each of which has the fleet `FLEET.SERVICE`."""
     template = f'{{{{.ID}}}} {{{{.Label "{LABEL_FLEET}"}}}}'
-    rows = run_docker("ps", "--all", f"--filter=label={LABEL_FLEET}", "--format", template).splitlines()
+    options = ("--all", "--no-trunc", f"--filter=label={LABEL_FLEET}")
+    rows = run_docker("ps", *options, "--format", template).splitlines()
     return [id for id, _, name in (row.partition(" ") for row in rows) if name.partition(".")[0] == fleet]
 
 

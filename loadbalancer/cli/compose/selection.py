@@ -3,6 +3,7 @@
 from collections.abc import Collection, Mapping, Sequence
 
 from loadbalancer.cli.compose import model as queries
+from loadbalancer.cli.compose.choices import Choices
 from loadbalancer.cli.compose.model import Model, ProjectRefusedError
 from loadbalancer.config.loader.option_origins import suggest_name
 from loadbalancer.error_codes import ErrorCode
@@ -29,8 +30,8 @@ def select_webs(model: Model, stored: Webs, names: Sequence[str], workers: Seque
             )
     if missing := stored.keys() - services.keys():
         raise ProjectRefusedError(
-            f"the web service {min(missing)} is no longer in the project; to remove its load balancer, run: "
-            f"loadbalancer down {min(missing)}",
+            f"the web service {min(missing)} is no longer in the project; if you have renamed it, pass the "
+            f"new name; to remove its load balancer, run: loadbalancer down {min(missing)}",
             code=ErrorCode.UNKNOWN_SERVICE,
         )
     chosen = names or [*stored] or [_guess_web(model, workers)]
@@ -45,6 +46,41 @@ def select_webs(model: Model, stored: Webs, names: Sequence[str], workers: Seque
     _check_roles({**stored, **webs})
     # A service needs those on which it depends, and they have fewer dependencies than it has.
     return {web: webs[web] for web in sorted(webs, key=lambda web: _count_dependencies(model, web))}
+
+
+def follow_rename(
+    model: Model, stored: Choices, old: str, names: Sequence[str], existing: Collection[str]
+) -> Choices:
+    """Return the choices with the new name of the web service `old`, or unchanged if it has no successor.
+
+    Args:
+        names: The web services on the command line.
+        existing: The services that plain Compose already runs, and that are therefore not new.
+    """
+    workers = [worker for its_workers in stored.webs.values() for worker in its_workers]
+    try:
+        candidates = {*(names or [_guess_web(model, workers)])} & model["services"].keys()
+    except ProjectRefusedError:
+        return stored
+    candidates -= {*stored.webs, *workers, *existing}
+    if len(candidates) != 1:
+        return stored
+    (new,) = candidates
+    webs = {new if web == old else web: its_workers for web, its_workers in stored.webs.items()}
+    originals = {web: original for web, original in stored.original_names.items() if web != old}
+    originals[new] = stored.get_original_name(old)
+    return stored.model_copy(update={"webs": webs, "original_names": originals})
+
+
+def check_original_names(choices: Choices) -> None:
+    """Refuse a web service whose name the load balancer of a renamed one still uses."""
+    for web, original in choices.original_names.items():
+        if original in choices.webs and original not in choices.original_names:
+            raise ProjectRefusedError(
+                f"{web} used to be called {original}, and its versions still have that name; choose another "
+                f"name for the new web service, or first run: loadbalancer down {web}",
+                code=ErrorCode.SERVICE_IN_USE,
+            )
 
 
 def _count_dependencies(model: Model, name: str) -> int:
@@ -75,6 +111,8 @@ def _guess_web(model: Model, workers: Collection[str]) -> str:
     published = [name for name in applications if services[name].get("ports")]
     if len(published) == 1:
         return str(published[0])
+    if not published and len(proxied := _list_proxied(model, applications)) == 1:
+        return proxied[0]
     candidates = published or applications or [*services]
     if not candidates:
         raise ProjectRefusedError("the project has no active service; pass --profile")
@@ -86,6 +124,15 @@ def _guess_web(model: Model, workers: Collection[str]) -> str:
         f"loadbalancer up {example}{options}",
         code=ErrorCode.MISSING_PARAMETER,
     )
+
+
+def _list_proxied(model: Model, applications: list[str]) -> list[str]:
+    """Return the applications to which a proxy of the project may send requests."""
+    services = model["services"]
+    proxies = [service for name, service in services.items() if queries.is_proxy(name, service)]
+    needed = {name for proxy in proxies for name in proxy.get("depends_on", ())}
+    likely = [name for name in applications if name in needed or services[name].get("expose")]
+    return (likely or applications) if proxies else []
 
 
 def suggest_workers(model: Model, web: str, taken: Collection[str]) -> list[str]:

@@ -435,8 +435,16 @@ def test_the_first_up_of_a_running_project_announces_its_consequences() -> None:
     plan = plan_for(make_model(web=make_web(), nginx={"depends_on": {"web": STARTED}}))
     assert (plan.proxies, plan.after) == (("nginx",), ("nginx",))
     text = describe(plan, ContainerChange.TAKE_OVER)
-    for part in ("interrupts requests once", "nginx stays", "restarted", "Docker socket", "loadbalancer run"):
+    for part in (
+        "interrupts requests once",
+        "nginx stays",
+        "restarted",
+        "Docker socket",
+        "loadbalancer exec",
+    ):
         assert part in text
+    assert "--no-deps" in text
+    assert "outside volumes" in text
     assert "interrupts" in describe(plan, ContainerChange.RECREATE)
     assert "interrupts" not in describe(plan, ContainerChange.KEEP)
 

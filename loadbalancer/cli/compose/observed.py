@@ -1,0 +1,163 @@
+"""What a project has on the engine at one moment: its containers, and the saved state of its fleets.
+
+Every call of `docker` starts a process, and perhaps an SSH connection. `up` therefore observes the project
+once, and its checks are pure functions of the result.
+"""
+
+import json
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from pydantic import ValidationError
+
+from loadbalancer.backends.docker import compose_labels, state_store
+from loadbalancer.backends.docker.container_config import (
+    LABEL_FLEET,
+    LABEL_PROCESS,
+    get_container_env,
+    get_labels,
+)
+from loadbalancer.cli.compose.connection import PENDING_SUFFIX, SERVICE_LABEL, run_docker
+from loadbalancer.cli.compose.plan import Plan
+from loadbalancer.cli.compose.project import ComposeProject, Container
+from loadbalancer.cli.errors import CommandError
+from loadbalancer.config.service_spec import WEB
+from loadbalancer.fleet.state.desired import DesiredFleet
+
+LABEL_DIRECTORY = "com.docker.compose.project.working_dir"
+_LABEL_ONE_OFF = "com.docker.compose.oneoff"
+
+
+@dataclass(frozen=True, repr=False)
+class ObservedProject:
+    """The result of `observe_project`. It includes stopped containers.
+
+    Args:
+        containers: Compose's containers of the project, and the load balancers.
+        replicas: The containers that the load balancers have created.
+        saved: The saved state of each web service, by the fleet name of its load balancer.
+        other_projects: The containers of other projects that run from the same directory. They are looked up
+            only while this project has none.
+    """
+
+    containers: Sequence[Container] = ()
+    replicas: Sequence[Container] = ()
+    saved: Mapping[str, DesiredFleet] = field(default_factory=dict)
+    other_projects: Sequence[Container] = ()
+
+    def list_plain(self, service: str | None = None) -> list[Container]:
+        """Return the containers that plain Compose runs for a service, or for all services."""
+        return [
+            container
+            for container in self.containers
+            if service in (None, get_service(container)) and not is_load_balancer(container)
+        ]
+
+    def list_pending(self) -> list[Container]:
+        """Return the load balancers whose transaction has not ended."""
+        return [container for container in self.containers if container["Name"].endswith(PENDING_SUFFIX)]
+
+    def find_load_balancer(self, fleet: str) -> Container | None:
+        """Return a fleet's load balancer. Its service may have been renamed since it was created."""
+        for container in filter(is_load_balancer, self.containers):
+            if get_container_env(container).get("LB_FLEET") == fleet and container not in self.list_pending():
+                return container
+        return None
+
+    def list_replicas(self, fleet: str, process: str | None = None) -> list[Container]:
+        """Return a load balancer's containers of one process type, or all of them."""
+        return [
+            replica
+            for replica in self.replicas
+            if _strip_service(get_labels(replica)[LABEL_FLEET]) == fleet
+            and process in (None, get_labels(replica).get(LABEL_PROCESS, WEB))
+        ]
+
+    def list_containers(self, plan: Plan, service: str) -> list[Container]:
+        """Return the containers with a service's program, whether Compose or a load balancer runs them."""
+        if (plain := self.list_plain(service)) or (found := plan.find_process(service)) is None:
+            return plain
+        web, process = found
+        return self.list_replicas(web.fleet, process)
+
+
+def get_service(container: Container) -> str:
+    return get_labels(container)[compose_labels.LABEL_SERVICE]
+
+
+def get_name(container: Container) -> str:
+    return str(container["Name"]).removeprefix("/")
+
+
+def is_load_balancer(container: Container) -> bool:
+    return SERVICE_LABEL in get_labels(container)
+
+
+def is_running(container: Container) -> bool:
+    return bool(container["State"]["Running"])
+
+
+def observe_project(project: ComposeProject, fleets: Collection[str]) -> ObservedProject:
+    """Ask the engine about a project, whose load balancers have the fleet names in `fleets`."""
+    for _ in range(2):
+        with suppress(CommandError):  # A job's container can vanish between the listing and the inspection.
+            return _observe(project, fleets)
+    return _observe(project, fleets)
+
+
+class _Row(NamedTuple):
+    id: str
+    fleet: str
+    project: str
+    one_off: str
+    directory: str
+
+
+def _observe(project: ComposeProject, fleets: Collection[str]) -> ObservedProject:
+    labels = (LABEL_FLEET, compose_labels.LABEL_PROJECT, _LABEL_ONE_OFF, LABEL_DIRECTORY)
+    rows = [_Row(*row) for row in _list_objects(("ps", "--all", "--no-trunc"), "ID", labels)]
+    replicas = [row.id for row in rows if _strip_service(row.fleet) in fleets]
+    of_compose = [row for row in rows if row.one_off == "False" and not row.fleet]
+    own = [row.id for row in of_compose if row.project == project.name]
+    others = [] if own else [row.id for row in of_compose if row.directory == project.directory]
+    ids = [*own, *replicas, *others]
+    inspected = sorted(json.loads(run_docker("container", "inspect", *ids)), key=get_name) if ids else []
+    return ObservedProject(
+        containers=[container for container in inspected if container["Id"] in own],
+        replicas=[container for container in inspected if container["Id"] in replicas],
+        saved=_read_saved_states(fleets),
+        other_projects=[container for container in inspected if container["Id"] in others],
+    )
+
+
+def _read_saved_states(fleets: Collection[str]) -> dict[str, DesiredFleet]:
+    """Read the states from the engine, because the load balancer may be stopped or gone."""
+    command = ("volume", "ls", f"--filter=label={state_store.LABEL_DOCUMENT}")
+    labels = (state_store.LABEL_DOCUMENT, state_store.LABEL_ORDER, state_store.LABEL_TEXT)
+    objects: dict[str, list[state_store.EngineStateObject]] = {}
+    for name, owner, order, payload in _list_objects(command, "Name", labels):
+        fleet, _, service = owner.partition(".")
+        if fleet in fleets and service:
+            sequence = state_store.parse_sequence({state_store.LABEL_ORDER: order})
+            objects.setdefault(owner, []).append(state_store.EngineStateObject(name, sequence, payload))
+    saved = {}
+    for owner, revisions in objects.items():
+        with suppress(ValidationError):  # The load balancer reports a damaged state.
+            desired = DesiredFleet.model_validate_json(state_store.decode_newest(revisions) or "")
+            if desired.current:
+                saved[_strip_service(owner)] = desired
+    return saved
+
+
+def _list_objects(command: Sequence[str], key: str, labels: Sequence[str]) -> list[list[str]]:
+    """Run a listing of `docker`, and return the field `key` and the labels of each object."""
+    columns = [f"{{{{json .{key}}}}}", *(f'{{{{json (.Label "{label}")}}}}' for label in labels)]
+    listing = run_docker(*command, f"--format=[{','.join(columns)}]")
+    return [json.loads(line) for line in listing.splitlines()]
+
+
+def _strip_service(fleet: str) -> str:
+    """Return the load balancer's part of a fleet name of the form `FLEET.SERVICE`."""
+    return fleet.partition(".")[0]
