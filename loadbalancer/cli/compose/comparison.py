@@ -37,7 +37,7 @@ def apply_scaling(plan: Plan, observed: ObservedProject) -> Plan:
 
 def _find_kept_count(web: WebPlan, process: ProcessPlan, observed: ObservedProject) -> int | None:
     saved = observed.saved.get(web.fleet)
-    if saved is None or observed.find_load_balancer(web.fleet) is None:
+    if saved is None:
         return None
     kind = web.get_process_type(process)
     applied = saved.applied_replicas if kind == WEB else saved.applied_worker_counts.get(kind)

@@ -5,7 +5,7 @@ import json
 import shlex
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import replace
 from functools import cached_property
 
@@ -57,8 +57,10 @@ from loadbalancer.cli.compose.project import Container, load_project
 from loadbalancer.cli.compose.transaction import Transaction, UndoRecord
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output.plan_notes import confirm_notes, print_notes
+from loadbalancer.cli.output.steps import print_step_output
 from loadbalancer.cli.project.deployment import ProjectDeployment
 from loadbalancer.cli.project.file import ServiceTable
+from loadbalancer.error_codes import ErrorCode
 from loadbalancer.util.printable import make_printable
 
 _UNCHANGED = "nothing was deployed"
@@ -407,7 +409,8 @@ class ComposeDeployment:
             change.switch()
             write_copy(change.container, self._choices)
             if own is None:
-                self._send_first_version(plan, web, table, change.container)
+                with _showing_output(change.container, table.name):
+                    self._send_first_version(plan, web, table, change.container)
             else:
                 self._restart_proxies(plan, update=False)
                 self._send(change.container, table)
@@ -486,3 +489,17 @@ class ComposeDeployment:
             deployment = ProjectDeployment(self._project.name[:63], [table], [table.name], client)
             deployment.print_plan(builds=True)
             deployment.run()
+
+
+@contextmanager
+def _showing_output(container: str, service: str) -> Iterator[None]:
+    """Print the end of a service's output if its deployment fails, because `logs` needs the load balancer."""
+    try:
+        yield
+    except CommandError as error:
+        if error.code is ErrorCode.DEPLOYMENT_FAILED:
+            output = bytearray()
+            with suppress(CommandError), AdminClient(connection.build_container_url(container)) as client:
+                client.for_service(service).stream_logs({"tail": 30, "follow": "false"}, output.extend)
+            print_step_output(output.decode(errors="replace").splitlines())
+        raise

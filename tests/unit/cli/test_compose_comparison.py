@@ -1,0 +1,304 @@
+"""How the plan for a Compose project is compared with what runs."""
+
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import loadbalancer
+from loadbalancer.cli.compose import (
+    comparison,
+    description,
+    host_ports,
+    identity,
+    orphans,
+    restarts,
+    selection,
+    upgrades,
+)
+from loadbalancer.cli.compose import project as projects
+from loadbalancer.cli.compose.choices import Choices, ComposeOptions
+from loadbalancer.cli.compose.definitions import DIGEST_LABEL
+from loadbalancer.cli.compose.model import Model, ProjectRefusedError, Service
+from loadbalancer.cli.compose.observed import LABEL_DIRECTORY, ObservedProject
+from loadbalancer.cli.compose.plan import Plan, build_plan
+from loadbalancer.cli.compose.project import ComposeProject, Container
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.fleet.state.desired import DesiredFleet, MemberEntry
+
+DATA = {"type": "volume", "source": "data", "target": "/data"}
+ANONYMOUS = {"type": "volume", "target": "/data"}
+INHERITED = f"{'a' * 64}:/data"
+OPTIONS = ComposeOptions(files=("/srv/shop/compose.yaml",))
+STORED = Choices(options=OPTIONS, webs={"web": ()}, directory="/srv/shop")
+PAST = "2020-01-01T00:00:00.123456789Z"
+
+
+def bind(source: str) -> dict[str, str]:
+    return {"type": "bind", "source": source, "target": "/data"}
+
+
+def make_model(**services: Service) -> Model:
+    return {
+        "name": "shop",
+        "networks": {"default": {"name": "shop_default"}},
+        "volumes": {"data": {"name": "shop_data"}},
+        "services": {name: {"networks": {"default": None}, **keys} for name, keys in services.items()},
+    }
+
+
+def make_plan(**services: Service) -> Plan:
+    services["web"] = {"ports": [{"target": 80, "published": "80"}], **services.get("web", {})}
+    return build_plan(make_model(**services), {"web": ()}, {}, {})
+
+
+def make_container(service: str, *binds: str, labels: dict[str, str] | None = None) -> Container:
+    return {
+        "Id": service,
+        "Name": f"/shop-{service}-1",
+        "Created": PAST,
+        "State": {"Running": True, "StartedAt": PAST},
+        "Config": {
+            "Image": "old",
+            "Env": [],
+            "Labels": {"com.docker.compose.service": service, **(labels or {})},
+        },
+        "HostConfig": {"Binds": binds},
+        "Mounts": [{"Destination": mount.split(":")[1]} for mount in binds],
+        "NetworkSettings": {"Networks": {"shop_default": {}}},
+    }
+
+
+def compare(plan: Plan, observed: ObservedProject, stored: Choices = STORED) -> list[tuple[str, bool]]:
+    notes = comparison.list_notes(ComposeProject(OPTIONS, plan.model, stored), plan, observed)
+    return [(note["code"], note.get("needs_confirmation", False)) for note in notes]
+
+
+def describe(plan: Plan) -> str:
+    return "\n".join(description.describe_plan(plan, {"web": description.ContainerChange.CREATE}))
+
+
+# Mounts and replicas
+
+
+@pytest.mark.parametrize("service", ["web", "db"])
+@pytest.mark.parametrize(
+    ("running", "planned", "confirmations"),
+    [
+        ("shop_data:/data", [DATA], []),
+        ("shop_data:/old", [DATA], []),
+        ("/a$b:/data:rw", [bind("/a$$b")], []),
+        (INHERITED, [ANONYMOUS], []),
+        ("/a/data:/data:ro", [bind("/b/data")], []),
+        ("/a/data:/data", [bind("/b/data")], [True]),
+        ("other_data:/data", [DATA], [True]),
+        (INHERITED, [DATA], [True]),
+        ("shop_data:/data", [], [False]),
+    ],
+)
+def test_other_data_at_a_path_needs_a_confirmation(
+    service: str, running: str, planned: list[Any], confirmations: list[bool]
+) -> None:
+    notes = compare(
+        make_plan(**{service: {"volumes": planned}}), ObservedProject([make_container(service, running)])
+    )
+    assert notes == [("detaches_data", needed) for needed in confirmations]
+
+
+def test_another_checkout_is_noticed_after_down_and_when_it_lacks_a_mount() -> None:
+    elsewhere = STORED.model_copy(update={"directory": "/home/a/shop"})
+    plan = make_plan(db={"volumes": [bind("/srv/shop/data")]})
+    assert compare(plan, ObservedProject()) == []
+    assert compare(plan, ObservedProject(), elsewhere) == [("detaches_data", True)]
+    running = ObservedProject([make_container("web", "shop_data:/data")])
+    assert compare(make_plan(), running, elsewhere) == [("detaches_data", True)]
+
+
+def test_several_replicas_pass_their_anonymous_volumes_on() -> None:
+    plan = make_plan(web={"volumes": [ANONYMOUS], "scale": 2})
+    assert plan.webs[0].web.options["update_order"] == "stop-first"
+    assert compare(plan, ObservedProject([make_container("web", INHERITED)])) == [("detaches_data", False)]
+
+
+def test_a_scaled_count_stays_until_the_file_changes_it() -> None:
+    members = tuple(MemberEntry(hostname=f"web-{n}", number=n, version=1) for n in (1, 2))
+    observed = ObservedProject(
+        replicas=[make_container("web", "shop_data:/data", labels={"loadbalancer.fleet": "shop-web.web"})],
+        saved={"shop-web": DesiredFleet.model_construct(members=members, applied_replicas=1)},
+    )
+    plan = comparison.apply_scaling(make_plan(web={"volumes": [DATA]}), observed)
+    assert "2 replicas" in describe(plan)
+    assert compare(plan, observed) == [("shares_data", False)]
+    assert "3 replicas" in describe(comparison.apply_scaling(make_plan(web={"scale": 3}), observed))
+
+
+def test_a_network_that_was_connected_by_hand_is_reported() -> None:
+    container = make_container("web")
+    container["NetworkSettings"]["Networks"]["edge"] = {}
+    assert compare(make_plan(), ObservedProject([container])) == [("notice", False)]
+
+
+@pytest.mark.parametrize(
+    ("diff", "confirmations"),
+    [
+        (["A /data", "C /tmp", "A /tmp/a.db", "C /app", "D /app/old", "A /app/__pycache__"], []),
+        (["C /app", "A /app/out.log"], [False]),
+        (["C /app", "C /app/db.sqlite3"], [True]),
+    ],
+)
+def test_files_outside_volumes_are_reported(diff: list[str], confirmations: list[bool]) -> None:
+    notes = comparison.list_discarded_files("web", make_container("web", INHERITED), diff)
+    assert [note["needs_confirmation"] for note in notes] == confirmations
+
+
+def test_the_plan_states_the_limits_of_a_request_and_the_forwarding_headers() -> None:
+    text = describe(make_plan(web={"stop_grace_period": "2m"}))
+    for value in ("3600 s", "120 s", "trusted-proxies"):
+        assert value in text
+
+
+# Orphans and ports
+
+
+@pytest.mark.parametrize(
+    ("mount", "removes", "confirmed"),
+    [
+        ("shop_data:/data", False, ["shares_data"]),
+        ("shop_data:/data", True, []),
+        ("shop_data:/data:ro", False, []),
+        (INHERITED, True, ["detaches_data"]),
+    ],
+)
+def test_a_renamed_service_neither_shares_nor_loses_data(
+    mount: str, removes: bool, confirmed: list[str]
+) -> None:
+    plan = make_plan(newdb={"image": "old", "volumes": [DATA]})
+    observed = ObservedProject([make_container("olddb", mount)])
+    orphan = orphans.compare_orphan("olddb", plan, observed)
+    notes = [*orphans.list_notes(orphan, plan, observed, removes=removes)]
+    assert notes[-1]["service"] == "olddb"
+    assert [note["code"] for note in notes if note.get("needs_confirmation")] == confirmed
+
+
+def test_an_orphan_with_a_needed_port_is_refused() -> None:
+    container = make_container("nginx")
+    container["NetworkSettings"]["Ports"] = {"8080/tcp": [{"HostPort": "80"}], "443/tcp": None}
+    observed = ObservedProject([container])
+    orphan = orphans.compare_orphan("nginx", make_plan(), observed)
+    with pytest.raises(ProjectRefusedError) as raised:
+        list(orphans.list_notes(orphan, make_plan(), observed, removes=False))
+    assert raised.value.code is ErrorCode.LISTEN_FAILED
+
+
+def test_only_fixed_ports_are_checked() -> None:
+    ports = ["443:443/udp", "[::1]:81:80", "80", {"published": "90-95"}, {"published": "0"}, {"target": 1}]
+    assert [*host_ports.list_published_ports({"ports": ports}).items()] == [
+        ((443, "udp"), ""),
+        ((81, "tcp"), "::1"),
+    ]
+
+
+# Which project
+
+
+def test_remembered_options_apply_only_to_their_files(monkeypatch: pytest.MonkeyPatch) -> None:
+    options = ComposeOptions(project_name="prod", files=("prod.yaml",), env_files=("prod.env",))
+    stored = {"prod": Choices(options=options, webs={"web": ()}, selected_files=options.files)}
+    monkeypatch.setattr(projects, "read_remembered_projects", lambda: [*stored])
+    monkeypatch.setattr(projects, "read_choices", lambda name: stored.get(name, Choices()))
+    monkeypatch.setattr(projects, "_read_model", lambda options: {"name": options.project_name or "test"})
+    assert projects.load_project(ComposeOptions()).options == options
+    assert projects.load_project(ComposeOptions(files=("./prod.yaml",))).options.env_files == ("prod.env",)
+    other = ComposeOptions(files=("test.yaml",))
+    assert projects.load_project(other).options == other
+    named = ComposeOptions(project_name="prod", files=("test.yaml",))
+    with pytest.raises(ProjectRefusedError, match=r"prod\.env"):
+        identity.check_options(projects.load_project(named), named, ObservedProject())
+    monkeypatch.setenv("COMPOSE_FILE", "test.yaml")
+    assert projects.load_project(ComposeOptions()).name == "test"
+
+
+def test_the_first_up_needs_the_env_file_of_the_running_containers() -> None:
+    labels = {
+        LABEL_DIRECTORY: "/srv",
+        identity.LABEL_FILES: "/srv/docker-compose.yml,/srv/docker-compose.override.yml",
+        identity.LABEL_ENV_FILES: "/srv/prod.env",
+    }
+    observed = ObservedProject([make_container("web", labels=labels)])
+    project = ComposeProject(ComposeOptions(), make_model(), Choices())
+    with pytest.raises(ProjectRefusedError, match=r"--env-file prod\.env"):
+        identity.check_options(project, ComposeOptions(), observed)
+    identity.check_options(project, ComposeOptions(env_files=("",)), observed)
+
+
+@pytest.mark.parametrize(
+    ("given", "mount", "codes"),
+    [
+        (ComposeOptions(), "prod_data:/data", ["detaches_data"]),
+        (ComposeOptions(project_name="shop"), "prod_data:/data", []),
+        (ComposeOptions(files=("test.yaml",)), "prod_data:/data", []),
+        (ComposeOptions(project_name="shop"), "shop_data:/data", ["shares_data"]),
+    ],
+)
+def test_a_second_project_in_a_directory(given: ComposeOptions, mount: str, codes: list[str]) -> None:
+    other = make_container("web", mount, labels={"com.docker.compose.project": "prod"})
+    project = ComposeProject(given, make_model(web={"volumes": [DATA]}), Choices())
+    notes = identity.list_notes(project, given, ObservedProject(other_projects=[other]), {"prod": Choices()})
+    assert [note["code"] for note in notes if note["needs_confirmation"]] == codes
+
+
+def test_a_renamed_web_service_keeps_its_fleet() -> None:
+    model = make_model(app={"ports": [{"target": 80}]})
+    assert selection.follow_rename(model, STORED, "web", (), existing={"app"}) == STORED
+    renamed = selection.follow_rename(model, STORED, "web", (), existing=())
+    (web,) = build_plan(model, renamed.webs, renamed.webs, {}, renamed.original_names).webs
+    assert (web.web.service, web.web.name, web.fleet) == ("app", "web", "shop-web")
+    with pytest.raises(ProjectRefusedError):
+        selection.check_original_names(renamed.model_copy(update={"webs": {"app": (), "web": ()}}))
+
+
+def test_the_only_application_behind_a_proxy_is_the_web_service() -> None:
+    model = make_model(
+        nginx={"depends_on": {"app": {"condition": "service_started"}}}, app={}, celery={}, db={}
+    )
+    assert selection.select_webs(model, {}, (), ()) == {"app": ()}
+
+
+# Upgrades and restarts
+
+
+def test_an_earlier_release_leaves_the_load_balancer_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(loadbalancer, "__version__", "1.10.0")
+    labels = upgrades.build_labels(make_plan().model, "web")
+    own = make_container("web", labels={**labels, DIGEST_LABEL: "later"})
+    assert not upgrades.is_upgrade(own)
+    monkeypatch.setattr(loadbalancer, "__version__", "1.10.0.post3+g1a2")
+    assert upgrades.is_upgrade(own)
+    monkeypatch.setattr(loadbalancer, "__version__", "1.9.0")
+    assert not upgrades.is_upgrade(own)
+    assert upgrades.has_definition(own, {"image": "old", "labels": {**labels, DIGEST_LABEL: "earlier"}})
+    edited = upgrades.build_labels(make_plan(web={"hostname": "a"}).model, "web")
+    with pytest.raises(ProjectRefusedError, match=r"1\.10\.0"):
+        upgrades.has_definition(own, {"image": "old", "labels": edited})
+
+
+def test_a_dependent_restarts_once_when_its_dependency_is_replaced() -> None:
+    dependency = {"condition": "service_started", "restart": True}
+    plan = make_plan(web={"depends_on": {"db": dependency}}, db={}, nginx={"depends_on": {"web": dependency}})
+    before = ObservedProject([*map(make_container, plan.services)])
+
+    def find_restarts(*replaced: str) -> dict[str, str]:
+        containers = [{**one, "Id": "new"} if one["Id"] in replaced else one for one in before.containers]
+        return restarts.find_due_restarts(plan, before, replace(before, containers=containers))
+
+    assert find_restarts() == {}
+    assert find_restarts("db") == {"web": "db"}
+    assert find_restarts("db", "web") == {}
+
+
+@pytest.mark.parametrize(("name", "count"), [("app.conf", 1), ("app.sqlite3", 0)])
+def test_a_changed_mounted_file_gets_a_hint(tmp_path: Path, name: str, count: int) -> None:
+    (tmp_path / name).touch()
+    observed = ObservedProject([make_container("web", f"{tmp_path / name}:/file")])
+    assert len([*restarts.list_changed_files(make_plan(), observed)]) == count
