@@ -56,8 +56,8 @@ load: $(VENV)/.installed ## send 10,000 requests to the running load balancer, a
 quick: $(VENV)/.installed-dev ## run the quick unit tests and the contract test
 	$(PYTEST_PARALLEL) $(MAIN_TIER) tests/unit tests/e2e/core/test_contract.py $(ARGS)
 
-# Every process collects all tests, so a fourth process costs this tier more than it gains.
-test: TEST_PROCESSES = 3
+# This tier hardly waits, and every process collects all tests. More processes than cores would only slow it down.
+test: TEST_PROCESSES = logical --maxprocesses 4
 test: $(VENV)/.installed-dev ## run the main test tier (needs only Python and Git)
 	$(PYTEST_PARALLEL) $(MAIN_TIER) -o testpaths="$(MAIN_TESTS)" $(ARGS)
 
