@@ -22,7 +22,7 @@ REQUEST_TIMEOUT = 60.0
 LOST_CONNECTIONS_HINT = (
     "Some connections failed. If Docker publishes this port, its docker-proxy may have run out of open "
     "files. Run `docker compose restart lb`, and then lower --concurrency or use the container's address "
-    "(docs/guides/troubleshooting.md#a-load-test-closes-the-published-port)."
+    "(docs/reference/serve.md#a-load-test-closes-the-published-port)."
 )
 
 

@@ -1,4 +1,6 @@
-"""Measures the figures in `docs/guides/http3.md`: `python -m analysis.bench.http3 cpu|idle|page`.
+"""Measures HTTP/3 for `docs/reference/feature-benchmarks.md`.
+
+Run it as `python -m analysis.bench.http3 cpu|idle|page`.
 
 All load goes to loopback or to a dedicated network namespace. `page` requires root and Chromium.
 """

@@ -149,8 +149,10 @@ def format_row(
 
 REPORT_TEMPLATE = """# Fault tolerance: chaos test results
 
-The chaos tests inject faults under load and count the failed requests. `make chaos ARGS="--report docs/reference/fault-tolerance.md"`
-generates this page. `--only` replaces some of its rows, and `--repeat` sets the number of runs for each backend.
+The chaos tests inject faults under load and count the failed requests. [Health](health.md) has the rules that they exercise.
+
+`make chaos ARGS="--report docs/reference/fault-tolerance.md"` generates this page. `--only` replaces some of its rows, and `--repeat` sets
+the number of runs for each backend.
 
 {runs}
 
@@ -171,7 +173,7 @@ a busy machine. On an idle one, a container starts several times faster. `--para
 
 - **SIGSTOP:** requests are retried on another replica once missed heartbeats show that theirs is frozen. They get 504 only if
   `--response-timeout` expires first.
-- **A replica that hangs by itself** looks [busy](../guides/troubleshooting.md#busy-or-dead) rather than dead. The request that it is
+- **A replica that hangs by itself** looks [busy](health.md#busy-or-dead) rather than dead. The request that it is
   handling therefore gets 504 after `--response-timeout`. In this row, *Recovery* ends when a temporary replacement starts serving.
 - **The deployment tests** use four replicas and a 3 s drain timeout. In these rows, *Recovery* is the duration of the deployment. *Failed*
   also counts WebSockets closed early, replicas missing from the rotation, and leftover versions or containers. The responses with status

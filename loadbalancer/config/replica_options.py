@@ -101,9 +101,7 @@ class ReplicaOptions(BaseModel):
         Versioned(convert=_make_folder_absolute),
         HoldsPath("directory"),
         NeedsBackend(("process",), "applies only to processes; for containers, use deploy --build"),
-    ] = Field(
-        "", description="process: directory to deploy as the first version; replicas run in a copy of it"
-    )
+    ] = Field("", description="process: directory with the code to deploy; replicas run in a copy of it")
     replica_port: Annotated[PortNumber, Versioned("port"), IGNORED_WITHOUT_CONTAINERS] = Field(
         5000, description="docker: port on which replicas listen"
     )

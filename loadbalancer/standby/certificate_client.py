@@ -106,7 +106,7 @@ class CertificateClient:
             code=LogCode.CERTIFICATES_NOT_SHARED,
             active=str(self._leader),
             reason=f"the leader shares no certificates: {reason}",
-            remedy="see docs/guides/https.md#several-load-balancers",
+            remedy="see docs/reference/https.md#several-load-balancers",
         )
 
     async def _connect(self) -> str:

@@ -14,10 +14,10 @@ def test_no_row_is_lost(fleet: str, tmp_path: Path) -> None:
     if not docker("images", "--quiet", "postgres:17"):
         pytest.skip("the image postgres:17 is missing")
     (tmp_path / "db.env").write_text(f"POSTGRES_PASSWORD={PASSWORD}\nPGPASSWORD={PASSWORD}\n")
-    config = read_guide_config("with Docker").replace("db.env", f"{tmp_path}/db.env")
-    config = config.replace("db-data:", f"{fleet}-data:").replace("/srv/dumps:", f"{fleet}-dumps:")
-    config = config.replace("[service.db", f"[service.{fleet}").replace("--host db", f"--host {fleet}")
-    (tmp_path / "lb.toml").write_text(config)
+    config = read_guide_config("with Docker").replace(".env.db", f"{tmp_path}/db.env")
+    config = config.replace("db-data:", f"{fleet}-data:").replace("db-dumps:", f"{fleet}-dumps:")
+    config = config.replace("[service.db", f"[service.{fleet}").replace('"db"', f'"{fleet}"')
+    (tmp_path / "lb.toml").write_text(f'backend = "docker"\n{config}')
 
     def find_server() -> tuple[str, int]:
         template = "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}"

@@ -1,4 +1,4 @@
-"""The steps of the Django tutorial in docs/guides/run-your-application.md that both backends share."""
+"""The steps of the Django tutorial in docs/guides/django.md that both backends share."""
 
 import json
 import os
@@ -12,13 +12,12 @@ from pathlib import Path
 from tests.support.harness import eventually, request
 
 DOMAIN = "shop.example.com"
-PAGE = (Path(__file__).parents[2] / "docs/guides/run-your-application.md").read_text()
-SECTION = PAGE.partition("\n## A Django application\n")[2].partition("\n## ")[0]
+PAGE = (Path(__file__).parents[2] / "docs/guides/django.md").read_text()
 
 
 def find_blocks(beginning: str) -> list[str]:
     """Return the tutorial's code blocks that start with `beginning`."""
-    blocks: list[str] = re.findall(r"^```\w*\n(.*?)^```", SECTION, re.DOTALL | re.MULTILINE)
+    blocks: list[str] = re.findall(r"^```\w*\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
     return [block for block in blocks if block.startswith(beginning)]
 
 
@@ -29,11 +28,12 @@ def find_block(beginning: str) -> str:
 
 
 def make_project_file(*, with_docker: bool) -> str:
-    """Return the `lb.toml` of step 3."""
-    lines = find_block("# lb.toml").splitlines(keepends=True)
+    """Return the `lb.toml` of step 2, or its variant for processes."""
+    text = find_block("# lb.toml")
     if with_docker:
-        lines[2:5] = [find_block("build = ")]
-    return "".join(lines)
+        return text
+    container_keys = text[text.index("[service.shop]") : text.index("release-command")]
+    return text.replace(container_keys, find_block("[service.shop]")).partition("[service.db]")[0]
 
 
 class TutorialProject:
@@ -41,7 +41,7 @@ class TutorialProject:
 
     Args:
         parent: Receives the directories of the project and of the server.
-        port: The load balancer's port, which replaces the tutorial's 5000.
+        port: The load balancer's port, which replaces the tutorial's server.
     """
 
     def __init__(self, parent: Path, port: int) -> None:
@@ -62,7 +62,7 @@ class TutorialProject:
 
     def run(self, script: str) -> str:
         """Run commands in a shell, check the exit status, and return the standard output."""
-        script = script.replace("http://127.0.0.1:5000", self.env["LB_URL"])
+        script = script.replace(f"https://{DOMAIN}/", f"-H 'Host: {DOMAIN}' {self.env['LB_URL']}/")
         done = subprocess.run(
             ["bash", "-ec", script],
             cwd=self.folder,
@@ -88,12 +88,12 @@ class TutorialProject:
         self.write("shop/settings.py", settings + find_block("# append to shop/settings.py"))
         for name in ("shop/tasks.py", "shop/urls.py"):
             self.write(name, find_block(f"# {name}"))
-        secrets = self.run(find_block("export LB_ADMIN_TOKEN") + "echo $LB_ADMIN_TOKEN $DATABASE_PASSWORD")
-        self.env["LB_ADMIN_TOKEN"], self.env["DATABASE_PASSWORD"] = secrets.split()
+        password = self.run(find_block("DATABASE_PASSWORD=") + "echo $DATABASE_PASSWORD")
+        self.env["DATABASE_PASSWORD"] = password.strip()
 
-    def deploy_and_roll_back(self, *, with_docker: bool) -> None:
+    def deploy_and_roll_back(self, project_file: str) -> None:
         """Write `lb.toml`, and follow steps 4 and 5."""
-        self.write("lb.toml", make_project_file(with_docker=with_docker))
+        self.write("lb.toml", project_file)
         eventually(self._is_load_balancer_up, "the load balancer serves", 120)
         first_up, next_steps = find_blocks("loadbalancer up")
         self.run(first_up)
@@ -127,16 +127,16 @@ class TutorialProject:
     def _assert_no_warning(self) -> None:
         status = json.loads(self.run("loadbalancer status --json"))["status"]
         assert status["problems"] == []
-        assert [(row["service"], row["drift"]) for row in status["services"]] == [("shop", [])]
+        assert [row["drift"] for row in status["services"] if row["service"] == "shop"] == [[]]
 
     def _list_versions(self) -> list[str]:
         """Return the version of each web replica and worker."""
-        return [row.split("\t")[2] for row in self.run("loadbalancer status --once").splitlines()]
+        rows = self.run("loadbalancer status --once --service shop").splitlines()
+        return [row.split("\t")[2] for row in rows]
 
     def _is_load_balancer_up(self) -> bool:
         with suppress(OSError):
-            token = {"Authorization": f"Bearer {self.env['LB_ADMIN_TOKEN']}"}
-            return request(self.port, "GET", "/lb/services", headers=token).status == 200
+            return request(self.port, "GET", "/lb/services").status == 200
         return False
 
 

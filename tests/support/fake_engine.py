@@ -328,7 +328,8 @@ class FakeEngine:
                 )
         match request.method, *path.strip("/").split("/"):
             case "GET", "version":
-                return web.json_response({"ApiVersion": self.versions[1], "MinAPIVersion": self.versions[0]})
+                versions = {"ApiVersion": self.versions[1], "MinAPIVersion": self.versions[0]}
+                return web.json_response({**versions, "Os": "linux", "Arch": "amd64"})
             case "GET", "events":
                 return await self._stream_events(request)
             case "GET", "images", "json":

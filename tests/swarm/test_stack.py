@@ -136,7 +136,7 @@ def test_stack_handles_signals_and_drains_requests(engines: SwarmCluster, image:
 
 @pytest.mark.long
 def test_documented_examples(engines: SwarmCluster, image: None, tmp_path: Path) -> None:
-    manual = (ROOT / "docs/guides/swarm-and-failover.md").read_text()
+    manual = (ROOT / "docs/reference/swarm.md").read_text()
     site, commands = re.findall(r"^((?:# site\.yml|lb\(\)).*?)```", manual, re.DOTALL | re.MULTILINE)
     authority = trustme.CA()
     certificate = authority.issue_cert("shop.example.com")

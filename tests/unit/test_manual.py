@@ -9,7 +9,6 @@ import click
 import pytest
 
 from loadbalancer.cli.commands.root import commands
-from loadbalancer.config.loader.sources import load_configuration
 from tests.support.harness import loadbalancer
 
 ROOT = Path(__file__).parent.parent.parent
@@ -97,19 +96,6 @@ def test_documented_options_exist() -> None:
             )
             wrong += [(page.name, name, option) for option in shown if option not in options.get(name, ())]
     assert not wrong
-
-
-def test_multi_service_example_loads(tmp_path: Path) -> None:
-    (example,) = re.findall(
-        r"^```toml\n(.*?)^```",
-        (ROOT / "docs/guides/multiple-services.md").read_text(),
-        re.DOTALL | re.MULTILINE,
-    )
-    (tmp_path / "lb.toml").write_text(example)
-    notes: list[str] = []
-    read = load_configuration({}, tmp_path / "lb.toml", {}, notes)
-    assert [one.name for one in read.services if one.has_replicas] == ["shop", "blog", "api"]
-    assert not notes
 
 
 def test_ring_examples_match_output(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -419,7 +419,7 @@ def _format_container_hint(error: ValueError) -> str:
     if isinstance(error, MissingFileError) and os.environ.get(IN_IMAGE_VARIABLE) == "1":
         return (
             " in the load balancer's own container: mount it there, "
-            "or see env_file in docs/reference/configuration.md"
+            "or see env_file in docs/reference/serve.md"
         )
     return ""
 

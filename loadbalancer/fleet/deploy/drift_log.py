@@ -74,6 +74,6 @@ def log_retained_state(replica_set: ReplicaSet, version: ServiceVersion, reset_c
             code=LogCode.DESIRED_STATE_RETAINED,
             replicas=replica_set.size,
             version=version.number,
-            remedy="to discard it (docs/guides/troubleshooting.md#clean-up-a-fleet), run: serve "
+            remedy="to discard it (docs/reference/serve.md#clean-up-a-fleet), run: serve "
             f"--fresh, or {reset_command}",
         )

@@ -74,7 +74,7 @@ def test_up_does_not_say_that_a_service_in_maintenance_serves(lb: LoadBalancer, 
 
 def test_first_project_of_the_manual(lb: LoadBalancer, tmp_path: Path) -> None:
     page = "docs/getting-started.md"
-    (table,) = re.findall(r"^```toml\n(.*?)^```", (ROOT / page).read_text(), re.DOTALL | re.MULTILINE)
+    _, table = re.findall(r"^```toml\n(.*?)^```", (ROOT / page).read_text(), re.DOTALL | re.MULTILINE)
     project = write_files(tmp_path / "hello", {"lb.toml": table, "index.html": "Hello"})
     assert_succeeds(run_up(lb, project))
     assert lb.call("GET", "/").body == b"Hello"

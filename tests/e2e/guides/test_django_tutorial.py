@@ -1,4 +1,4 @@
-"""Follows the Django tutorial in docs/guides/run-your-application.md without Docker."""
+"""Follows the Django tutorial in docs/guides/django.md without Docker."""
 
 import os
 import shutil
@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.support.django_tutorial import TutorialProject, find_block
+from tests.support.django_tutorial import TutorialProject, find_block, make_project_file
 from tests.support.harness import free_port
 
 DATABASE_URL = os.environ.get("TEST_DATABASE_URL", "")
@@ -26,8 +26,8 @@ def test_django_tutorial_without_docker(tmp_path: Path) -> None:
     shop.env["XDG_STATE_HOME"] = str(tmp_path / "state")
     shop.create()
 
-    # The test's own PostgreSQL and Redis servers replace the packages that step 2 installs.
-    _, create_database, *set_variables, serve = find_block("sudo apt").splitlines()
+    # The test's own PostgreSQL and Redis servers replace the packages that the guide installs.
+    _, create_database = find_block("sudo apt").splitlines()
     name, redis_port = f"shop_{uuid.uuid4().hex[:8]}", free_port()
     psql = f"psql {DATABASE_URL}"
     with ExitStack() as stack:
@@ -41,8 +41,8 @@ def test_django_tutorial_without_docker(tmp_path: Path) -> None:
 
         shop.run(create_database.replace("shop", name).replace("sudo -u postgres psql", psql))
         stack.callback(shop.run, f"{psql} -c 'DROP DATABASE {name} WITH (FORCE)' -c 'DROP USER {name}'")
-        script = "\n".join(set_variables).replace("shop", name).replace(":6379", f":{redis_port}")
+        script = find_block("echo DATABASE_URL").replace("shop", name).replace(":6379", f":{redis_port}")
         shop.run(script.replace("127.0.0.1:5432", urlsplit(DATABASE_URL).netloc.rpartition("@")[2]))
         start(f"redis-server --bind 127.0.0.1 --port {redis_port}")
-        start(f"{serve.partition(' >')[0]} --port {shop.port}")
-        shop.deploy_and_roll_back(with_docker=False)
+        start(f"loadbalancer serve --empty --port {shop.port}")
+        shop.deploy_and_roll_back(make_project_file(with_docker=False))

@@ -45,7 +45,7 @@ def test_no_row_is_lost(folder: Path) -> None:
     single = [*AS_USER, f"{PROGRAMS}/postgres", "--single", "-D", f"{folder}/db", "postgres"]
     subprocess.run(single, input=b"CREATE DATABASE shop\n", check=True, capture_output=True, cwd="/")
     config = read_guide_config("without Docker").replace("/srv", str(folder))
-    (folder / "lb.toml").write_text(config.replace("db.env", f"{folder}/db.env"))
+    (folder / "lb.toml").write_text(config.replace(".env.db", f"{folder}/db.env"))
     (folder / "postgres").write_text(f'#!/bin/sh\nexec {shlex.join(AS_USER)} {PROGRAMS}/postgres "$@"\n')
     (folder / "postgres").chmod(0o755)
     env = {"PATH": f"{folder}:{PROGRAMS}:{os.environ['PATH']}"}

@@ -1,4 +1,4 @@
-"""Runs the scripts of docs/guides/recipes.md as they are printed, against a load balancer with processes."""
+"""Runs the guides' scripts for secrets, previews and CI as they are printed, with process replicas."""
 
 import os
 import re
@@ -13,7 +13,8 @@ import pytest
 
 from tests.support.harness import LoadBalancer
 
-PAGE = (Path(__file__).parents[3] / "docs/guides/recipes.md").read_text()
+GUIDES = Path(__file__).parents[3] / "docs/guides"
+PAGES = "".join((GUIDES / name).read_text() for name in ("variables.md", "previews.md", "ci.md"))
 DOMAIN = "shop.example.com"
 TOKEN = "0123456789abcdef0123456789abcdef"
 AUTHORIZATION = {"Authorization": f"Bearer {TOKEN}"}
@@ -34,8 +35,8 @@ HTTPServer(("127.0.0.1", int(os.environ["PORT"])), Handler).serve_forever()
 
 
 def find_block(text: str) -> str:
-    """Return the page's only code block that contains `text`."""
-    blocks: list[str] = re.findall(r"^```\w*\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
+    """Return the only code block that contains `text`."""
+    blocks: list[str] = re.findall(r"^```\w*\n(.*?)^```", PAGES, re.DOTALL | re.MULTILINE)
     (block,) = [block for block in blocks if text in block]
     return block
 
@@ -90,7 +91,7 @@ class Reader:
         return {row["service"]: row for row in rows}
 
     def write_project_with_env_file(self, options: str = "") -> None:
-        table = re.sub("(?m)^env = .*", 'env-file = ".env"', find_block("# lb.toml"))
+        table = re.sub("(?m)^env = .*", 'env-file = ".env"', find_block("env = ["))
         self.write("lb.toml", table + options)
 
 
@@ -117,7 +118,7 @@ def password_store(reader: Reader) -> Iterator[None]:
 @pytest.mark.usefixtures("password_store")
 def test_secrets_from_a_password_manager(reader: Reader) -> None:
     insert = "echo '{}' | pass insert --multiline --force shop/{}"
-    reader.write("lb.toml", find_block("# lb.toml"))
+    reader.write("lb.toml", find_block("env = ["))
     reader.write("deploy", find_block("# deploy\n"))
     reader.commit("one")
     reader.run(insert.format("postgres://database/shop", "database-url"))
@@ -173,8 +174,9 @@ def test_git_hook(reader: Reader) -> None:
     home = Path(reader.env["HOME"])
     reader.run(find_block("git init --bare"))
     reader.write(home / "shop/.env", "SECRET_KEY=production")
-    hook = find_block("hooks/update").replace("=TOKEN", f"={reader.env.pop('LB_ADMIN_TOKEN')}")
-    reader.write(home / "shop.git/hooks/update", hook.replace(f"https://{DOMAIN}", reader.env.pop("LB_URL")))
+    address = f"{reader.env.pop('LB_URL')} LB_ADMIN_TOKEN={reader.env.pop('LB_ADMIN_TOKEN')}"
+    hook = find_block("hooks/update").replace("unix:/run/loadbalancer/admin.sock", address)
+    reader.write(home / "shop.git/hooks/update", hook)
     add_remote, push = find_block("git remote add").replace("USER@SERVER:", "~/").splitlines()
     reader.write_project_with_env_file()
     reader.commit("one")

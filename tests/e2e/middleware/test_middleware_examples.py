@@ -1,4 +1,4 @@
-"""The manual's agency example, and Django's admin behind basic authentication."""
+"""The examples of the middleware guide, and Django's admin behind basic authentication."""
 
 import gzip
 import json
@@ -16,22 +16,17 @@ from loadbalancer.log_codes import LogCode
 from tests.replicas.shop import PROSE
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, free_port, replica_command
 from tests.support.middleware_rig import ANN_CREDENTIALS, ANN_ENTRY
+from tests.support.readme import find_examples
 
-PAGE = (Path(__file__).parents[3] / "docs/guides/middleware.md").read_text()
 
-
-def test_agency_example_of_manual(tmp_path: Path) -> None:
-    text, plain, admin = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)[0], free_port(), free_port()
-    for theirs, ours in {
-        r"acme-email = .*": "tls-local = true",
-        r"0\.0\.0\.0": "127.0.0.1",
-        r"http-port = 80": f"http-port = {plain}",
-        r":5000": f":{admin}",
-        r'"gunicorn [^"]*"': json.dumps(replica_command("shop")),
-    }.items():
-        text = re.sub(theirs, ours.replace("\\", r"\\"), text)
+def test_sites_of_the_guide(tmp_path: Path) -> None:
+    plain = free_port()
+    server = f'tls-local = true\nhttp-port = {plain}\nadmin-listen = "127.0.0.1:{free_port()}"\n'
+    services = "".join(find_examples("toml", "docs/guides/middleware.md")[:3])
+    program = f"command = {json.dumps(replica_command('shop'))}\ncompress = true"
+    text = server + services.replace('build = "."', program)
     (tmp_path / "lb.toml").write_text(text)
-    (tmp_path / "users").write_text(ANN_ENTRY)
+    (tmp_path / ".htpasswd").write_text(ANN_ENTRY)
     (tmp_path / "public").mkdir()
     (tmp_path / "public" / "index.html").write_bytes(PROSE[:5000])
     lb = LoadBalancer("--config", "lb.toml", replicas=None)
@@ -48,13 +43,13 @@ def test_agency_example_of_manual(tmp_path: Path) -> None:
         for service, table in tomllib.loads(text)["service"].items():
             if "command" in table:
                 lb.wait_for(LogCode.REPLICA_UP, service=service)
-        summary, body = curl("http://www.agency.example/?a=1")
-        assert (summary, gzip.decompress(body)) == ("200 https://agency.example/?a=1 gzip", PROSE[:5000])
-        staging = "https://staging.agency.example/text/900"
-        assert curl(staging)[0] == f"401 {staging}"
-        assert curl(staging, "-uann:sesame")[0] == f"200 {staging} gzip"
-        assert curl("https://office.agency.example/")[0].startswith("403")
-        assert curl("https://staging.agency.example/rep")[0].startswith("404")
+        summary, body = curl("http://www.example.com/?a=1")
+        assert (summary, gzip.decompress(body)) == ("200 https://example.com/?a=1 gzip", PROSE[:5000])
+        preview = "https://preview.example.com/text/900"
+        assert curl(preview)[0] == f"401 {preview}"
+        assert curl(preview, "-uann:sesame")[0] == f"200 {preview} gzip"
+        assert curl("https://office.example.com/")[0].startswith("403")
+        assert curl("https://preview.example.com/rep")[0].startswith("404")
 
 
 @pytest.mark.long
