@@ -31,6 +31,15 @@ from analysis.harness.load_balancer import REPLICA_PROGRAMS, LoadBalancer, quote
 from loadbalancer.backends.procfs import read_stat_fields
 from loadbalancer.log_codes import LogCode
 
+ALWAYS_UPLOADING_CLIENT = """
+from unittest.mock import patch
+from loadbalancer.cli.main import main
+
+with patch("loadbalancer.cli.client.upload._reuse_image", return_value=None):
+    main()
+"""
+"""The command line, made to upload an image although it shares its engine with the load balancer."""
+
 LIGHT_REPLICA = json.dumps(f"perl {quote_path(REPLICA_PROGRAMS / 'light.pl')}")
 """The command, as a TOML string, for a replica that is small enough to run hundreds of copies."""
 
@@ -245,7 +254,7 @@ def measure_image_push(folder: Path) -> list[str]:
         deploy = ["deploy", fleet, "--push", "--url", f"http://127.0.0.1:{lb.port}"]
         start = time.monotonic()
         subprocess.run(
-            [sys.executable, "-m", "loadbalancer", *deploy], env=env, check=True, capture_output=True
+            [sys.executable, "-c", ALWAYS_UPLOADING_CLIENT, *deploy], env=env, check=True, capture_output=True
         )
         seconds = time.monotonic() - start
     return [

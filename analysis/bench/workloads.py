@@ -16,6 +16,7 @@ import uvloop
 from analysis.bench import (
     comparison,
     connection_burst,
+    deployments,
     instructions,
     latency_memory_bodies,
     operational_costs,
@@ -533,6 +534,7 @@ ROWS: dict[str, BenchmarkWorkload] = {
     "passwords": _with_temporary_folder(operational_costs.measure_passwords),
     "unread-downloads": _with_temporary_folder(unread_downloads.measure_unread_downloads),
     "image-push": _with_temporary_folder(operational_costs.measure_image_push),
+    "deploy": lambda options: deployments.measure_deployments(options.runs, options.log),
 }
 """The workloads that `make bench` measures by default, in the order in which the report lists them."""
 
