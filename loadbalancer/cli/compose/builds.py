@@ -36,7 +36,8 @@ def build_images(project: ComposeProject, webs: Iterable[str], failure: str) -> 
         # A build deletes the image whose last tag it takes.
         for number, image in enumerate(of_containers):
             run_docker("tag", image.id, f"{_format_prefix(project)}{number}")
-        project.run("build", failure=failure)
+        names = ", ".join(services)
+        project.run("build", failure=failure, step=(f"building {names}", f"built {names}"))
         for name in {queries.get_image(project.model, service) for service in services}:
             _restore_name(name, [*of_versions, *of_containers])
     finally:

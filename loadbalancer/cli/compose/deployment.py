@@ -284,7 +284,11 @@ class ComposeDeployment:
             # `compose pull` skips an image that is there if its service has the policy `missing`.
             policy = ["--policy=always"] if pull else []
             self._project.run(
-                "pull", *policy, *missing, failure=f"an image cannot be pulled, and {_UNCHANGED}"
+                "pull",
+                *policy,
+                *missing,
+                failure=f"an image cannot be pulled, and {_UNCHANGED}",
+                step=("pulling the images", "pulled the images"),
             )
         if not self._kept_images:
             ensure_image(self._prebuilt)
@@ -305,6 +309,7 @@ class ComposeDeployment:
                     *("run", "--rm", "-T", definitions.GATE_SERVICE),
                     failure=f"a dependency or a migration has failed, and {_UNCHANGED}; for its output, run: "
                     + self._format_command("logs", *plan.before),
+                    step=("updating the dependencies", "updated the dependencies"),
                 )
             for web, table in zip(plan.webs, service_tables, strict=True):
                 self._deploy(plan, web, table)
@@ -314,6 +319,7 @@ class ComposeDeployment:
                     *("up", "--detach", "--no-deps", "--no-build", *plan.after),
                     failure="the new version serves, but Compose could not start the other services; see its "
                     "message above",
+                    step=("updating the other services", "updated the other services"),
                 )
         if restarts.list_triggers(plan):
             self._restart_dependents(plan, before)
@@ -348,7 +354,8 @@ class ComposeDeployment:
             own = self._project.inspect_services([name])[name][0]
         else:
             own = self._create(plan, web, table)
-        print(f"{name}: {description.describe_address(plan, web, own)}", flush=True)
+        if not any(own["NetworkSettings"]["Ports"].values()):  # Otherwise, the URL has been printed.
+            print(f"{name}: {description.describe_address(plan, web, own)}", flush=True)
 
     def _prepare_fleet(self, web: WebPlan) -> None:
         """Keep a new load balancer from starting an old version, and pass the anonymous volumes of Compose's
@@ -434,6 +441,7 @@ class ComposeDeployment:
             self._build_own_model(plan, web),
             *("up", "--detach", "--no-deps", "--no-recreate", name),
             failure=f"Compose cannot start the load balancer as {name}; see its message above",
+            step=("starting the load balancer", "started the load balancer"),
         )
         own = self._project.inspect_services([name])[name][0]
         connection.wait_until_ready(connection.build_container_url(get_name(own)))
@@ -466,6 +474,7 @@ class ComposeDeployment:
             self._project.run(
                 *("up", "--detach", "--no-deps", "--no-build", *dict.fromkeys(running.values())),
                 failure="Compose cannot update the proxy; see its message above",
+                step=("updating the proxy", "updated the proxy"),
             )
         if unchanged := running.keys() & self._project.find_running(plan.proxies).keys():
             run_docker("restart", *unchanged)

@@ -23,6 +23,7 @@ import click
 import loadbalancer
 from loadbalancer.cli.compose.connection import run_docker
 from loadbalancer.cli.errors import CommandError
+from loadbalancer.cli.output.steps import Step
 from loadbalancer.cli.shared_options import env_option_kwargs
 from loadbalancer.error_codes import ErrorCode
 
@@ -76,10 +77,17 @@ def ensure_image(prebuilt: str | None) -> str:
     if has_image(name):
         return name
     if prebuilt:
-        click.echo(f"pulling the load balancer's image {name}", err=True)
-        run_docker("pull", "--", name)
+        with Step(f"pulling the load balancer's image {name}") as step:
+            run_docker("pull", "--", name)
+            step.finish("pulled the load balancer's image")
         return name
-    click.echo(f"building the load balancer's image {name}; the first build takes about a minute", err=True)
+    with Step("building the load balancer's image, which takes about a minute at first") as step:
+        _build_image(name)
+        step.finish("built the load balancer's image")
+    return name
+
+
+def _build_image(name: str) -> None:
     # A builder in a container keeps the image to itself without --load, which the legacy builder lacks.
     options = ["--load"] if "--load" in run_docker("build", "--help") else []
     argv = ["docker", "build", *options, "--force-rm", "--tag", name, "-"]
@@ -93,7 +101,6 @@ def ensure_image(prebuilt: str | None) -> str:
             "output above, or pass a prebuilt image with --lb-image",
             code=ErrorCode.DOCKER_ERROR,
         )
-    return name
 
 
 def make_build_context() -> bytes:

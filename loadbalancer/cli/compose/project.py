@@ -13,12 +13,18 @@ from loadbalancer.cli.compose.choices import Choices, ComposeOptions, read_choic
 from loadbalancer.cli.compose.connection import read_remembered_projects, run_docker
 from loadbalancer.cli.compose.model import Model, ProjectRefusedError, repair_model
 from loadbalancer.cli.errors import CommandError
+from loadbalancer.cli.output.steps import Step
 from loadbalancer.error_codes import ErrorCode
 
 STDERR_FD = 2
 
 Container = dict[str, Any]
 """The output of `docker inspect` for one container."""
+
+StepTitles = tuple[str, str]
+"""What the user is told while a command of Compose runs, and afterwards. They replace its own output, unless
+it fails or is slow.
+"""
 
 _ENVIRONMENT = {
     # The templates are orphans while they exist, and so are the services of inactive profiles. The
@@ -46,13 +52,13 @@ class ComposeProject:
         files = self.options.files or os.environ.get("COMPOSE_FILE", "").split(os.pathsep)
         return os.path.abspath(os.path.dirname(files[0]))
 
-    def run(self, *arguments: str, failure: str) -> None:
+    def run(self, *arguments: str, failure: str, step: StepTitles | None = None) -> None:
         """Run a command of Compose on the user's files. `failure` is the message if it fails."""
-        _run_compose([*self.options.to_arguments(), *arguments], failure)
+        _run_compose([*self.options.to_arguments(), *arguments], failure, step)
 
-    def run_model(self, model: Model, *arguments: str, failure: str) -> None:
+    def run_model(self, model: Model, *arguments: str, failure: str, step: StepTitles | None = None) -> None:
         """Run a command of Compose on a changed model. The model has secrets, so it goes through a pipe."""
-        _run_compose([*self._get_model_options(model), *arguments], failure, json.dumps(model))
+        _run_compose([*self._get_model_options(model), *arguments], failure, step, json.dumps(model))
 
     def dry_run_model(self, model: Model, *arguments: str) -> set[str]:
         """Return the objects that `run_model` would change, such as `Network shop_default`."""
@@ -169,9 +175,20 @@ def _read_model(options: ComposeOptions) -> Model:
     return repair_model(json.loads(result.stdout))
 
 
-def _run_compose(arguments: Sequence[str], failure: str, text: str | None = None) -> None:
-    if _call_compose(arguments, text, STDERR_FD).returncode:
-        raise CommandError(failure, code=ErrorCode.DOCKER_ERROR)
+def _run_compose(
+    arguments: Sequence[str], failure: str, titles: StepTitles | None, text: str | None = None
+) -> None:
+    def call(output: int) -> None:
+        if _call_compose(arguments, text, output, output).returncode:
+            raise CommandError(failure, code=ErrorCode.DOCKER_ERROR)
+
+    if titles is None:
+        call(STDERR_FD)
+        return
+    running, finished = titles
+    with Step(running) as step:
+        call(step.capture_output().fileno())
+        step.finish(finished)
 
 
 def _call_compose(
