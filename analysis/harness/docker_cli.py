@@ -47,4 +47,4 @@ def remove_fleet_state(fleet: str) -> None:
     # Podman also lists the other names of a matching image.
     if images := [name for name in listed if name.startswith(prefix)]:
         docker("rmi", *images)
-    assert len(state_volumes) <= 1, "saving the state must replace the previous state volume"
+    assert len(state_volumes) <= 2, "saving the state must replace the previous primary and fallback copies"

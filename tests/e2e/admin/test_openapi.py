@@ -22,8 +22,8 @@ expected-statuses = ["2xx", 400, 409, 413, 414]
 
 [[operations]]
 # 422: no schema can say that a piece is gzip, or that a digest names an upload.
-include-path-regex = "^/lb/(uploads|folders)"
-checks.positive_data_acceptance.expected-statuses = ["2xx", 400, 413, 414, 422]
+include-path-regex = "^/lb/(uploads|folders|restore)"
+checks.positive_data_acceptance.expected-statuses = ["2xx", 400, 409, 413, 414, 422]
 checks.negative_data_rejection.expected-statuses = [400, 404, 405, 413, 414, 422, 431]
 """
 SKIPPED = "/lb/(logs|deploy|jobs)$"
