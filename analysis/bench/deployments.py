@@ -137,6 +137,8 @@ def _compose_project(program: Sequence[str], *arguments: str) -> Iterator[Projec
             yield Project(folder, port, [*program, "up", *arguments])
         finally:
             _run(folder, *program, "down")
+            if volumes := docker("volume", "ls", "--quiet", f"--filter=name={folder.name}").split():
+                docker("volume", "rm", *volumes)
 
 
 def _has_compose() -> bool:

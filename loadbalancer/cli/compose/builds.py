@@ -6,11 +6,12 @@ the web service, and would make some releases of Compose recreate a database.
 
 import json
 from collections.abc import Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 from loadbalancer.backends.docker.images import RETAINED_REPOSITORY
 from loadbalancer.cli.compose import model as queries
-from loadbalancer.cli.compose.connection import run_docker
+from loadbalancer.cli.compose.connection import SERVICE_LABEL, run_docker
 from loadbalancer.cli.compose.plan import get_fleet
 from loadbalancer.cli.compose.project import ComposeProject
 from loadbalancer.cli.errors import CommandError
@@ -30,16 +31,23 @@ def build_images(project: ComposeProject, webs: Iterable[str], failure: str) -> 
     if not services:
         return
     found = project.inspect_services(services)
-    of_containers = _find_images(container["Image"] for name in services for container in found[name])
-    of_versions = _find_images(image_id for web in webs for image_id in _list_retained(project, web))
+    of_containers = _find_images(
+        container["Image"]
+        for name in services
+        for container in found[name]
+        if SERVICE_LABEL not in container["Config"]["Labels"]  # No build replaces a load balancer's image.
+    )
     try:
         # A build deletes the image whose last tag it takes.
         for number, image in enumerate(of_containers):
             run_docker("tag", image.id, f"{_format_prefix(project)}{number}")
         names = ", ".join(services)
-        project.run("build", failure=failure, step=(f"building {names}", f"built {names}"))
+        with ThreadPoolExecutor(1) as executor:
+            # These images have tags of their own, so they can be looked up during the build.
+            of_versions = executor.submit(_find_retained, project, webs)
+            project.run("build", failure=failure, step=(f"building {names}", f"built {names}"))
         for name in {queries.get_image(project.model, service) for service in services}:
-            _restore_name(name, [*of_versions, *of_containers])
+            _restore_name(name, [*of_versions.result(), *of_containers])
     finally:
         remove_previous_tags(project)
 
@@ -51,19 +59,25 @@ def _restore_name(name: str, in_use: Sequence[ImageRecord]) -> None:
             run_docker("tag", equal[0], name)
 
 
-def _list_retained(project: ComposeProject, web: str) -> list[str]:
-    reference = f"{RETAINED_REPOSITORY}:{get_fleet(project.name, web)}.*"
-    return run_docker("images", "--quiet", "--no-trunc", f"--filter=reference={reference}").split()
+def _find_retained(project: ComposeProject, webs: Iterable[str]) -> list[ImageRecord]:
+    ids = []
+    for web in webs:
+        reference = f"{RETAINED_REPOSITORY}:{get_fleet(project.name, web)}.*"
+        ids += run_docker("images", "--quiet", "--no-trunc", f"--filter=reference={reference}").split()
+    return _find_images(ids)
 
 
 def _find_images(names: Iterable[str]) -> list[ImageRecord]:
     """Return the images that exist. The containerd store lets a container outlive its image."""
-    images = []
-    for name in dict.fromkeys(names):
-        with suppress(CommandError):
-            (details,) = json.loads(run_docker("image", "inspect", "--", name))
-            images.append(ImageRecord(details["Id"], compute_content_digest(details)))
-    return images
+    unique = [*dict.fromkeys(names)]
+    if not unique:
+        return []
+    try:
+        found = json.loads(run_docker("image", "inspect", "--", *unique))
+    except CommandError:
+        # One missing image fails the whole command.
+        return [image for name in unique for image in _find_images([name])] if len(unique) > 1 else []
+    return [ImageRecord(details["Id"], compute_content_digest(details)) for details in found]
 
 
 def remove_previous_tags(project: ComposeProject) -> None:

@@ -5,6 +5,7 @@ import json
 import shlex
 import sys
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import replace
 from functools import cached_property
@@ -91,9 +92,11 @@ class ComposeDeployment:
         self._given = given
         self._prebuilt = prebuilt
         self._removes_orphans = remove_orphans or orphans.is_variable_on("COMPOSE_REMOVE_ORPHANS")
-        self._project = load_project(given)
-        self._model = self._project.model
-        self._observed = self._observe()
+        with ThreadPoolExecutor(1) as executor:
+            engine_socket = executor.submit(connection.find_engine_socket)  # `docker info` is slow.
+            self._project = load_project(given)
+            self._model = self._project.model
+            self._observed = self._observe()
         identity.check_options(self._project, given, self._observed)
         self._stored = self._follow_rename(names)
         self._webs = selection.select_webs(self._model, self._stored.webs, names, workers)
@@ -106,7 +109,7 @@ class ComposeDeployment:
         )
         selection.check_original_names(self._choices)
         self._deployed = [name for web, its_workers in self._webs.items() for name in (web, *its_workers)]
-        self._engine_socket = connection.find_engine_socket()
+        self._engine_socket = engine_socket.result()
 
     def print_plan(self) -> None:
         """Print what `run` would do with the images that are there. Nothing is built, pulled or changed."""

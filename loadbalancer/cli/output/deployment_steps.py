@@ -45,7 +45,7 @@ def describe_activity(state: DeploymentSchema) -> str:
         return f"monitoring {version}"
     if state["from"] and state["replaced"] and state.get("baked"):
         return f"replacing the replicas ({state['replaced']} of {state['total']})"
-    return f"starting {version}"
+    return f"rolling out {version}" if "checks" in state else f"starting {version}"
 
 
 def _count_replicas(count: int) -> str:

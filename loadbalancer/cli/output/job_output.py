@@ -19,6 +19,9 @@ if TYPE_CHECKING:
 PRE_DEPLOY_TITLES = {"build": "build command", "before": "--before command", "release": "release command"}
 """What the user is told for each kind of job that precedes a rollout."""
 
+WATCH_DELAY_SECONDS = 0.5
+"""Most requests end sooner, and then need no second connection, which may cost an SSH login."""
+
 _PRE_DEPLOY_KEYS = {"build-command", "before", "release-command", "procfile"}
 
 
@@ -135,6 +138,7 @@ def print_in_background(client: AdminClient, printers: Mapping[str, PreDeployPri
         step.update(next((printer.title for printer in printers.values() if printer.title), "deploying"))
 
     def poll() -> None:
+        is_done.wait(WATCH_DELAY_SECONDS)
         with client.duplicate() as own_client:
             while not is_done.wait(waiting.POLL_INTERVAL_SECONDS):
                 print_all(own_client)
