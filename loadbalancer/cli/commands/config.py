@@ -20,9 +20,14 @@ from loadbalancer.cli.commands.connection_options import (
 from loadbalancer.cli.commands.deploy import print_drift
 from loadbalancer.cli.errors import CommandError, NotRunningError
 from loadbalancer.cli.output import job_output
-from loadbalancer.cli.output.change_progress import describe_change, follow_changes, make_printers
+from loadbalancer.cli.output.change_progress import (
+    describe_change,
+    follow_changes,
+    make_printers,
+    print_check_warnings,
+    print_finished,
+)
 from loadbalancer.cli.output.deployment_steps import DeploymentPrinter
-from loadbalancer.cli.output.outcome import print_deployed
 from loadbalancer.cli.output.plan_notes import print_notes
 from loadbalancer.cli.project.dates import reject_dates
 from loadbalancer.cli.project.lookup import locate_destination
@@ -77,9 +82,10 @@ def apply(file: Path, check: bool, force: bool, client: AdminClient) -> None:
         print(f"after a restart: {', '.join(applied['after_restart'])}")
     printers = make_printers(applied["deploying"]) | printers
     failures = follow_changes(applied, client, printers)
-    for name, printer in printers.items():
-        if printer.state is not None and printer.state["state"] == "done":
-            print_deployed(client.for_service(name), printer.state["to"]["version"])
+    for planned in read_plan(applied)["changes"]:
+        if planned["action"] == "add" and planned["service"] not in printers and not check:
+            print_check_warnings(client.for_service(planned["service"]))
+    print_finished(client, printers)
     print_drift(applied.get("drift", {}))
     if failures:
         raise CommandError("\n".join(failures))

@@ -1,7 +1,7 @@
 """Turns the successive states of a deployment into steps, and prints each step once.
 
 The times are those between the polls at which the client has seen each step end. A step that falls between
-two polls counts towards its neighbor, so the times always add up to the user's wait.
+two polls counts towards its neighbor.
 """
 
 from __future__ import annotations

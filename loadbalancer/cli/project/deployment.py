@@ -13,7 +13,12 @@ from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.client.resumable_transfer import MAX_UPLOAD_ATTEMPTS
 from loadbalancer.cli.errors import AdminUnavailableError, CommandError, EndpointNotFoundError
 from loadbalancer.cli.output import job_output
-from loadbalancer.cli.output.change_progress import describe_change, follow_changes, make_printers
+from loadbalancer.cli.output.change_progress import (
+    describe_change,
+    follow_changes,
+    make_printers,
+    print_finished,
+)
 from loadbalancer.cli.output.hints import add_destination
 from loadbalancer.cli.output.outcome import print_serving, shorten_commit
 from loadbalancer.cli.output.plan_notes import print_notes
@@ -112,7 +117,9 @@ class ProjectDeployment:
         notes = [note for note in read_plan(applied)["notes"] if note not in self._printed_notes]
         print_notes(note for note in notes if note["code"] in ("leaves_files", "seeds_data"))
         failures = follow_changes(applied, self._client, printers)
-        if not failures:
+        if failures:
+            print_finished(self._client, printers)
+        else:
             changed = {change["service"] for change in read_plan(applied)["changes"]}
             for service in self._services:
                 if reason := self._check_serving(service, is_changed=service.name in changed):
