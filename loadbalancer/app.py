@@ -10,7 +10,14 @@ import asyncio
 import os
 import socket
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager, suppress
+from contextlib import (
+    AbstractContextManager,
+    AsyncExitStack,
+    asynccontextmanager,
+    closing,
+    contextmanager,
+    suppress,
+)
 from dataclasses import dataclass
 from functools import partial
 from importlib.util import find_spec
@@ -42,6 +49,7 @@ from loadbalancer.net.listeners import (
     open_admin_listener,
     open_port,
 )
+from loadbalancer.net.relay import PORTS_VARIABLE, serve_relays
 from loadbalancer.net.udp import UdpPort
 from loadbalancer.proxy.message.trusted_proxies import TrustedProxies
 from loadbalancer.proxy.services.registry import ServiceRegistry
@@ -168,7 +176,8 @@ async def _run(
         await stack.enter_async_context(protect_shutdown(context))
         plain_listeners = await stack.enter_async_context(_serve_plain_port(settings, shutdown))
         admin_listener = stack.enter_context(_open_admin_port(settings))
-        sockets = [*filter(None, [*port.listeners, port.lock, *plain_listeners, admin_listener])]
+        relayed = [stack.enter_context(opened).listeners[0] for opened in _open_relayed_ports(settings)]
+        sockets = [*filter(None, [*port.listeners, port.lock, *plain_listeners, admin_listener, *relayed])]
         for unused in {*get_inherited_sockets()} - {*sockets}:
             unused.close()
         recorder = await stack.enter_async_context(open_request_recorder(settings))
@@ -188,7 +197,8 @@ async def _run(
         if udp is not None:
             stack.enter_context(lifecycle.on_hot_restart.subscribe(udp.share))
 
-        await _serve_clients(context, lifecycle, role, port, admin_listener, udp)
+        async with serve_relays(relayed, partial(_list_relay_hosts, context.registry)):
+            await _serve_clients(context, lifecycle, role, port, admin_listener, udp)
     if shutdown.reason:
         raise BackendError(shutdown.reason)
 
@@ -271,6 +281,26 @@ def _open_admin_port(settings: GlobalOptions) -> Iterator[socket.socket | None]:
         return
     with open_admin_listener(*parse_listen(settings.admin_listen), get_inherited_sockets()) as listener:
         yield listener
+
+
+def _open_relayed_ports(settings: GlobalOptions) -> Iterator[AbstractContextManager[ListeningPort]]:
+    for number in os.environ.get(PORTS_VARIABLE, "").split():
+        yield open_port(settings.host, int(number), 1, PORTS_VARIABLE, get_inherited_sockets())
+
+
+async def _list_relay_hosts(registry: ServiceRegistry) -> list[str]:
+    """Return the addresses of the replicas in rotation. Like a request, wait for one that is expected.
+
+    The order is fixed, because a protocol may need all its connections to reach the same replica.
+    """
+    if (registered := registry.primary) is None:
+        return []
+    source = registered.switch
+    async with asyncio.timeout(registered.service.settings.queue_timeout):
+        while not source.snapshot.upstreams and source.expects_upstream:
+            source.request_waits()
+            await source.next_snapshot()
+    return [upstream.host for upstream in source.snapshot.upstreams]
 
 
 @contextmanager

@@ -16,7 +16,10 @@ from loadbalancer.config import validators
 from loadbalancer.config.option_traits import NeedsBackend, SecretMarker
 
 COMPOSE_LABEL_PREFIX = "com.docker.compose."
-"""Compose would take a replica with these labels for a container of its own, and remove it."""
+"""The original's labels with this prefix name the template's own service, so a replica must not have them."""
+
+COMPOSE_SERVICE_KEY = "ComposeService"
+"""The key under which `up` adds a `ComposeService` to the inspect data."""
 
 _SORT_KEYS = {"Mounts": "Target", "Ulimits": "Name"}
 """The lists of objects in `HostConfig` that Compose fills in random order, and the key that orders each."""
@@ -26,6 +29,19 @@ _ENDPOINT_IDENTITY = (
     *("IPAddress", "IPPrefixLen", "Gateway", "GlobalIPv6Address", "GlobalIPv6PrefixLen", "IPv6Gateway"),
 )
 """The names, IDs and addresses in a network endpoint. Each container gets its own."""
+
+
+class ComposeService(BaseModel):
+    """What makes a worker's containers those of a Compose service, so that Compose's commands reach them."""
+
+    model_config = ConfigDict(frozen=True)
+
+    name: str
+    config_hash: str
+    image_digest: str
+    """Compose recreates a container unless this and `config_hash` are what it expects."""
+    aliases: tuple[tuple[str, str], ...] = ()
+    """Pairs of a network and a name that the service has in it."""
 
 
 class ContainerTemplate(BaseModel):
@@ -45,6 +61,7 @@ class ContainerTemplate(BaseModel):
     volumes: tuple[str, ...] = ()
     """The volumes and bind mounts in the syntax of `--volume`, including those that the image declares."""
     has_healthcheck: bool = False
+    compose_service: ComposeService | None = None
 
     @model_validator(mode="before")
     @classmethod
@@ -124,6 +141,7 @@ def _reduce_inspect_data(details: Mapping[str, Any]) -> dict[str, Any]:
         "networks": sorted(endpoints, key=lambda name: (name != primary, name)),
         "volumes": list_volumes(config, host),
         "has_healthcheck": bool(build_healthcheck_command(config)),
+        "compose_service": details.get(COMPOSE_SERVICE_KEY),
     }
 
 

@@ -13,7 +13,7 @@ from typing import Annotated, Any, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field, model_serializer
 
-from loadbalancer.config.container_template import ContainerTemplate
+from loadbalancer.config.container_template import ComposeService, ContainerTemplate
 from loadbalancer.config.defaults import DEFAULT_START_TIMEOUT_SECONDS
 from loadbalancer.config.image_record import ImageOrigin, ImageRecord
 from loadbalancer.config.option_traits import Derived
@@ -254,6 +254,11 @@ class ServiceSpec(VersionOptions):
             return None
         url = self.upstream[(number - 1) % len(self.upstream)]
         return make_origin(url, self.upstream_host, self.upstream_ca)
+
+    @property
+    def compose_service(self) -> ComposeService | None:
+        """In the spec of a worker, the Compose service to which its containers belong, if there is one."""
+        return self.container_template.compose_service if self.container_template else None
 
     @property
     def is_http2(self) -> bool:

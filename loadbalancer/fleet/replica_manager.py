@@ -230,7 +230,7 @@ class ReplicaManager:
         self._replica_set.check_not_closing()
         replica = self._replica_set.get_member(hostname, or_worker=True)
         check_own_replicas(replica.version, "restart")
-        if replica.state is ReplicaStatus.STARTING:
+        if replica.state is ReplicaStatus.STARTING and not replica.is_stopped_externally:
             raise BadRequestError(f"{hostname} is already starting", code=ErrorCode.REPLICA_STARTING)
         if self._deployer.is_running:
             raise ConflictError(
@@ -487,6 +487,17 @@ class ReplicaManager:
             reconciler.adopt(
                 replica, [instance for instance in found if instance.identity == identity], None, ()
             )
+
+    async def release_compose_workers(self) -> None:
+        """Leave the workers of a Compose project running at shutdown. A command that is meant for them, such
+        as `docker compose stop`, reaches them directly.
+        """
+        workers = [one for one in self._replica_set.workers if one.is_member and one.is_compose_worker]
+        if workers:
+            async with self._replica_set.lock.write():
+                for worker in workers:
+                    self._replica_set.drain(worker, keep=True)
+            await self.wait_until_removed(workers)
 
     def drain_all(self, *, keep: bool) -> None:
         """Drain all replicas at shutdown. With `keep`, the members' instances are left running."""

@@ -31,6 +31,7 @@ from loadbalancer.backends.docker.leader_lock import LockHolder
 from loadbalancer.backends.swarm.peer_engines import PeerEngines
 from loadbalancer.errors import BackendError, EngineUnavailableError
 from loadbalancer.log_codes import LogCode
+from loadbalancer.net.relay import RELAY_BYTES, copy_stream
 from loadbalancer.standby.failover import FailoverManager
 from loadbalancer.standby.leader_server import STANDBY_TIMEOUT_SECONDS
 from loadbalancer.standby.messages import ENGINE_PATH, KEY_HEADER, EngineOffer, TunnelRequest
@@ -50,7 +51,6 @@ PING_INTERVAL_SECONDS = 20.0
 leader has closed the WebSocket.
 """
 
-RELAY_BYTES = 256 * 1024
 
 log = structlog.get_logger(__name__)
 
@@ -223,7 +223,7 @@ async def _run_tunnel(host: str, request: TunnelRequest, docker: Docker) -> None
             from_engine, to_engine = await _connect_to_engine(docker)
             stack.callback(to_engine.transport.abort)
         # The engine has the last word on every connection.
-        await run_with_helpers(_relay(from_engine, to_leader), _relay(from_leader, to_engine))
+        await run_with_helpers(copy_stream(from_engine, to_leader), copy_stream(from_leader, to_engine))
 
 
 async def _connect_to_engine(docker: Docker) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
@@ -235,17 +235,3 @@ async def _connect_to_engine(docker: Docker) -> tuple[asyncio.StreamReader, asyn
     url = URL(docker.docker_host)
     context = (connector._ssl or True) if url.scheme == "https" else None
     return await asyncio.open_connection(url.host, url.port, ssl=context, limit=RELAY_BYTES)
-
-
-async def _relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Copy one direction of a tunnel, including its end."""
-    writer.transport.set_write_buffer_limits(0)  # Nothing may be left in the buffer when it is aborted.
-    while data := await reader.read(RELAY_BYTES):
-        if writer.is_closing():
-            raise ConnectionResetError
-        writer.write(data)
-        await writer.drain()
-    if writer.can_write_eof() and not writer.is_closing():
-        writer.write_eof()
-    else:
-        writer.close()

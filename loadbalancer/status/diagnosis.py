@@ -86,6 +86,7 @@ class ReplicaProblem:
         is_out_of_rotation: Whether the replica is currently out of rotation.
         crashes: The number of crashes within `CRASH_WINDOW_SECONDS`.
         is_first_start: Whether the replica is starting, and has never failed.
+        is_waiting_for_user: Whether it is a worker that a user has stopped or replaced with Compose.
     """
 
     hostname: str
@@ -93,6 +94,7 @@ class ReplicaProblem:
     is_out_of_rotation: bool = True
     crashes: int = 0
     is_first_start: bool = False
+    is_waiting_for_user: bool = False
 
     @property
     def is_still_starting(self) -> bool:
@@ -244,6 +246,11 @@ def diagnose(inputs: DiagnosisInputs) -> Diagnosis:
     if problem is None or web.state not in (ServiceStatus.SERVING, ServiceStatus.ASLEEP):
         return web
     state = ServiceStatus.IMPAIRED if inputs.has_web or inputs.workers_up else ServiceStatus.DOWN
+    if problem.is_waiting_for_user:
+        hint = "run `loadbalancer up` to start it again"
+        return Diagnosis(
+            state, f"{problem.hostname} is not running: {problem.reason}", hint, problem.hostname
+        )
     return _diagnose_replica(state, "a worker is failing: ", problem, inputs)
 
 

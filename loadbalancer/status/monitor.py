@@ -184,7 +184,11 @@ class StatusMonitor:
             can_roll_back=fleet.desired.rollback_target is not None and not self._is_rolling_back,
             worker_problems=[
                 ReplicaProblem(
-                    worker.hostname, reason, worker.is_recovering, len(self._list_recent_crashes(worker))
+                    worker.hostname,
+                    reason,
+                    worker.is_recovering or worker.is_waiting_for_user,
+                    len(self._list_recent_crashes(worker)),
+                    is_waiting_for_user=worker.is_waiting_for_user,
                 )
                 for worker in workers
                 if (reason := worker.display_reason)

@@ -111,7 +111,7 @@ def test_the_old_version_outlasts_every_failure(project: UserProject) -> None:
     assert [project.get_start("db"), project.get_start("web")] == starts
     project.check_rows()
 
-    project.compose("down")
+    project.compose("down", "--remove-orphans")
     assert (project.list_replicas("web"), project.list_services()) == ([], [])
 
 
@@ -137,7 +137,7 @@ def test_one_container_at_a_time_has_the_volume_and_down_keeps_it(project: UserP
     assert len(json.loads(project.loadbalancer("versions", "--json"))["versions"]) == 1
     project.check_rows()
 
-    project.compose("--file", "production.yaml", "down")
+    project.compose("--file", "production.yaml", "down", "--remove-orphans")
     assert (project.list_replicas("notes"), project.list_services()) == ([], [])
 
 

@@ -4,7 +4,6 @@ import json
 from typing import Any
 
 from analysis.harness.docker_cli import docker
-from tests.support.docker.engine import list_containers
 from tests.support.docker.user_project import SECRET, UserProject
 from tests.support.harness import eventually, request
 
@@ -100,7 +99,8 @@ def inspect(container: str) -> dict[str, Any]:
 
 def list_differences(original: dict[str, Any], clone: dict[str, Any]) -> dict[str, Any]:
     """Return the clone's value for each key that differs, except the labels of the two managers."""
-    assert not any(key.startswith("Labels.com.docker.compose.") and clone[key] for key in clone)
+    for label in ("project", "service"):
+        assert clone[f"Labels.com.docker.compose.{label}"] == original[f"Labels.com.docker.compose.{label}"]
     return {
         key: clone.get(key)
         for key in original.keys() | clone.keys()
@@ -125,6 +125,7 @@ def test_a_replica_equals_the_container_of_compose_except_as_documented(project:
         f"Aliases.{project.name}_front": {"web-1"},
         f"Aliases.{project.name}_back": {"web-1"},
         "Labels.team": None,
+        "Labels.traefik.enable": "false",
         "Config.ExposedPorts": None,
         "HostConfig.PortBindings": {},
         "HostConfig.RestartPolicy": no_restart,
@@ -132,8 +133,7 @@ def test_a_replica_equals_the_container_of_compose_except_as_documented(project:
     }
     assert list_differences(worker, inspect(names["web-worker-1"])) == {
         "Name": f"/{names['web-worker-1']}",
-        f"Aliases.{project.name}_back": {"web-worker-1", "jobs"},
-        "HostConfig.RestartPolicy": no_restart,
+        f"Aliases.{project.name}_back": {"web-worker-1", "jobs", "worker", f"{project.name}-worker-1"},
         "Config.Image": worker["Image"],
     }
     assert inspect(f"{project.name}-web-1")["Labels.team"] == "shop"
@@ -147,7 +147,7 @@ def test_the_current_version_returns_after_a_reboot(project: UserProject) -> Non
     project.compose("build", "web", "worker")  # The images' names no longer belong to the current version.
     project.add_row()
 
-    services = list_containers(project.name, label="com.docker.compose.project")
+    services = [f"{project.name}-{service}-1" for service in project.list_services()]
     docker("kill", *services, *project.list_replicas("web"))
     docker("start", *services)  # The engine starts no replica, because they have no restart policy.
 
@@ -161,5 +161,5 @@ def test_the_current_version_returns_after_a_reboot(project: UserProject) -> Non
     project.check_rows()
     assert "s3cret" not in docker("logs", f"{project.name}-web-1")
 
-    project.compose("down")
+    project.compose("down", "--remove-orphans")
     assert project.list_replicas("web") == []

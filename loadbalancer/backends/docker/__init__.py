@@ -24,6 +24,8 @@ The modules, in reading order:
 - `network`: finds or creates the replica network.
 - `compose_volume_names`: resolves volume names in a Compose project.
 - `anonymous_volumes`: passes a replica's anonymous volumes to its next container.
+- `volume_copy`: copies anonymous volumes to the container that replaces the load balancer.
+- `suspended_containers`: keeps the stopped containers of a Compose project for their next start.
 - `own_container`: the load balancer's own container.
 - `compose_labels`: the labels that Docker Compose sets.
 - `container_watcher`: detects container exits and their causes.
@@ -34,6 +36,7 @@ The modules, in reading order:
 - `leader_lock`: the leader lock interface.
 - `volume_leader_lock`: the leader lock on a single engine.
 - `state_store`: persists the desired state in the engine.
+- `state_copy`: a copy of a Compose project's state that survives a prune.
 - `legacy_state`: migrates state saved before release 1.0.
 - `removal`: lists the parts of a fleet for `loadbalancer destroy`.
 - `backup_driver`: exports images and finds volumes for a backup.

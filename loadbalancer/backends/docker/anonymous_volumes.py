@@ -1,13 +1,13 @@
 """Passes a replica's anonymous volumes from one container to the next, as Docker Compose does.
 
 An anonymous volume comes from `VOLUME` in an image or from `--volume PATH`. The engine names it at random and
-ties it to one container, which a shutdown removes. An empty marker volume therefore records in its labels
+ties it to one container, which a deployment removes. An empty marker volume therefore records in its labels
 which volumes a replica uses. The load balancer deletes markers, but never a volume that a replica has used.
 """
 
 import json
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from posixpath import normpath
@@ -74,23 +74,44 @@ def find_anonymous_mounts(spec: ServiceSpec, details: dict[str, Any]) -> dict[st
     return {target: mounts[target] for target in list_anonymous_targets(spec, mounts) if target in mounts}
 
 
-def build_handover_marker(fleet: str, process: str, details: dict[str, Any]) -> dict[str, Any] | None:
-    """Return the marker with which the first replica of a process type takes over the anonymous volumes of a
-    container that Compose has created, or None if the container has none.
+def find_unnamed_mounts(details: dict[str, Any]) -> dict[str, str]:
+    """Like `find_anonymous_mounts`, for a container that Compose has created."""
+    # Compose names an inherited volume as a source, so only the engine's random name shows what it is.
+    return {
+        _normalize(mount["Destination"]): mount["Name"]
+        for mount in details.get("Mounts") or ()
+        if _ANONYMOUS_NAME.fullmatch(mount.get("Name") or "")
+    }
+
+
+def parse_markers(volumes: Iterable[dict[str, Any]]) -> list[VolumeMarker]:
+    """Return markers, oldest first, given their inspect data."""
+    markers = [
+        VolumeMarker(
+            volume["Name"],
+            int(volume["Labels"][LABEL_ORDER]),
+            volume["Labels"][LABEL_IMAGE],
+            json.loads(volume["Labels"][LABEL_MOUNTS]),
+        )
+        for volume in volumes
+    ]
+    return sorted(markers, key=lambda marker: marker.order)
+
+
+def build_handover_marker(
+    fleet: str, process: str, details: dict[str, Any], number: int = 1
+) -> dict[str, Any] | None:
+    """Return the marker with which the replica `number` of a process type takes over the anonymous volumes of
+    another container, or None if the container has none.
 
     Args:
         fleet: The fleet name of the service, `FLEET.SERVICE`.
         details: The container's inspect data.
     """
-    # Compose names an inherited volume as a source, so only the engine's random name shows what it is.
-    mounts = {
-        _normalize(mount["Destination"]): mount["Name"]
-        for mount in details.get("Mounts") or ()
-        if mount["Type"] == "volume" and _ANONYMOUS_NAME.fullmatch(mount["Name"])
-    }
+    mounts = find_unnamed_mounts(details)
     # The time outranks the markers of an earlier stay, which count from 1 or from an earlier time.
     order = int(datetime.fromisoformat(details["Created"]).timestamp())
-    replica = ReplicaIdentity("", 1, process)
+    replica = ReplicaIdentity("", number, process)
     return _build_marker(fleet, replica, order, "", mounts) if mounts else None
 
 
@@ -120,17 +141,27 @@ def _normalize(path: str) -> str:
 
 
 class AnonymousVolumes:
-    """Remembers the anonymous volumes of a fleet's replicas. All methods may raise `DockerError`."""
+    """Remembers the anonymous volumes of a fleet's replicas. All methods may raise `DockerError`.
 
-    def __init__(self, docker: Docker, fleet: str) -> None:
+    Args:
+        own_mounts: The anonymous volumes of the load balancer's container, by mount point. In a Compose
+            project, the first web replica uses them, because Compose passes them to the container that
+            replaces the load balancer.
+    """
+
+    def __init__(self, docker: Docker, fleet: str, own_mounts: Mapping[str, str] | None = None) -> None:
         self._docker = docker
         self._fleet = fleet
+        self._own_mounts = dict(own_mounts or {})
+        self._last_markers: dict[str, VolumeMarker] = {}
+        """The newest marker of each replica. No container uses a marker, so a prune may delete it."""
 
     async def list_binds(self, instance: Instance, declared: Collection[str]) -> list[str]:
         """Return the existing volumes that a new container takes over, each as `NAME:TARGET`.
 
         One of several replicas takes them over only from a stopped container of the same image. It would
-        otherwise share them during each deployment, and they would hide the files of the new image.
+        otherwise share them during each deployment, and they would hide the files of the new image. In a
+        Compose project, every replica takes them over.
 
         Args:
             declared: The paths that the image declares with `VOLUME`.
@@ -139,12 +170,16 @@ class AnonymousVolumes:
         targets = list_anonymous_targets(spec, declared)
         if instance.identity.is_job or not (targets or declared or spec.volumes):
             return []
-        marker = (await self._list_markers(instance.identity) or [VolumeMarker()])[-1]
+        await self._read_markers(instance.identity)
+        marker = self._get_last_marker(instance.identity)
         is_resumed = instance.has_hostname and marker.image in ("", instance.version.image_id)
-        if not (instance.inherits_volumes or is_resumed):
+        if not (instance.inherits_volumes or is_resumed or spec.container_template):
             return []
+        mounts = marker.mounts
+        if spec.container_template and instance.identity.number == 1 and not instance.identity.is_worker:
+            mounts = mounts | {target: name for target, name in self._own_mounts.items() if target in targets}
         binds = []
-        for target, name in marker.mounts.items():
+        for target, name in mounts.items():
             exists = await self._exists(name)
             if target in targets and exists:
                 binds.append(f"{name}:{target}")
@@ -165,13 +200,14 @@ class AnonymousVolumes:
         mounts = find_anonymous_mounts(instance.version.spec, details)
         if instance.identity.is_job or not mounts:
             return
-        markers = await self._list_markers(instance.identity)
-        previous = markers[-1] if markers else VolumeMarker()
+        markers = await self._read_markers(instance.identity)
+        previous = self._get_last_marker(instance.identity)
         mounts = previous.mounts | mounts  # A rollback may need a volume that this image does not declare.
-        if (previous.mounts, previous.image) == (mounts, details["Image"]):
+        if markers and (previous.mounts, previous.image) == (mounts, details["Image"]):
             return
         config = _build_marker(self._fleet, instance.identity, previous.order + 1, details["Image"], mounts)
         await self._docker.volumes.create(config)  # type: ignore[no-untyped-call]
+        self._last_markers[_format_replica(instance.identity)] = parse_markers([config])[0]
         for marker in markers:
             with ignore_not_found():
                 await (await self._docker.volumes.get(marker.name)).delete()  # type: ignore[no-untyped-call]
@@ -194,25 +230,22 @@ class AnonymousVolumes:
 
     async def assign(self, replica: ReplicaIdentity, mounts: dict[str, str]) -> None:
         """Make a replica's next container take over the given volumes, unless the replica has its own."""
-        if not await self._list_markers(replica):
+        if not await self._read_markers(replica):
             # The time avoids the name of a marker that was copied from another server without its labels.
             config = _build_marker(self._fleet, replica, int(wall_time()), "", mounts)
             await self._docker.volumes.create(config)  # type: ignore[no-untyped-call]
 
-    async def _list_markers(self, replica: ReplicaIdentity) -> list[VolumeMarker]:
+    async def _read_markers(self, replica: ReplicaIdentity) -> list[VolumeMarker]:
         """Return a replica's markers, oldest first. There are several only after an interrupted `record`."""
         filters = {"label": [f"{LABEL_FLEET}={self._fleet}", f"{LABEL_REPLICA}={_format_replica(replica)}"]}
         listed: dict[str, Any] = await self._docker.volumes.list(filters=filters)  # type: ignore[no-untyped-call]
-        markers = [
-            VolumeMarker(
-                volume["Name"],
-                int(volume["Labels"][LABEL_ORDER]),
-                volume["Labels"][LABEL_IMAGE],
-                json.loads(volume["Labels"][LABEL_MOUNTS]),
-            )
-            for volume in listed["Volumes"] or ()
-        ]
-        return sorted(markers, key=lambda marker: marker.order)
+        markers = parse_markers(listed["Volumes"] or ())
+        if markers:
+            self._last_markers[_format_replica(replica)] = markers[-1]
+        return markers
+
+    def _get_last_marker(self, replica: ReplicaIdentity) -> VolumeMarker:
+        return self._last_markers.get(_format_replica(replica), VolumeMarker())
 
     async def _exists(self, name: str) -> bool:
         with ignore_not_found():

@@ -2,16 +2,17 @@
 
 A container's name is its replica's hostname, and its network aliases are that and the service's name. Its
 labels identify the replica and the fleet, so that a restarted load balancer can adopt it. Reading order:
-`start`, `assign_hostname`, `stop`, `find_instances`.
+`start`, `assign_hostname`, `stop`, `suspend`, `find_instances`.
 """
 
 import asyncio
 import math
 import re
 from collections.abc import Callable, Collection, Container, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from typing import IO, Any
+from weakref import WeakKeyDictionary
 
 import structlog
 from aiodocker import Docker
@@ -20,7 +21,11 @@ from aiodocker.exceptions import DockerError
 
 from loadbalancer.artifacts.folder_manager import FolderManager
 from loadbalancer.backends.docker import client, compose_labels, network
-from loadbalancer.backends.docker.anonymous_volumes import AnonymousVolumes, find_anonymous_mounts
+from loadbalancer.backends.docker.anonymous_volumes import (
+    AnonymousVolumes,
+    find_anonymous_mounts,
+    find_unnamed_mounts,
+)
 from loadbalancer.backends.docker.api_errors import explain_api_error
 from loadbalancer.backends.docker.backup_driver import DockerBackupDriver
 from loadbalancer.backends.docker.client import (
@@ -56,6 +61,7 @@ from loadbalancer.backends.docker.container_watcher import (
     LOG_TAIL_TIMEOUT_SECONDS,
     ContainerWatcher,
     collect_log_tail,
+    is_running,
 )
 from loadbalancer.backends.docker.engine_defaults import EngineDefaultsDetector
 from loadbalancer.backends.docker.exec_streams import ExecStreams
@@ -82,9 +88,11 @@ from loadbalancer.backends.docker.state_store import (
     VolumeStorage,
 )
 from loadbalancer.backends.docker.stats import read_container_resources
-from loadbalancer.backends.docker.template_config import add_binds
+from loadbalancer.backends.docker.suspended_containers import SuspendedContainers
+from loadbalancer.backends.docker.template_config import add_binds, build_compose_labels
 from loadbalancer.backends.docker.template_readiness import TemplateReadinessCheck
 from loadbalancer.backends.docker.ulimits import raise_open_files
+from loadbalancer.backends.docker.volume_copy import copy_anonymous_volumes
 from loadbalancer.backends.interrupted_jobs import log_interrupted_job
 from loadbalancer.backends.procfs import are_leaves_stopped
 from loadbalancer.backends.replica_env import check_env_size
@@ -171,6 +179,9 @@ class DockerBackend(Backend):
         self._watcher: ContainerWatcher
         self._volumes: ComposeVolumeResolver
         self._anonymous_volumes: AnonymousVolumes
+        self._suspended: SuspendedContainers
+        self._start_times: WeakKeyDictionary[Instance, str] = WeakKeyDictionary()
+        """The `StartedAt` of each instance, which tells the runs of one container apart."""
         self._found_jobs: list[FoundJob] = []
         self._job_cleanups = BackgroundTasks()
         """Tasks that stop the containers of jobs that are left over from an earlier run."""
@@ -214,12 +225,15 @@ class DockerBackend(Backend):
         project = get_labels(own_details).get(compose_labels.LABEL_PROJECT, "") if own_details else ""
         legacy_state = await storage.read_legacy() if project else ""
         self._volumes = ComposeVolumeResolver(self._docker, self._fleet, project, legacy_state)
-        self._anonymous_volumes = AnonymousVolumes(self._docker, self._fleet)
+        own_mounts = find_unnamed_mounts(own_details or {})
+        self._anonymous_volumes = AnonymousVolumes(self._docker, self._fleet, own_mounts)
+        self._suspended = SuspendedContainers(self._docker, project)
         self._exit_stack.push_async_callback(self._docker.close)
         self._exit_stack.push_async_callback(self._remove_networks)
         self._exit_stack.callback(self._closed.set_result, None)
         self._exit_stack.push_async_callback(self._watcher.close)
         self._exit_stack.push_async_callback(self._start_cleanup.close)
+        self._exit_stack.push_async_callback(self._return_to_compose)
         self._exit_stack.push_async_callback(self._job_cleanups.join)
 
     async def close(self) -> None:
@@ -228,6 +242,15 @@ class DockerBackend(Backend):
         """
         await self._folders.close()
         await self._exit_stack.aclose()
+
+    async def _return_to_compose(self) -> None:
+        """If Compose is bringing the web service's own container back, pass the data of the replicas on.
+
+        After a failure, their containers stay. They protect the volumes from a prune, and `up` reports them.
+        """
+        if (own := self._own_container) is not None and own.plain_replacement is not None:
+            await copy_anonymous_volumes(self._docker, own.details, own.plain_replacement)
+            await self._suspended.discard_one_offs()
 
     async def _remove_networks(self) -> None:
         for replica_network in filter(None, (*self._networks.values(), self._former_network)):
@@ -343,14 +366,37 @@ class DockerBackend(Backend):
         return await copy_from_image(self._docker, version.spec.image, version.image_record, path, archive)
 
     async def start(self, instance: Instance) -> None:
-        """Create and start a container, and look up its address."""
+        """Start a new or a suspended container, and look up its address."""
         if instance.version.spec.files:
             raise _make_no_image_error()
         if (replica := instance.runs_in) is not None and instance.attachment is not None:
             container = self._docker.containers.container(replica.id)
             attached = instance.attachment
             attached.streams = await ExecStreams.start(container, instance, replica, attached)
-            return
+        elif suspended := await self._suspended.claim(instance):
+            await self._resume(instance, suspended)
+        else:
+            await self._start_new_container(instance)
+
+    async def _resume(self, instance: Instance, details: dict[str, Any]) -> None:
+        container = self._docker.containers.container(details["Id"])
+        hostname = instance.identity.hostname
+        try:
+            async with engine_call(f"start {hostname}", timeout=None):
+                await container.start()  # Compose or the engine may have been faster, which is no error.
+                details = await container.show()
+                address = await self._find_address(instance, details)
+        except BaseException:
+            self._stale_networks.update(self._networks)
+            if instance.version.spec.compose_service is None:
+                with suppress(BackendError):
+                    await self._kill(container)
+            raise
+        self._suspended.mark_resumed(container.id)
+        instance.set_has_hostname(details["Name"].removeprefix("/") == hostname)
+        self._watch(instance, details, address)
+
+    async def _start_new_container(self, instance: Instance) -> None:
         identity, version, start_id = instance.identity, instance.version, new_token(6)
         is_alone = instance.has_hostname
         if identity.is_job:
@@ -378,20 +424,26 @@ class DockerBackend(Backend):
                 if attachment and attachment.streams and attachment.terminal:  # Before Engine 23.
                     await attachment.streams.resize(attachment.terminal)
                 details = await container.show()
-            if not details["State"]["Running"]:
-                await collect_log_tail(instance, make_container_output(container))
-            replica_network = await self._get_network(version.spec)
-            address = replica_network.get_address(details) or ""
-            if not address and details["State"]["Running"]:
-                raise BackendError(
-                    f"{identity.hostname} has no address on the network '{replica_network.name}'",
-                    code=ErrorCode.NETWORK_ERROR,
-                )
+            address = await self._find_address(instance, details)
         except BaseException:
             self._stale_networks.update(self._networks)
             await self._start_cleanup.clean_up(create_task, start_id, identity.hostname)
             raise
         self._watch(instance, details, address)
+
+    async def _find_address(self, instance: Instance, details: dict[str, Any]) -> str:
+        """Return the address of a container that was just started. One that has exited may have none."""
+        if not is_running(details):
+            container = self._docker.containers.container(details["Id"])
+            await collect_log_tail(instance, make_container_output(container))
+        replica_network = await self._get_network(instance.version.spec)
+        address = replica_network.get_address(details) or ""
+        if not address and is_running(details):
+            raise BackendError(
+                f"{instance.identity.hostname} has no address on the network '{replica_network.name}'",
+                code=ErrorCode.NETWORK_ERROR,
+            )
+        return address
 
     async def assign_hostname(self, instance: Instance) -> None:
         """Rename an instance's container to the replica's hostname. If the container being replaced still has
@@ -426,6 +478,29 @@ class DockerBackend(Backend):
         if instance.attachment is not None and isinstance(instance.attachment.streams, ExecStreams):
             await instance.attachment.streams.stop(grace)
             return
+        await self._stop_gracefully(instance, grace)
+        await remove_container(self._docker, instance.id, keep_volumes=not instance.identity.is_job)
+        self._watcher.unwatch(instance, "stopped")
+        self._invalidate_unused_networks()
+
+    async def suspend(self, instance: Instance, grace: float) -> None:
+        is_stopped_by_user = instance.terminating.done() and instance.failure is not None
+        await self._stop_gracefully(instance, grace)
+        container = self._docker.containers.container(instance.id)
+        async with engine_call("stop a replica"):
+            details = await self._inspect(container)
+        # `docker restart` may already have begun the next run, which the next instance takes over.
+        if details and is_running(details) and details["State"]["StartedAt"] == self._start_times[instance]:
+            await self._kill(container)
+        self._watcher.unwatch(instance, "stopped")
+        self._suspended.add(instance, is_stopped_by_user=is_stopped_by_user)
+        self._invalidate_unused_networks()
+
+    async def discard(self, identity: ReplicaIdentity | None = None) -> None:
+        await self._suspended.discard(identity)
+
+    async def _stop_gracefully(self, instance: Instance, grace: float) -> None:
+        """Give a working container `grace` seconds to exit, and wait for its last output."""
         if instance.exited.done():
             await asyncio.wait({instance.log_tail}, timeout=LOG_TAIL_TIMEOUT_SECONDS)
         elif grace > 0:
@@ -443,9 +518,11 @@ class DockerBackend(Backend):
                         instance.log_stop_timeout(grace)
         if instance.exited.done() or grace > 0:
             await instance.wait_until_output_recorded()
-        await remove_container(self._docker, instance.id, keep_volumes=not instance.identity.is_job)
-        self._watcher.unwatch(instance, "stopped")
-        self._invalidate_unused_networks()
+
+    async def _kill(self, container: DockerContainer) -> None:
+        async with engine_call("stop a replica"):
+            with ignore_not_found():
+                await container.stop(t=0)  # Unlike `kill`, this accepts a container that has just exited.
 
     async def retain_artifacts(self, names: Collection[str]) -> None:
         """Tag the images to protect them from pruning, and keep the folders."""
@@ -521,6 +598,7 @@ class DockerBackend(Backend):
             problem = "" if address else "was no longer on its network"
         if address is None:
             instance.mark_started(details["Id"], "", 0)
+            self._start_times[instance] = details["State"].get("StartedAt", "")
             instance.attach(InstanceInspector(instance.output, feed=self._make_feed(instance)))
             instance.mark_exited(problem)
         else:
@@ -528,6 +606,7 @@ class DockerBackend(Backend):
 
     def _watch(self, instance: Instance, details: dict[str, Any], address: str) -> None:
         instance.mark_started(details["Id"], address, instance.version.spec.port)
+        self._start_times[instance] = details["State"].get("StartedAt", "")
         container = self._docker.containers.container(instance.id)
         health_command = build_health_command(instance.identity, instance.version)
         has_template = instance.version.spec.container_template is not None
@@ -587,6 +666,11 @@ class DockerBackend(Backend):
             image,
         )
         config["Labels"][LABEL_START_ID] = start_id
+        if instance.is_resumable and self._own_container is not None:
+            own_labels = get_labels(self._own_container.details)
+            config["Labels"] |= build_compose_labels(
+                own_labels, identity.number, version.spec.compose_service
+            )
         binds = await self._volumes.resolve_binds(version.spec)
         binds += await self._anonymous_volumes.list_binds(instance, image.get("Volumes") or ())
         add_binds(config["HostConfig"], binds)
@@ -693,7 +777,7 @@ def _find_adoption_problem(details: dict[str, Any], healthy_images: Container[st
         details: The container's inspect data.
         healthy_images: The images that have at least one healthy container.
     """
-    if not details["State"]["Running"]:
+    if not is_running(details):
         return exit_reasons.UNOBSERVED_EXIT_REASON
     if parse_health(details).status == UNHEALTHY and details["Image"] in healthy_images:
         return exit_reasons.UNHEALTHY_REASON  # A check that passes nowhere proves nothing.

@@ -5,11 +5,14 @@ then renames and starts the new one, which keeps the label. Source: `recreateCon
 pkg/compose/convergence.go, and pkg/api/labels.go, of Compose 2.26 to 2.40.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 LABEL_PROJECT = "com.docker.compose.project"
 LABEL_SERVICE = "com.docker.compose.service"
 LABEL_VOLUME = "com.docker.compose.volume"
+LABEL_ONE_OFF = "com.docker.compose.oneoff"
+LABEL_CONFIG_HASH = "com.docker.compose.config-hash"
+LABEL_IMAGE = "com.docker.compose.image"
 LABEL_CONTAINER_NUMBER = "com.docker.compose.container-number"
 """The container's number within its service, from 1. A replacement gets the same number."""
 
@@ -17,6 +20,13 @@ LABEL_REPLACE = "com.docker.compose.replace"
 """Identifies the container being replaced. Up to Compose 2.38 the value is a container id. Since 2.39 it is
 SERVICE-NUMBER or the service's `container_name`, which both containers share.
 """
+
+
+def has_replacement_name(names: Iterable[str], own_id: str) -> bool:
+    """Whether a container has the temporary name of the replacement of `own_id`. Compose 5 omits
+    `LABEL_REPLACE` if the new container inherits no volumes, as with `docker compose run`.
+    """
+    return any(name.startswith(f"/{own_id[:12]}_") for name in names)
 
 
 def is_replacement(other_labels: Mapping[str, str], own_labels: Mapping[str, str], own_id: str) -> bool:

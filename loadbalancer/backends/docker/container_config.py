@@ -126,6 +126,8 @@ def build_endpoint(
     """Return the settings with which a container joins a network that resolves names."""
     endpoint = clone_endpoint(service.container_template, network)
     endpoint["Aliases"] = build_aliases(identity, service, service_name)
+    if service.compose_service is not None:
+        endpoint["Aliases"] += [alias for name, alias in service.compose_service.aliases if name == network]
     return endpoint
 
 

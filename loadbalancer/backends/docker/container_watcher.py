@@ -8,6 +8,7 @@ arrived.
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Any
 
 import aiohttp
@@ -72,11 +73,13 @@ class _WatchedContainer:
     Args:
         memory: The memory limit in bytes, or 0 if there is none.
         stop_signals: The signals that request a graceful shutdown.
+        started_at: The engine's Unix time before which events belong to an earlier run of the container.
     """
 
     instance: Instance
     memory: int
     stop_signals: frozenset[int]
+    started_at: float
 
 
 class ContainerWatcher:
@@ -105,7 +108,8 @@ class ContainerWatcher:
         self._unreported_exits: set[str] = set()
         """Containers that polling found to have exited, but for which Docker has not sent an exit event yet.
         """
-        self._unmatched_exits: dict[str, str] = {}
+        self._unmatched_exits: dict[str, tuple[str, float]] = {}
+        """The reason and the time of each exit, by container ID."""
         self._out_of_memory: set[str] = set()
         self._health_evaluator = HealthcheckEvaluator()
         self._health_task: asyncio.Task[None] | None = None
@@ -126,17 +130,22 @@ class ContainerWatcher:
     def watch(self, instance: Instance, details: dict[str, Any]) -> None:
         """Start watching an instance, given the inspect data of its container."""
         stop_signals = get_stop_signals(details["Config"].get("StopSignal"))
+        started_at = 0.0
+        if instance.is_resumable:
+            started_at = datetime.fromisoformat(details["State"]["StartedAt"]).timestamp()
         self._watched[instance.id] = _WatchedContainer(
-            instance, details["HostConfig"].get("Memory") or 0, stop_signals
+            instance, details["HostConfig"].get("Memory") or 0, stop_signals, started_at
         )
-        reason = self._unmatched_exits.pop(instance.id, "")
-        if reason or not details["State"]["Running"]:
+        reason, exited_at = self._unmatched_exits.pop(instance.id, ("", 0.0))
+        if exited_at < started_at:
+            reason = ""
+        if reason or not is_running(details):
             self._mark_exited(instance, reason or _describe_exit(details))
         elif parse_health(details).status == UNHEALTHY:
             self._schedule_health_evaluation()
 
     def unwatch(self, instance: Instance, reason: str) -> None:
-        """Stop watching an instance whose container the backend has removed, and mark it as exited."""
+        """Stop watching an instance whose container the backend has stopped, and mark it as exited."""
         self._watched.pop(instance.id, None)
         instance.mark_exited(reason)
 
@@ -148,6 +157,10 @@ class ContainerWatcher:
     def is_watching(self, container_id: str) -> bool:
         return container_id in self._watched
 
+    def _is_current(self, instance: Instance) -> bool:
+        """Whether the instance is being watched, and not a later one that has resumed its container."""
+        return self.is_watching(instance.id) and self._watched[instance.id].instance is instance
+
     async def resync(self) -> set[str]:
         """List the running containers, and report each watched container that has exited or lost its address.
 
@@ -156,10 +169,14 @@ class ContainerWatcher:
         instances = [watched.instance for watched in self._watched.values()]
         async with engine_call("list the replicas"):
             listed = await self._docker.containers.list(filters={"label": [self._label]})
-        running = {container.id: _get_addresses(container["NetworkSettings"]) for container in listed}
+        running = {
+            container.id: _get_addresses(container["NetworkSettings"])
+            for container in listed
+            if container["State"] != "restarting"
+        }
         exited = set()
         for instance in instances:
-            if not self.is_watching(instance.id):
+            if not self._is_current(instance):
                 continue  # An event arrived in the meantime.
             if instance.id not in running:
                 exited.add(instance.id)
@@ -225,6 +242,9 @@ class ContainerWatcher:
 
     def _handle_event(self, container_event: ContainerEvent) -> None:
         watched = self._watched.get(container_event.container)
+        if watched is not None and container_event.time < watched.started_at:
+            self._unreported_exits.discard(container_event.container)
+            return
         if container_event.kind is ContainerEventKind.OUT_OF_MEMORY:
             self._out_of_memory.add(container_event.container)
         elif container_event.kind is ContainerEventKind.EXITED:
@@ -234,7 +254,7 @@ class ContainerWatcher:
             reason = exit_reasons.describe_container_exit(
                 container_event.number, out_of_memory, watched.memory if watched else 0
             )
-            self._handle_exit(container_event.container, reason)
+            self._handle_exit(container_event.container, reason, container_event.time)
         elif container_event.kind is ContainerEventKind.HEALTH_CHANGED:
             self._schedule_health_evaluation()
         elif watched is not None:
@@ -298,12 +318,12 @@ class ContainerWatcher:
                 reason=str(error),
             )
 
-    def _handle_exit(self, container_id: str, reason: str) -> None:
+    def _handle_exit(self, container_id: str, reason: str, time: float) -> None:
         """Report a container's exit, or remember it if the container is not being watched yet."""
         if watched := self._watched.get(container_id):
             self._mark_exited(watched.instance, reason)
             return
-        self._unmatched_exits[container_id] = reason
+        self._unmatched_exits[container_id] = reason, time
         while len(self._unmatched_exits) > MAX_UNMATCHED_EXITS:
             del self._unmatched_exits[next(iter(self._unmatched_exits))]
 
@@ -325,7 +345,7 @@ class ContainerWatcher:
             reason = await self._fetch_exit_reason(instance.id)
         except BackendError as error:
             reason = f"exited; {error}"
-        if self.is_watching(instance.id):
+        if self._is_current(instance):
             self._mark_exited(instance, reason)
 
     async def _fetch_exit_reason(self, container_id: str) -> str:
@@ -354,6 +374,11 @@ async def collect_log_tail(instance: Instance, output: OutputSource) -> None:
     finally:
         if not instance.log_tail.done():
             instance.log_tail.set_result(log_tail)
+
+
+def is_running(details: dict[str, Any]) -> bool:
+    """Whether a container's program runs. The engine also reports `Running` while it waits to restart one."""
+    return bool(details["State"]["Running"]) and not details["State"].get("Restarting")
 
 
 def _describe_exit(details: dict[str, Any]) -> str:

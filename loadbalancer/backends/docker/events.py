@@ -5,8 +5,9 @@ which lack that label.
 """
 
 import json
+import math
 import signal
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Any
 
@@ -45,11 +46,13 @@ class ContainerEvent:
     Args:
         container: The container id.
         number: The exit code or the signal number, depending on `kind`.
+        time: The Unix time on the engine's clock. An event without one counts as the newest.
     """
 
     container: str
     kind: ContainerEventKind
     number: int = 0
+    time: float = math.inf
 
 
 _KIND_BY_ACTION = {
@@ -70,6 +73,11 @@ def parse_event(event: dict[str, Any], label: str) -> ContainerEvent | None:
     Args:
         label: The label of the fleet's containers, as `name=value`.
     """
+    parsed = _parse_action(event, label)
+    return parsed and replace(parsed, time=event.get("timeNano", math.inf) / 1e9)
+
+
+def _parse_action(event: dict[str, Any], label: str) -> ContainerEvent | None:
     action, actor = event["Action"], event["Actor"]
     attributes = actor.get("Attributes") or {}
     if event["Type"] == "network":

@@ -61,6 +61,10 @@ class OwnContainer:
         self.details = details
         self._docker = docker
         self._shut_down = shut_down
+        self.plain_replacement: dict[str, Any] | None = None
+        """The inspect data of the web service's own container, if `has_successor` has found that Compose is
+        about to start it in place of the load balancer.
+        """
         self._is_disconnected = False
         """Whether the mounted Docker socket has been deleted on the host. If so, the engine is unreachable
         until this container restarts.
@@ -75,22 +79,30 @@ class OwnContainer:
         """
         if self._is_disconnected:
             return True
-        own_labels, own_id = get_labels(self.details), self.details["Id"]
         try:
             async with engine_call("check for a successor"):
-                listed = await self._docker.containers.list(
-                    all=True, filters={"label": [compose_labels.LABEL_REPLACE]}
-                )
-                for container in listed:
-                    if container.id != own_id and compose_labels.is_replacement(
-                        container["Labels"], own_labels, own_id
-                    ):
-                        with ignore_not_found():
-                            if get_container_env(await container.show()).get(IN_IMAGE_VARIABLE) == "1":
-                                return True
+                replacements = await self._inspect_replacements()
         except BackendError as error:
             log.warning("cannot check for a successor", code=LogCode.SUCCESSOR_UNKNOWN, reason=str(error))
+            return False
+        if any(get_container_env(details).get(IN_IMAGE_VARIABLE) == "1" for details in replacements):
+            return True
+        unstarted = (details for details in replacements if details["State"]["Status"] == "created")
+        self.plain_replacement = next(unstarted, None)
         return False
+
+    async def _inspect_replacements(self) -> list[dict[str, Any]]:
+        own_id = self.details["Id"]
+        replacements = []
+        for container in await self._docker.containers.list(all=True):
+            has_label = compose_labels.is_replacement(
+                container["Labels"] or {}, get_labels(self.details), own_id
+            )
+            has_name = compose_labels.has_replacement_name(container["Names"] or (), own_id)
+            if container.id != own_id and (has_label or has_name):
+                with ignore_not_found():
+                    replacements.append(await container.show())
+        return replacements
 
     def on_engine_unreachable(self, seconds: float) -> None:
         """Shut the load balancer down if the mounted Docker socket has been deleted, so that its container

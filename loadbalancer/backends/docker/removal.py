@@ -17,6 +17,7 @@ from loadbalancer.backends.docker.container_config import LABEL_FLEET
 from loadbalancer.backends.docker.images import RETAINED_REPOSITORY, get_tags, untag_image
 from loadbalancer.backends.docker.leader_lock import LeaderLock
 from loadbalancer.backends.docker.legacy_state import LABEL_RECORD, LABEL_SLEEP
+from loadbalancer.backends.docker.state_copy import STATE_COPY_FOLDER
 from loadbalancer.backends.docker.state_store import LABEL_DOCUMENT
 from loadbalancer.backends.docker.volume_leader_lock import open_volume_lock
 from loadbalancer.backends.fleet_parts import (
@@ -105,7 +106,9 @@ async def list_local_parts(docker: Docker, folder: Path, fleet: str) -> list[Fle
             for name in get_tags(image)
             if (match := _IMAGE_NAME.fullmatch(name)) and belongs_to(match[1], fleet)
         )
-    stored = sorted(path for kind in ("logs", "folders") for path in (folder / kind).glob("*"))
+    stored = sorted(
+        path for kind in ("logs", "folders", STATE_COPY_FOLDER) for path in (folder / kind).glob("*")
+    )
     files = [path for path in stored if belongs_to(path.name, fleet)]
     return [*parts, *map(make_file_part, files), *list_static_caches(folder, fleet, None)]
 

@@ -34,6 +34,7 @@ from loadbalancer.backends.docker.container_config import (
     get_labels,
     read_legacy_replica_count,
 )
+from loadbalancer.backends.docker.state_copy import StateCopy
 from loadbalancer.fleet.model.storage import StateCorruptedError, StateStorage
 
 LABEL_DOCUMENT = "loadbalancer.document"
@@ -215,14 +216,18 @@ class VolumeStorage(EngineStateStore, StateStorage):
         self._docker = docker
         self._fleet = fleet
         self._is_legacy_state_removed = False
+        self._copy = StateCopy(fleet)
 
     async def read_state(self) -> str:
         stored = await self.read()
+        if not stored and (stored := await self._copy.read()):
+            await self.write(stored)
         if self._is_legacy_state_removed:
             return stored
         return legacy_state.merge_legacy_state(await self._convert_legacy_state(stored), stored)
 
     async def write_state(self, text: str) -> None:
+        await self._copy.write(text)
         await self.write(text)
         if not self._is_legacy_state_removed:
             for label in (legacy_state.LABEL_RECORD, legacy_state.LABEL_SLEEP):

@@ -8,10 +8,14 @@ from collections.abc import Iterable, Mapping
 from posixpath import normpath
 from typing import Any
 
-from loadbalancer.config.container_template import COMPOSE_LABEL_PREFIX, ContainerTemplate
+from loadbalancer.backends.docker import compose_labels
+from loadbalancer.config.container_template import COMPOSE_LABEL_PREFIX, ComposeService, ContainerTemplate
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import ReplicaIdentity
+
+_ONE_OFF_NUMBER_OFFSET = 1000
+"""`docker compose port` asks the container with the lowest number, which must be the load balancer."""
 
 
 def clone_template(
@@ -38,8 +42,10 @@ def clone_template(
         )
     config = template.build_request()
     host = config["HostConfig"]
-    # The engine would restart a container that the reconciler is replacing, or one of an older version.
-    host.update(RestartPolicy={"Name": "no"}, AutoRemove=False)
+    host["AutoRemove"] = False
+    # The load balancer restarts a replica, but a worker of Compose remains when Compose replaces it.
+    if template.compose_service is None:
+        host["RestartPolicy"] = {"Name": "no"}
     if not is_own:  # The load balancer has the web service's address.
         host.update(PortBindings={}, PublishAllPorts=False)
         config.pop("MacAddress", None)
@@ -57,6 +63,34 @@ def clone_template(
     if identity.is_job:  # It runs another program.
         config.update(Tty=False, OpenStdin=False, StopSignal="SIGTERM")
     return config
+
+
+def build_compose_labels(
+    own_labels: Mapping[str, str], number: int, service: ComposeService | None
+) -> dict[str, str]:
+    """Return the labels that make a replica part of the load balancer's Compose project, if it has one.
+
+    A worker is an ordinary container of its `service`. Compose would scale the web service down to one
+    container, so any other replica is a one-off container, which `down --remove-orphans` still removes.
+    """
+    if compose_labels.LABEL_PROJECT not in own_labels:
+        return {}
+    shared = (compose_labels.LABEL_PROJECT, compose_labels.LABEL_SERVICE, f"{COMPOSE_LABEL_PREFIX}version")
+    labels = {name: value for name, value in own_labels.items() if name.startswith(shared)}
+    if service is None:
+        return labels | {
+            compose_labels.LABEL_ONE_OFF: "True",
+            compose_labels.LABEL_CONTAINER_NUMBER: str(_ONE_OFF_NUMBER_OFFSET + number),
+            compose_labels.LABEL_CONFIG_HASH: "",  # Compose ignores a container without this label.
+            "traefik.enable": "false",  # Traefik would pool the replica with the load balancer.
+        }
+    return labels | {
+        compose_labels.LABEL_SERVICE: service.name,
+        compose_labels.LABEL_ONE_OFF: "False",
+        compose_labels.LABEL_CONTAINER_NUMBER: str(number),
+        compose_labels.LABEL_CONFIG_HASH: service.config_hash,
+        compose_labels.LABEL_IMAGE: service.image_digest,
+    }
 
 
 def clone_endpoint(template: ContainerTemplate | None, network: str) -> dict[str, Any]:

@@ -22,6 +22,9 @@ The modules, in reading order:
 - `host_ports`: refuses a port that is taken.
 - `upgrades`: whether the load balancer's container stays.
 - `restarts`: the services that need a restart although they are unchanged.
+- `ports`: the HTTP port of a web service, and its other ports.
+- `replicas`: the anonymous volumes and the labels that replicas take over from Compose.
+- `retirement`: keeps the versions of a load balancer that Compose has removed.
 - `description`: puts a plan into words.
 - `definitions`: the Compose services that `up` adds.
 - `tables`: turns a plan into a service's table, as in `lb.toml`.

@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import PurePosixPath
 
 from loadbalancer.api.plan import PlanNote, make_data_note
+from loadbalancer.backends.docker.anonymous_volumes import find_unnamed_mounts
 from loadbalancer.backends.docker.container_config import LABEL_NUMBER, get_labels
 from loadbalancer.cli.compose import mounts
 from loadbalancer.cli.compose.observed import ObservedProject
@@ -51,8 +52,22 @@ def list_notes(project: ComposeProject, plan: Plan, observed: ObservedProject) -
         yield from _compare_mounts(project, plan, observed, name)
         yield from _compare_networks(plan, observed, name)
     for web in plan.webs:
+        yield from _list_abandoned_volumes(web, observed)
         for process in web.processes:
             yield from _compare_replicas(process, observed.list_containers(plan, process.service))
+
+
+def _list_abandoned_volumes(web: WebPlan, observed: ObservedProject) -> Iterator[PlanNote]:
+    """Yield the replicas' volumes that Compose's container lacks. A stopped load balancer passes none on."""
+    plain = observed.list_plain(web.web.service)
+    used = {name for container in plain for name in find_unnamed_mounts(container).values()}
+    for replica in observed.list_replicas(web.fleet, WEB) if plain else ():
+        for target, name in find_unnamed_mounts(replica).items():
+            if name not in used:
+                message = (
+                    f"keeps what Compose's container has at {target}; earlier data is in the volume {name}"
+                )
+                yield PlanNote(service=web.web.service, code="notice", message=message)
 
 
 def _compare_mounts(

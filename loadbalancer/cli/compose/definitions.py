@@ -3,10 +3,12 @@
 import hashlib
 import json
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from pathlib import PurePosixPath
 from typing import Any
 
+from loadbalancer.backends.docker.state_copy import STATE_COPY_VARIABLE
 from loadbalancer.cli.compose import limits
 from loadbalancer.cli.compose import model as queries
 from loadbalancer.cli.compose.connection import ADMIN_LISTEN, DEFAULT_ENGINE_SOCKET, SERVICE_LABEL
@@ -15,6 +17,7 @@ from loadbalancer.cli.compose.plan import Plan, WebPlan
 from loadbalancer.cli.compose.settings import EXTENSION
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.net.hostnames import is_loopback
+from loadbalancer.net.relay import PORTS_VARIABLE
 
 STATE_DIRECTORY = "/var/lib/loadbalancer"
 
@@ -35,28 +38,47 @@ their timeouts change.
 _ADDRESS_KEYS = ("ports", "expose", "labels", "container_name", "hostname")
 """The keys that belong to the web service's address, and therefore move to the load balancer."""
 
+_OWN_PATHS = (
+    *("/bin", "/etc/ssl/certs", "/lib", "/opt/venv", "/run", "/tmp", "/usr/bin", "/usr/lib"),  # noqa: S108
+    *("/usr/local/bin", "/usr/local/lib", DEFAULT_ENGINE_SOCKET, STATE_DIRECTORY),
+)
+"""What the load balancer needs in its container. A volume of the web service must not hide any of it."""
 
-def build_own_model(plan: Plan, web: WebPlan, image: str, engine_socket: str) -> Model:
+_SPARE_HTTP_PORT = 20080
+"""The container port of the redirect to HTTPS, if the web service itself listens on port 80."""
+
+
+def build_own_model(
+    plan: Plan, web: WebPlan, image: str, engine_socket: str, volumes: Mapping[str, str] | None = None
+) -> Model:
     """Return the project with the load balancer in place of the web service.
 
     It has no `depends_on`, because Compose 2.26 recreates a service together with its migration.
 
     Args:
         engine_socket: The path of the Docker socket on the engine's machine.
+        volumes: The existing anonymous volumes of the web service, by mount point.
     """
     name = web.web.service
     original = plan.model["services"][name]
     volume = get_state_volume(web.original_service)
     service = {key: original[key] for key in (*_ADDRESS_KEYS, "networks") if key in original}
     if web.settings.uses_https:
-        service["ports"] = list_https_ports(web)
+        others = [port for port in original.get("ports", ()) if _stays_published(web, port["target"])]
+        service["ports"] = [*list_https_ports(web), *others]
+    # With `nocopy`, a new volume gets its files from the first replica's image.
+    mounts: list[dict[str, Any]] = [
+        {"type": "volume", "target": target, "volume": {"nocopy": True}}
+        for target in web.web.anonymous_volumes
+        if can_hold_volume(target)
+    ]
     service |= {
         "image": image,
         "pull_policy": "never",
         "environment": {
             variable: value.replace("$", "$$") for variable, value in build_environment(plan, web).items()
         },
-        "volumes": [f"{engine_socket}:{DEFAULT_ENGINE_SOCKET}", f"{volume}:{STATE_DIRECTORY}"],
+        "volumes": [f"{engine_socket}:{DEFAULT_ENGINE_SOCKET}", f"{volume}:{STATE_DIRECTORY}", *mounts],
         "restart": "always" if original.get("restart") == "always" else "unless-stopped",
         "stop_grace_period": f"{compute_stop_grace(web)}s",
         "sysctls": {"net.ipv4.ip_unprivileged_port_start": "0"},
@@ -65,10 +87,22 @@ def build_own_model(plan: Plan, web: WebPlan, image: str, engine_socket: str) ->
     networks = [plan.model["networks"][network] for network in sorted(original.get("networks", ()))]
     digest = hashlib.sha256(json.dumps([service, networks], sort_keys=True).encode()).hexdigest()
     service["labels"] = {**original.get("labels", {}), SERVICE_LABEL: web.web.name, DIGEST_LABEL: digest}
+    declared: dict[str, Any] = {volume: {}}
+    for mount in mounts:  # The digest omits these names, because a new volume has none yet.
+        if source := (volumes or {}).get(mount["target"]):
+            mount["source"] = source
+            declared[source] = {"name": source, "external": True}
     return {
         **_with_services(plan.model, {name: service}),
-        "volumes": {**plan.model.get("volumes", {}), volume: {}},
+        "volumes": {**plan.model.get("volumes", {}), **declared},
     }
+
+
+def can_hold_volume(target: str) -> bool:
+    """Return whether the load balancer's container can mount the web service's anonymous volume at `target`.
+    Compose passes such a volume on to the container that replaces the load balancer.
+    """
+    return not any(PurePosixPath(path).is_relative_to(target) for path in _OWN_PATHS)
 
 
 def get_state_volume(web: str) -> str:
@@ -95,9 +129,36 @@ def build_environment(plan: Plan, web: WebPlan) -> dict[str, str]:
     if is_behind_proxy(plan, web):
         options["trusted_proxies"] = PRIVATE_NETWORKS
     options |= web.settings.own
-    return {
+    if web.settings.uses_https:
+        options["http_port"] = _get_redirect_port(web)
+    variables = {
         f"LB_{name.upper()}": _format_value(value) for name, value in options.items() if value is not None
     }
+    variables[STATE_COPY_VARIABLE] = "1"
+    if relayed := list_relayed_ports(web):
+        variables[PORTS_VARIABLE] = " ".join(map(str, relayed))
+    return variables
+
+
+def list_relayed_ports(web: WebPlan) -> list[int]:
+    """Return the ports that the load balancer passes on to a replica. With HTTPS, they include the HTTP port,
+    which the project's other services still use.
+    """
+    if not web.settings.uses_https:
+        return [*web.other_ports]
+    own = (str(web.settings.own.get("port", 443)), _get_redirect_port(web))
+    return [port for port in (web.port, *web.other_ports) if port and str(port) not in own]
+
+
+def _stays_published(web: WebPlan, port: int) -> bool:
+    """Return whether a load balancer with HTTPS publishes a port of the web service."""
+    return port != web.port and port in list_relayed_ports(web)
+
+
+def _get_redirect_port(web: WebPlan) -> str:
+    """Return the container port that redirects to HTTPS."""
+    published = str(web.settings.own.get("http_port", 80))
+    return str(_SPARE_HTTP_PORT) if published == str(web.port) == "80" else published
 
 
 def _format_value(value: object) -> str:
@@ -114,12 +175,12 @@ def is_behind_proxy(plan: Plan, web: WebPlan) -> bool:
 
 
 def list_https_ports(web: WebPlan) -> list[str]:
-    """Return what a load balancer with HTTPS publishes instead of the web service's ports."""
+    """Return what a load balancer with HTTPS publishes instead of the web service's HTTP port."""
     https, http = web.settings.own.get("port", 443), web.settings.own.get("http_port", 80)
     return [
         f"{https}:{https}",
         *([f"{https}:{https}/udp"] if web.settings.is_on("http3") else []),
-        *([f"{http}:{http}"] if str(http) != "0" else []),
+        *([f"{http}:{_get_redirect_port(web)}"] if str(http) != "0" else []),
     ]
 
 

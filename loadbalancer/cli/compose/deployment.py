@@ -11,7 +11,6 @@ from dataclasses import replace
 from functools import cached_property
 
 from loadbalancer.api.plan import PlanNote
-from loadbalancer.backends.docker.anonymous_volumes import build_handover_marker
 from loadbalancer.backends.docker.compose_labels import LABEL_PROJECT
 from loadbalancer.backends.docker.container_config import LABEL_HOSTNAME, get_labels
 from loadbalancer.cli.client.admin_client import AdminClient
@@ -24,6 +23,7 @@ from loadbalancer.cli.compose import (
     identity,
     orphans,
     removal,
+    replicas,
     restarts,
     selection,
     successor,
@@ -257,10 +257,10 @@ class ComposeDeployment:
         inspect = ("image", "inspect", "--format={{.Id}}", "--", self._image)
         return has_image(self._image) and own["Image"] == run_docker(*inspect)
 
-    def _build_own_model(self, plan: Plan, web: WebPlan) -> Model:
+    def _build_own_model(self, plan: Plan, web: WebPlan, volumes: dict[str, str] | None = None) -> Model:
         name = web.web.service
         image = self._kept_images.get(name, self._image)
-        model = definitions.build_own_model(plan, web, image, self._engine_socket)
+        model = definitions.build_own_model(plan, web, image, self._engine_socket, volumes)
         model["services"][name]["labels"] |= upgrades.build_labels(self._model, name)
         return model
 
@@ -364,20 +364,11 @@ class ComposeDeployment:
         """Keep a new load balancer from starting an old version, and pass the anonymous volumes of Compose's
         containers to the replicas.
         """
-        observed = self._observed
-        # Replicas that have lost only their load balancer are adopted instead.
-        if (
-            observed.find_load_balancer(web.fleet) is None
-            and (observed.list_plain(web.web.service) or not observed.list_replicas(web.fleet))
-            and removal.has_remains(web.fleet)
-        ):
-            removal.destroy_fleet(self._project.name, web.original_service, web.fleet, self._image)
-        fleet = f"{web.fleet}.{web.web.name}"
-        for process in web.processes:
-            for container in observed.list_plain(process.service)[:1]:
-                if marker := build_handover_marker(fleet, web.get_process_type(process), container):
-                    labels = (f"--label={name}={value}" for name, value in marker["Labels"].items())
-                    run_docker("volume", "create", *labels, marker["Name"])
+        stale = replicas.list_stale_replicas(web, self._observed)
+        replicas.hand_over_volumes(web, self._observed, stale or ())
+        if stale is not None and removal.has_remains(web.fleet):
+            with transaction.retiring(stale):
+                removal.retire_fleet(self._project.name, web.original_service, web.fleet, self._image)
 
     def _create(self, plan: Plan, web: WebPlan, table: ServiceTable) -> Container:
         """Deploy a service that has no container. After a failure, the load balancer stays for its logs."""
@@ -397,7 +388,7 @@ class ComposeDeployment:
     ) -> None:
         """Deploy with a new load balancer, in place of the previous one or of Compose's containers."""
         replaced = [own, *plain] if own else plain
-        model = self._build_own_model(plan, web)
+        model = self._build_own_model(plan, web, replicas.find_anonymous_volumes(web, self._observed))
         record = UndoRecord(
             name=successor.get_final_name(model, web.web.service),
             fleet=web.fleet,
@@ -435,13 +426,15 @@ class ComposeDeployment:
         services = [process.service for process in web.processes]
         names = [service + definitions.TEMPLATE_SUFFIX for service in services]
         templates = self._project.create_templates(definitions.build_template_model(plan, web), names)
-        return dict(zip(services, templates, strict=True))
+        by_service = dict(zip(services, templates, strict=True))
+        replicas.identify_workers(self._project, web, by_service)
+        return by_service
 
     def _start_load_balancer(self, plan: Plan, web: WebPlan) -> Container:
         """Start a load balancer that is stopped or missing, and return its container."""
         name = web.web.service
         self._project.run_model(
-            self._build_own_model(plan, web),
+            self._build_own_model(plan, web, replicas.find_anonymous_volumes(web, self._observed)),
             *("up", "--detach", "--no-deps", "--no-recreate", name),
             failure=f"Compose cannot start the load balancer as {name}; see its message above",
             step=("starting the load balancer", "started the load balancer"),
@@ -494,7 +487,7 @@ class ComposeDeployment:
         waiting = copy.deepcopy(table)
         for worker in dependent:
             waiting.options["process"][worker.name]["replicas"] = 0
-        return waiting if dependent else None
+        return waiting if dependent and web.fleet not in self._observed.saved else None
 
     def _send(self, container: str, table: ServiceTable) -> None:
         with AdminClient(connection.build_container_url(container)) as client:

@@ -1,5 +1,6 @@
 """Puts a plan into words. It shows names and paths, but no value of a variable or a setting. No I/O."""
 
+import re
 from collections.abc import Iterator, Mapping
 from enum import Enum
 from pathlib import PurePath
@@ -50,8 +51,10 @@ def _describe_web(plan: Plan, web: WebPlan, change: ContainerChange) -> Iterator
         yield _describe_process(worker, f"worker {web.web.name}.{worker.name}")
     if change is ContainerChange.KEEP:
         return
+    if relayed := definitions.list_relayed_ports(web):
+        yield f"it relays these TCP ports to a replica: {', '.join(map(str, relayed))}"
     if web.settings.uses_https:
-        ports = ", ".join(port.partition(":")[2] for port in definitions.list_https_ports(web))
+        ports = ", ".join(re.sub(r":\d+", "", port) for port in definitions.list_https_ports(web))
         yield f"it serves HTTPS, and publishes {ports} instead of the service's port"
     if definitions.is_behind_proxy(plan, web) and "trusted_proxies" not in web.settings.own:
         yield "it trusts the forwarding headers of proxies at private addresses"
@@ -73,6 +76,7 @@ def _describe_web(plan: Plan, web: WebPlan, change: ContainerChange) -> Iterator
         f"`docker compose run` or `up` of a service that depends on {name} will remove the load balancer, "
         "unless you pass --no-deps"
     )
+    yield "`docker compose down` will need --remove-orphans to remove the replicas and to free their volumes"
     if change is not ContainerChange.RECREATE:
         yield "this and every later version gets new containers, without the files written outside volumes"
 
@@ -118,6 +122,12 @@ def list_warnings(plan: Plan, managed: set[str]) -> Iterator[str]:
         for process in web.processes:
             for source in _list_source_mounts(services[process.service]):
                 yield f"{process.service}: mounts source code from {source}, which a rollback cannot restore"
+        for target in web.web.anonymous_volumes:
+            if not definitions.can_hold_volume(target):
+                yield (
+                    f"{name}: if Compose replaces the load balancer, the anonymous volume at {target} starts "
+                    "empty; give data that matters a named volume"
+                )
         if web.web.reason and web.web.count == 1 and plan.proxies:
             yield (
                 f"{name}: requests wait while it restarts, and fail if that outlasts the timeout of "

@@ -7,14 +7,13 @@ from dataclasses import dataclass, field
 from posixpath import normpath
 from typing import Any
 
-from loadbalancer.cli.compose import limits
+from loadbalancer.cli.compose import limits, ports
 from loadbalancer.cli.compose import model as queries
-from loadbalancer.cli.compose.model import Model, ProjectRefusedError, Service
+from loadbalancer.cli.compose.model import Model, Service
 from loadbalancer.cli.compose.selection import Webs, suggest_workers
-from loadbalancer.cli.compose.settings import EXTENSION, Table, WebSettings, read_settings
+from loadbalancer.cli.compose.settings import Table, WebSettings, read_settings
 from loadbalancer.config.option_types import split_lines
 from loadbalancer.config.service_spec import WEB
-from loadbalancer.error_codes import ErrorCode
 
 START_TIMEOUT_SECONDS = 300
 """Many images run their migrations when they start. A queued request waits just as long."""
@@ -34,8 +33,6 @@ _WEB_DEFAULTS = {
 }
 
 _STARTED = {"condition": "service_started", "required": True}
-
-_TRAEFIK_PORT_LABEL = re.compile(r"traefik\.http\.services\.[^.]+\.loadbalancer\.server\.port")
 
 
 @dataclass(frozen=True)
@@ -79,6 +76,7 @@ class WebPlan:
     Args:
         port: The port on which the web service listens, or None until its image is there to tell.
         original_service: The service's name at its first `up`. The fleet and its state keep that name.
+        other_ports: Its other TCP ports.
     """
 
     fleet: str
@@ -87,6 +85,7 @@ class WebPlan:
     port: int | None
     settings: WebSettings
     original_service: str
+    other_ports: tuple[int, ...] = ()
 
     @property
     def processes(self) -> tuple[ProcessPlan, ...]:
@@ -217,7 +216,9 @@ def _plan_web(
     model: Model, web: str, original: str, workers: tuple[str, ...], images: Mapping[str, ImageDefaults]
 ) -> WebPlan:
     settings = read_settings(model, web)
-    port = _choose_port(web, model["services"][web], settings, images.get(web))
+    image_ports = images[web].ports if web in images else None
+    port = ports.choose_http_port(web, model["services"][web], settings, image_ports)
+    other_ports = ports.list_other_ports(model, web, port, image_ports or ())
     defaults: Table = {**_WEB_DEFAULTS, **({"replica_port": port} if port else {})}
     if host := _get_first_host(settings):  # Django logs a traceback for each request with another host.
         defaults["heartbeat_host"] = host
@@ -235,7 +236,7 @@ def _plan_web(
         options = settings.processes.get(worker, {})
         worker_plans[process] = _plan_process(model, worker, process, options, images, is_worker=True)
     fleet = get_fleet(model["name"], original)
-    return WebPlan(fleet, web_plan, (*worker_plans.values(),), port, settings, original)
+    return WebPlan(fleet, web_plan, (*worker_plans.values(),), port, settings, original, other_ports)
 
 
 def _get_first_host(settings: WebSettings) -> str:
@@ -290,44 +291,3 @@ def _list_anonymous_volumes(service: Service, image: ImageDefaults) -> tuple[str
             targets.discard(normpath(volume["target"]))
     targets -= {normpath(mount.partition(":")[0]) for mount in service.get("tmpfs", ())}
     return tuple(sorted(targets))
-
-
-def _choose_port(
-    name: str, service: Service, settings: WebSettings, image: ImageDefaults | None
-) -> int | None:
-    """Return the web service's one port, or None if only its missing image can tell."""
-    published = [f"{port['target']}/{port.get('protocol', 'tcp')}" for port in service.get("ports", ())]
-    exposed = [str(port) if "/" in str(port) else f"{port}/tcp" for port in service.get("expose", ())]
-    if (given := settings.options.get("replica_port")) is not None:
-        if not str(given).isdecimal():
-            raise ProjectRefusedError(
-                f"{EXTENSION}.replica-port: must be a number", code=ErrorCode.INVALID_OPTION
-            )
-        return _check_single_port(name, "ports", [f"{given}/tcp", *published])
-    if published:
-        _check_single_port(name, "ports", published)
-    if published or exposed:
-        return _check_single_port(name, "expose", [*published, *exposed])
-    labels = service.get("labels", {})
-    routed = {port for label, port in labels.items() if _TRAEFIK_PORT_LABEL.fullmatch(label)}
-    if len(routed) == 1 and (port := str(*routed)).isdecimal():
-        return int(port)
-    if image is None:
-        return None
-    if len(image.ports) != 1:
-        declared = " and ".join(image.ports) or "none"
-        raise limits.make_refusal(
-            name, "expose", f"is missing, and the image exposes {declared}; add the HTTP port there"
-        )
-    return _check_single_port(name, "expose", [*image.ports])
-
-
-def _check_single_port(name: str, key: str, ports: list[str]) -> int:
-    first, *further = dict.fromkeys(ports)
-    number, _, protocol = first.partition("/")
-    if further or protocol != "tcp" or not number.isdecimal():
-        found = ", ".join([first, *further][:5])
-        raise limits.make_refusal(
-            name, key, f"has {found}, but the load balancer forwards only one TCP port; keep the HTTP port"
-        )
-    return int(number)

@@ -70,6 +70,17 @@ class ComposeProject:
                 affected.add(json.loads(line)["id"])
         return affected
 
+    def read_config_hashes(self) -> dict[str, str]:
+        """Return the hash by which Compose tells whether a container is up to date, by service."""
+        # On the user's files, some versions of this command leave out the variables of `env_file`.
+        argv = [*self._get_model_options(self.model), "config", "--hash=*"]
+        result = _call_compose(argv, json.dumps(self.model), subprocess.PIPE)
+        if result.returncode:
+            raise CommandError(
+                "`docker compose config` failed; see its message above", code=ErrorCode.DOCKER_ERROR
+            )
+        return dict(line.split() for line in result.stdout.splitlines())
+
     def _get_model_options(self, model: Model) -> list[str]:
         profiles = {name for service in model["services"].values() for name in service.get("profiles", ())}
         options = ComposeOptions(

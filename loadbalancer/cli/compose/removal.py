@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from loadbalancer.backends.docker import compose_labels
 from loadbalancer.backends.docker.container_config import LABEL_FLEET
+from loadbalancer.backends.docker.state_copy import STATE_COPY_VARIABLE
 from loadbalancer.backends.docker.state_store import LABEL_DOCUMENT
 from loadbalancer.cli.compose import connection, definitions
 from loadbalancer.cli.compose.builds import remove_previous_tags
@@ -32,10 +33,13 @@ def take_down(given: ComposeOptions, names: Sequence[str], prebuilt: str | None)
             )
     for web in names or reversed(known):
         image = None
+        # They stop first, each within its own grace period, because they may need the web service.
+        if workers := project.find_running(project.stored.webs.get(web, ())):
+            run_docker("stop", *workers)
         # An `up` that was killed may have left two.
         for container in (one.name for one in containers if one.web_service == web):
             image = run_docker("container", "inspect", "--format={{.Image}}", container)
-            run_docker("stop", container)  # The load balancer drains and removes its replicas.
+            run_docker("stop", container)  # The load balancer drains and stops its web replicas.
             run_docker("rm", container)
         original = project.stored.get_original_name(web)
         if has_remains(fleet := get_fleet(project.name, original)):
@@ -73,11 +77,18 @@ def has_remains(fleet: str) -> bool:
 
 
 def destroy_fleet(project: str, web: str, fleet: str, image: str) -> None:
-    """Remove the replicas, versions and logs of a load balancer that no longer runs.
+    """Remove the replicas, versions and logs of a load balancer that no longer runs."""
+    _run_with_state(project, web, image, "destroy", "--yes", fleet)
 
-    Its next start would otherwise run the last version first, whatever has happened to the data since.
-    `destroy` runs in a container, because the engine may be on another machine.
-    """
+
+def retire_fleet(project: str, web: str, fleet: str, image: str) -> None:
+    """Make the next load balancer wait for `up`, which continues the version history. See `retirement`."""
+    options = ("--entrypoint=python", f"--env={STATE_COPY_VARIABLE}=1")
+    _run_with_state(project, web, *options, image, "-m", "loadbalancer.cli.compose.retirement", fleet)
+
+
+def _run_with_state(project: str, web: str, *arguments: str) -> None:
+    """Call `docker run` with the mounts of a load balancer, because the engine may be on another machine."""
     filters = (
         f"--filter=label={compose_labels.LABEL_PROJECT}={project}",
         f"--filter=label={compose_labels.LABEL_VOLUME}={definitions.get_state_volume(web)}",
@@ -86,4 +97,4 @@ def destroy_fleet(project: str, web: str, fleet: str, image: str) -> None:
     mounts = [f"{connection.find_engine_socket()}:{connection.DEFAULT_ENGINE_SOCKET}"]
     mounts += [f"{volume}:{definitions.STATE_DIRECTORY}" for volume in volumes[:1]]
     options = ("--rm", "--network=none", *(f"--volume={mount}" for mount in mounts))
-    run_docker("run", *options, image, "destroy", "--yes", fleet)
+    run_docker("run", *options, *arguments)

@@ -5,7 +5,7 @@ import copy
 from collections.abc import Mapping
 from pathlib import Path
 
-from loadbalancer.cli.compose import definitions
+from loadbalancer.cli.compose import definitions, ports
 from loadbalancer.cli.compose.model import ProjectRefusedError
 from loadbalancer.cli.compose.plan import Plan, WebPlan
 from loadbalancer.cli.compose.project import Container
@@ -14,7 +14,9 @@ from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.project import file as project_file
 from loadbalancer.cli.project.file import ServiceTable
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
+from loadbalancer.config.loader.service_tables import HOST_PATTERN
 from loadbalancer.config.loader.sources import load_settings
+from loadbalancer.config.option_types import split_lines
 from loadbalancer.util.time_slicing import run_in_steps
 
 _PLACEHOLDER: Container = {
@@ -39,6 +41,8 @@ def read_table(plan: Plan, web: WebPlan, directory: str) -> ServiceTable:
     processes = {name: table for name, table in web.settings.processes.items() if name not in workers}
     processes |= {worker.name: worker.options for worker in web.workers}
     options = copy.deepcopy({**web.web.options, **({"process": processes} if processes else {})})
+    if (hosts := split_lines(options.get("host"))) and isinstance(hosts, list | tuple):
+        options["host"] = [*hosts, *(name for name in _list_internal_hosts(plan, web) if name not in hosts)]
     table = ServiceTable(web.web.name, Path(directory, EXTENSION), options)
     try:
         project_file.resolve_paths(table)
@@ -52,6 +56,14 @@ def read_table(plan: Plan, web: WebPlan, directory: str) -> ServiceTable:
     with refusing():
         asyncio.run(run_in_steps(load_project(request, settings)))
     return table
+
+
+def _list_internal_hosts(plan: Plan, web: WebPlan) -> list[str]:
+    """Return the hosts that the other services send. With HTTPS, their connections are relayed instead."""
+    if web.settings.uses_https or len(plan.model["services"]) == 1:
+        return []
+    names = {name.lower() for name in ports.list_hostnames(plan.model, web.web.service)}
+    return sorted(filter(HOST_PATTERN.fullmatch, names))
 
 
 def set_templates(table: ServiceTable, web: WebPlan, templates: Mapping[str, Container]) -> None:

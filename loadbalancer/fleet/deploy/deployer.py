@@ -452,6 +452,9 @@ class Deployer:
             return False
         if self._replica_set.phase is not FleetPhase.OPENING:
             return not desired.served and all(replica.down_count for replica in members)
+        if get_spec(desired.current_version).container_template is not None:
+            # Plain Compose may have migrated the data since, so the old version must not start first.
+            return not any(member.live_instances for member in members if not member.is_worker)
         previous = desired.find_deployment(
             lambda record: record.is_config and record is not desired.preparing
         )

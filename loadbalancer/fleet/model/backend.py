@@ -15,7 +15,7 @@ from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.fleet.model.backup_driver import BackupDriver
 from loadbalancer.fleet.model.external import drop_own_replicas
-from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
 from loadbalancer.fleet.model.shared_secret import FleetToken
 from loadbalancer.fleet.model.storage import NullStorage, StateStorage
 
@@ -226,6 +226,16 @@ class Backend(Protocol):
         Args:
             grace: Seconds between SIGTERM and SIGKILL. 0 sends SIGKILL immediately.
         """
+
+    async def suspend(self, instance: Instance, grace: float) -> None:
+        """Like `stop`, but keep the container of a resumable instance. The replica's next `start` reuses or
+        removes it, and the next load balancer finds it as an instance that has exited.
+        """
+        await self.stop(instance, grace)
+
+    async def discard(self, identity: ReplicaIdentity | None = None) -> None:
+        """Remove what `suspend` has kept of one replica, or of all."""
+        return
 
     # Artifacts: the images, or for process replicas the folders, that the versions run
 

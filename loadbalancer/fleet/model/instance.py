@@ -273,6 +273,11 @@ class Instance:
         """The process type if the instance is a worker, otherwise None."""
         return self.version.spec.get_process(self.identity.process)
 
+    @property
+    def is_resumable(self) -> bool:
+        """Whether the replica's next instance of this version reuses the container, as Compose would."""
+        return self.version.spec.container_template is not None and not self.identity.is_job
+
     def get_stop_timeout(self, default: float) -> float:
         """Return the seconds between SIGTERM and SIGKILL: those of the process type, or else `default`."""
         worker = self.worker_spec

@@ -237,6 +237,28 @@ class Replica:
         return self.down_count > 0 and self.serving_instance is None
 
     @property
+    def is_compose_worker(self) -> bool:
+        """Whether Compose stops and starts the replica as a service of its own."""
+        return self.target.spec.for_process(self.identity.process).compose_service is not None
+
+    @property
+    def is_stopped_externally(self) -> bool:
+        """Whether this is a worker that a user has stopped or replaced with Compose."""
+        if not self.is_compose_worker or any(instance.id for instance in self.live_instances):
+            return False
+        return Reason.from_source(self.display_reason or "").code is ReasonCode.STOPPED_EXTERNALLY
+
+    @property
+    def is_waiting_for_user(self) -> bool:
+        """Like `is_stopped_externally`, once it is clear that the stop was not part of a restart."""
+        return self.is_stopped_externally and any(instance.problem for instance in self.live_instances)
+
+    def will_resume(self, stopping: Instance) -> bool:
+        """Return whether the next instance will reuse the container of a `stopping` one."""
+        is_current = stopping.version.shares_replicas_with(self.target)
+        return stopping.is_resumable and is_current and self.should_run and not self.live_instances
+
+    @property
     def is_draining(self) -> bool:
         """Whether a previous instance is still draining or stopping, after its skew window."""
         return any(
@@ -446,7 +468,10 @@ class Replica:
     def mark_down(self, failed: Instance, reason: str, *, is_first_replacement: bool) -> None:
         """Record that the instance `failed` has failed and that the replica now has no serving instance."""
         self.failure, self.failed_version, self.reason = failed.failure, failed.version, reason
-        self.down_count += 1
+        if self.is_compose_worker and failed.terminating.done():  # `docker compose stop` is no failure.
+            self.reason = failed.terminating.result()
+        else:
+            self.down_count += 1
         self.is_in_gap &= self.down_count < MAX_FAILURES_IN_GAP
         self.is_replaced_first |= is_first_replacement
         self._mark_state_changed()

@@ -30,14 +30,14 @@ from loadbalancer.fleet.model.dependencies import ListDependencies, wait_for_dep
 from loadbalancer.fleet.model.instance import Instance, InstancePhase
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.model.replica import Replica
-from loadbalancer.fleet.model.replica_set import ReplicaSet
+from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet
 from loadbalancer.fleet.model.timing import FleetTiming
 from loadbalancer.fleet.reconcile.external_servers import probe_addresses, watch_dns_changes
 from loadbalancer.log_codes import LogCode
 from loadbalancer.net.hostnames import LOOPBACK, LOOPBACK_V6
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.util.backoff import backoff_delays
-from loadbalancer.util.tasks import SupervisedTask
+from loadbalancer.util.tasks import BackgroundTasks, SupervisedTask
 from loadbalancer.util.waiting import wait_for_first
 
 READINESS_POLL_SECONDS = 0.05
@@ -112,6 +112,7 @@ class InstanceRunner:
         self._replica_set = replica_set
         self._clock = asyncio.get_running_loop().time
         self._tasks: dict[Instance, SupervisedTask] = {}
+        self._discards = BackgroundTasks()
         self._start_durations: deque[float] = deque(maxlen=START_HISTORY_SIZE)
         """Seconds that recent starts took until their first successful heartbeat."""
         self._error_counts: dict[Instance, int] = {}
@@ -131,11 +132,21 @@ class InstanceRunner:
         )
         task.start()
 
+    def discard(self, replica: Replica) -> None:
+        """Remove the suspended container of a replica that has left the fleet. A shutdown keeps it."""
+        if replica.target.spec.container_template is not None and not self._is_closing:
+            self._discards.start(self._backend.discard(replica.identity), f"discard {replica.hostname}")
+
+    @property
+    def _is_closing(self) -> bool:
+        return self._replica_set.phase is FleetPhase.CLOSING
+
     async def detach_all(self) -> None:
         """Stop the task of every instance, but leave the instances themselves running."""
         tasks, self._tasks = self._tasks, {}
         for task in tasks.values():
             await task.stop()
+        await self._discards.join()
 
     async def _run(self, replica: Replica, instance: Instance) -> None:
         handlers = {
@@ -513,9 +524,11 @@ class InstanceRunner:
         delays, attempts = backoff_delays(self._timing.backoff, self._timing.backoff_max), 0
         while True:
             phase_changed = instance.phase_changed
+            is_kept = replica.will_resume(instance) or (instance.is_resumable and self._is_closing)
+            stop = self._backend.suspend if is_kept else self._backend.stop
             try:
-                if not await wait_for_first(self.forced_shutdown, work=self._backend.stop(instance, grace)):
-                    await self._backend.stop(instance, 0)
+                if not await wait_for_first(self.forced_shutdown, work=stop(instance, grace)):
+                    await stop(instance, 0)
                 return
             except BackendError as error:
                 attempts += 1

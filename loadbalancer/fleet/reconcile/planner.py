@@ -275,6 +275,8 @@ def _plan_convergence(
     if matching is None and replica.instances and orders.stops_first(replica):
         if (serving := replica.serving_instance) is not None:
             yield ReconcileAction(ActionKind.STOP_FIRST, replica, serving, "the target revision has changed")
+    elif any(map(replica.will_resume, replica.instances)):
+        return  # The container must have stopped before it can start again.
     elif matching is None:
         # Its `/add` will fail.
         has_failed = replica.membership is MembershipState.JOINING and replica.down_count

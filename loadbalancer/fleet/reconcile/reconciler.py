@@ -189,6 +189,7 @@ class Reconciler:
                 self._start_instance(replica, orders)
             case ActionKind.REMOVE:
                 self._replica_set.remove(replica)
+                self._runner.discard(replica)
             case ActionKind.PROMOTE if instance is not None:
                 self._promote(replica, instance)
                 self._warn_about_shared_volumes(replica, instance, orders)

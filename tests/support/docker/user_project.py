@@ -61,8 +61,8 @@ class UserProject:
     def loadbalancer(self, *arguments: str, status: int = 0) -> str:
         return self._run(sys.executable, "-m", "loadbalancer", *arguments, status=status)
 
-    def compose(self, *arguments: str) -> None:
-        self._run("docker", "compose", *arguments, status=0)
+    def compose(self, *arguments: str) -> str:
+        return self._run("docker", "compose", *arguments, status=0)
 
     def get_release(self) -> str | None:
         """Return the version that serves, from a path that a load balancer usually keeps for itself."""
@@ -79,11 +79,11 @@ class UserProject:
         return [docker("exec", id, "cat", "/release") for id in self.list_replicas(web)]
 
     def list_services(self) -> list[str]:
-        """Return the service of each of Compose's containers."""
+        """Return the service of each container that Compose has created."""
         filters = [
             f"--filter=label=com.docker.compose.{label}" for label in (f"project={self.name}", "oneoff")
         ]
-        template = '{{.Label "com.docker.compose.service"}}'
+        template = '{{if not (.Label "loadbalancer.fleet")}}{{.Label "com.docker.compose.service"}}{{end}}'
         return sorted(docker("ps", "--all", *filters, "--format", template).split())
 
     def get_start(self, service: str) -> str:

@@ -279,7 +279,7 @@ def test_the_port(keys: Service, settings: object, image: ImageDefaults | None, 
     assert plan_for(make_model(settings, web=keys), image=image).webs[0].port == port
 
 
-@pytest.mark.parametrize("ports", [(), ("22/tcp", "80/tcp"), ("53/udp",)])
+@pytest.mark.parametrize("ports", [(), ("81/tcp", "80/tcp"), ("53/udp",)])
 def test_an_image_must_expose_one_port_if_the_service_names_none(ports: tuple[str, ...]) -> None:
     assert refuse(make_model(web={}), image=ImageDefaults(ports)).message.startswith("services.web.expose:")
 
@@ -290,10 +290,10 @@ def test_an_image_must_expose_one_port_if_the_service_names_none(ports: tuple[st
 @pytest.mark.parametrize(
     ("name", "keys", "key"),
     [
-        ("web", {"ports": [*publish(80), *publish(22)]}, "ports"),
+        ("web", {"ports": [*publish(80), *publish(81)]}, "ports"),
         ("web", {"ports": [*publish(443), *publish(443, "udp")]}, "ports"),
         ("web", {"ports": publish(53, "udp")}, "ports"),
-        ("web", {"expose": ["9000"]}, "expose"),
+        ("web", {"expose": ["9000/udp"]}, "expose"),
         ("web", {"network_mode": "host"}, "network_mode"),
         ("celery", {"network_mode": "service:db"}, "network_mode"),
         ("web", {"networks": {"default": {"ipv4_address": "10.0.0.2"}}}, "networks.default.ipv4_address"),

@@ -2,13 +2,14 @@
 
 import json
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from tests.support.container_templates import SECRET, image_id, make_inspect_data
-from tests.support.control.rig import ControlPlaneRig, scenario
+from tests.support.control.rig import ControlPlaneRig, ServiceBackend, scenario
 
 
 def build_options(web: int = 1, worker: int = 2, **config: Any) -> dict[str, Any]:
@@ -113,3 +114,27 @@ async def test_deploy_changes_variables_but_not_the_image(world: ControlPlaneRig
     await world.call("POST", "/web/deploy", {"env": {"PASSWORD": "new"}})
     await world.settle()
     assert {version.spec.all_variables["PASSWORD"] for version in get_running(world).values()} == {"new"}
+
+
+@pytest.mark.slow
+@scenario
+async def test_a_container_is_kept_until_its_version_or_its_replica_goes(world: ControlPlaneRig) -> None:
+    await world.start("", backend="docker")
+    await up(world, build_options())
+    with (
+        patch.object(ServiceBackend, "suspend", autospec=True, side_effect=ServiceBackend.stop) as suspend,
+        patch.object(ServiceBackend, "discard") as discard,
+    ):
+        await up(world, build_options(3, 4))
+        suspend.assert_not_called()
+
+        engine = world.engines["web"]
+        for container in [*engine.running.values()]:
+            engine.terminate(container, "killed by SIGKILL")
+        await world.settle()
+        assert suspend.call_count == len(engine.running) == 2
+
+        await world.controllers["web"].fleet.scale("celery", 0)
+        await world.restart("stop", backend="docker")
+        assert [call.args[1].identity.hostname for call in suspend.call_args_list[2:]] == ["web-1"]
+        assert [call.args[0].hostname for call in discard.call_args_list] == ["web-celery-1"]

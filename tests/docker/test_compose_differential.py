@@ -1,0 +1,184 @@
+"""The same commands on a plain Compose project and on one with a load balancer.
+
+After each step, ours must respond at every address and have every file that the plain project has. The one
+documented exception is the web container's own file system when Compose and the load balancer swap places.
+
+With `TEST_RESTART_ENGINE=1`, a reboot really restarts the engine. Set it only for an engine that you have
+started for this test.
+"""
+
+import json
+import os
+import random
+import signal
+import subprocess
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from analysis.harness.docker_cli import docker
+from loadbalancer.cli.client.admin_client import AdminClient
+from loadbalancer.cli.compose.connection import SERVICE_LABEL, build_container_url
+from tests.support.docker.probe_project import WAIT_SECONDS, ProbeProject
+from tests.support.harness import eventually, free_port
+
+STEPS = (
+    *("edit, up", "up", "restart", "stop, start", "stop, prune volumes, start", "crash", "prune", "reboot"),
+    *("run --rm -T cli", "run --rm -T --no-deps cli", "up -d web", "up -d jobs", "up -d runner", "down, up"),
+    *(
+        "restart web",
+        "restart jobs",
+        "stop jobs, up",
+        "stop jobs, prune, up",
+        "stop, up",
+        "stop jobs, edit, up",
+    ),
+)
+"""Each step is a list of commands, after which the whole project runs."""
+
+STEPS_PER_SEQUENCE = 5
+
+UP = ("up", "web", "--worker", "jobs")
+
+
+@pytest.fixture
+def ours(own_image: None, tmp_path: Path) -> Iterator[ProbeProject]:
+    project = ProbeProject(tmp_path)
+    yield project
+    for id in project.list_containers("--all", f"--filter=label={SERVICE_LABEL}"):
+        subprocess.run(["docker", "logs", "--tail=60", id])  # pytest shows this after a failure.
+    project.remove()
+
+
+@pytest.fixture
+def plain(tmp_path: Path) -> Iterator[ProbeProject]:
+    project = ProbeProject(tmp_path)
+    yield project
+    project.remove()
+
+
+def run_step(project: ProbeProject, step: str, up: Callable[[], object]) -> None:
+    for command in step.split(", "):
+        match command:
+            case "up":
+                up()
+            case "edit":
+                project.set_release(str(int(project.release) + 1))
+            case "crash":
+                for service in ("web", "jobs"):
+                    project.call(f"{service}:5679", "POST", "/exit")
+            case "prune":
+                docker(
+                    "container",
+                    "prune",
+                    "--force",
+                    f"--filter=label=com.docker.compose.project={project.name}",
+                )
+                project.prune_volumes()
+            case "prune volumes":
+                project.prune_volumes()
+            case "reboot":
+                with_restart_policy = project.list_containers(
+                    "--filter=label=com.docker.compose.oneoff=False"
+                )
+                for id in project.list_containers(f"--filter=label={SERVICE_LABEL}"):
+                    docker("kill", id)  # It must not see the others exit.
+                docker("kill", *project.list_containers())
+                docker("start", *with_restart_policy)
+            case _:
+                project.compose(*command.split())
+
+
+def restart_engine(projects: Sequence[ProbeProject]) -> None:
+    own = {id for project in projects for id in project.list_containers()}
+    assert {*docker("ps", "--quiet").split()} == own, "somebody else is using this engine"
+    pid_file = Path("/run/docker.pid")
+    pid = int(pid_file.read_text())
+    argv = Path(f"/proc/{pid}/cmdline").read_text().split("\0")[:-1]
+    os.kill(pid, signal.SIGTERM)
+    eventually(lambda: not pid_file.exists(), "the engine has stopped", WAIT_SECONDS)
+    subprocess.run(["setsid", "--fork", *argv], cwd="/", stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    eventually(
+        lambda: subprocess.run(["docker", "ps"], capture_output=True).returncode == 0,
+        "the engine has started",
+        WAIT_SECONDS,
+    )
+
+
+def has_load_balancer(project: ProbeProject) -> bool:
+    return bool(project.list_containers(f"--filter=label={SERVICE_LABEL}"))
+
+
+def compare(plain: ProbeProject, ours: ProbeProject, steps: Sequence[str]) -> None:
+    excused: set[str] = set()
+    expected: set[str] = set()
+    for number, step in enumerate(("up", *steps)):
+        print(f"step {number}: {step}")
+        had_load_balancer = has_load_balancer(ours)
+        if step == "reboot" and os.environ.get("TEST_RESTART_ENGINE") == "1":
+            restart_engine([plain, ours])
+        else:
+            with ThreadPoolExecutor(1) as executor:
+                reference = executor.submit(run_step, plain, step, lambda: plain.compose("up", "--detach"))
+                run_step(ours, step, lambda: ours.loadbalancer(*UP))
+                reference.result()
+        if has_load_balancer(ours) != had_load_balancer:
+            assert step in ("run --rm -T cli", "up -d web") or step.endswith("up")
+            excused |= {file for file in expected if file.startswith("web/container/")}
+        for project in (plain, ours):
+            project.wait_for_addresses(project.release)
+            assert project.get_release() == project.release
+            assert len(project.list_containers("--filter=label=com.docker.compose.service=jobs")) == 1
+        expected = plain.add_files(str(number))
+        assert expected - excused - ours.add_files(str(number)) == set()
+
+
+def test_containers_survive_restarts(plain: ProbeProject, ours: ProbeProject) -> None:
+    compare(plain, ours, ["restart", "up -d jobs", "stop, prune volumes, start", "crash", "reboot"])
+
+    assert ours.compose("exec", "-T", "jobs", "printenv", "RELEASE").strip() == "1"
+    assert "release 1 has started" in ours.compose("logs", "jobs")
+    ours.compose("down", "--volumes", "--remove-orphans")
+    assert ours.list_containers("--all") == []
+    assert docker("volume", "ls", "--quiet", f"--filter=name={ours.name}_web") == ""
+
+
+def test_data_and_versions_survive_when_compose_replaces_the_load_balancer(
+    plain: ProbeProject, ours: ProbeProject
+) -> None:
+    compare(plain, ours, ["run --rm -T cli", "edit, up"])
+    # The replica, Compose's container, and the new version: the old one does not run on newer data.
+    assert (ours.directory / "web/starts").read_text().split() == ["1", "1", "2"]
+
+    ours.loadbalancer("rollback")
+    ours.wait_for_addresses("1")
+    assert ours.get_release() == "1"
+
+    ours.compose("stop", "jobs")
+    wait_for_problem(ours, "web-jobs-1")
+    assert ours.call("jobs:5679") == {}
+    ours.compose("up", "--detach", "jobs")  # The files describe release 2, so Compose replaces the worker.
+    wait_for_problem(ours, f"{ours.name}-jobs-1")
+    assert len(ours.list_containers("--filter=label=com.docker.compose.service=jobs")) == 1
+
+    settings = {"host": "localhost", "tls-local": True, "port": free_port(), "http-port": 0}
+    ours.write("compose.override.yaml", json.dumps({"x-loadbalancer": settings}))
+    ours.loadbalancer("up")
+    ours.wait_for_addresses("2")
+    assert {"web/anonymous/0", "jobs/anonymous/0"} <= ours.add_files("last")
+
+
+def wait_for_problem(project: ProbeProject, container: str) -> None:
+    def is_reported() -> bool:
+        with AdminClient(build_container_url(f"{project.name}-web-1")) as client:
+            return any(container in problem["trouble"] for problem in client.get_status()["problems"])
+
+    eventually(is_reported, f"the status names {container}", WAIT_SECONDS)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(50))
+def test_random_sequence(plain: ProbeProject, ours: ProbeProject, seed: int) -> None:
+    compare(plain, ours, random.Random(seed).sample(STEPS, STEPS_PER_SEQUENCE))
