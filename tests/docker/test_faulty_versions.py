@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from analysis.harness.docker_cli import remove_fleet_state
 from tests.support.docker.balancer import DockerBalancer
 from tests.support.docker.user_project import BASE_IMAGE, UserProject
 from tests.support.faulty_versions import ComposeSite, ProjectSite, check_all_faults
@@ -12,6 +13,7 @@ from tests.support.faulty_versions import ComposeSite, ProjectSite, check_all_fa
 def test_old_container_outlasts_faulty_versions(fleet: str, tmp_path: Path) -> None:
     with DockerBalancer(fleet, "--image", BASE_IMAGE, replicas=0) as lb:
         check_all_faults(ProjectSite(lb, tmp_path, "python", f'image = "{BASE_IMAGE}"'))
+    remove_fleet_state(f"{fleet}.shop")
 
 
 @pytest.mark.long

@@ -82,7 +82,7 @@ class ComposeSite(Site):
         project.write(
             "compose.yaml", json.dumps({"services": {"web": web, "worker": {**shared, "command": "worker"}}})
         )
-        return project.loadbalancer("up", status=status)
+        return project.loadbalancer("up", "web", "--worker", "worker", status=status)
 
     def get(self, path: str) -> HttpResponse:
         return request(self._project.port, "GET", path)

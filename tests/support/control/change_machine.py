@@ -184,7 +184,6 @@ class ConfigChangeMachine:
             publisher._manager = _StaticFileManager()
 
         for target, name, value in (
-            (deployer, "IDLE_BAKE_SECONDS", ENDLESS_BAKE_SECONDS),
             (deployer, "DEFAULT_BAKE_SECONDS", ENDLESS_BAKE_SECONDS),
             (deployer.Deployer, "_can_skip_canary", lambda *_: False),
             (static_files.StaticFilePublisher, "__init__", create_without_disk),

@@ -234,7 +234,6 @@ class VersionHistoryMachine(RuleBasedStateMachine):
             mock.patch.object(rig, "ServiceBackend", lambda *args: HostBackend(self.host, *args))
         )
         self._stack.enter_context(mock.patch.object(deployer, "DEFAULT_BAKE_SECONDS", BAKE_SECONDS))
-        self._stack.enter_context(mock.patch.object(deployer, "IDLE_BAKE_SECONDS", BAKE_SECONDS))
         # The event loop never lags in virtual time, and measuring that ten times a second is costly.
         self._stack.enter_context(mock.patch.object(traffic_sampler, "LAG_PROBE_SECONDS", 1.0))
         timing = partial(FleetTiming, min_uptime=UPTIME_SECONDS)

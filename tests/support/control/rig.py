@@ -37,7 +37,7 @@ from loadbalancer.control import process_context, service_controller
 from loadbalancer.control.control_plane import ControlPlane
 from loadbalancer.error_codes import ERROR_CODE_HEADER, ErrorCode
 from loadbalancer.fleet.autoscaler import RequestDemand
-from loadbalancer.fleet.deploy import page_checker
+from loadbalancer.fleet.deploy import deployer, page_checker
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.health.probe import HeartbeatOutcome
 from loadbalancer.fleet.health.probe_http2 import MultiProtocolProber
@@ -344,6 +344,8 @@ def open_rig(seed: int = 1) -> Iterator[tuple[ControlPlaneRig, asyncio.Runner]]:
         world = ControlPlaneRig(Path(folder), stack.enter_context(capture_logs()), seed)
         stack.enter_context(mock.patch.dict("os.environ", XDG_STATE_HOME=folder))
         stack.enter_context(mock.patch.object(MultiProtocolProber, "probe", world.probe))
+        # Scenarios act during the bake time without sending requests, so it must not end early.
+        stack.enter_context(mock.patch.object(deployer, "IDLE_BAKE_SECONDS", None))
         stack.enter_context(mock.patch.object(page_checker, "request_page", world.request_page))
         stack.enter_context(mock.patch.object(MultiProtocolProber, "identify", world.identify))
         stack.enter_context(mock.patch.object(process_context, "wall_time", wall))

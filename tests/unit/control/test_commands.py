@@ -55,7 +55,8 @@ async def test_canary_has_requested_size(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", replicas=4))
     await world.call("POST", "/shop/deploy", {"image": "shop:2", "canary": 50, "bake": 100})
     await advance_time(50)
-    assert sorted(world.running_images()["shop"]) == ["shop:1", "shop:1", "shop:2", "shop:2"]
+    assert sorted(one.version for one in world.controllers["shop"].fleet.snapshot.upstreams) == [1, 1, 2, 2]
+    assert sorted(world.running_images()["shop"]) == ["shop:1"] * 4 + ["shop:2"] * 2, "two are in reserve"
 
 
 @scenario
