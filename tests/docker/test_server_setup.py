@@ -16,8 +16,6 @@ from tests.support.docker.systemd_server import ACME_OPTIONS, LOGIN, SITE, Syste
 from tests.support.harness import eventually
 from tests.support.load import background_load
 
-pytestmark = pytest.mark.long
-
 HOME = "/var/lib/loadbalancer"
 POSTGRES = "/usr/lib/postgresql/17/bin"
 URL = ("--url", f"ssh://{LOGIN}")
@@ -98,6 +96,11 @@ def test_admin_api_is_private(server: SystemdServer) -> None:
     assert "Host key" in server.client("services", "--url", "ssh://admin@unknown.test", status=1)
 
 
+def test_both_ports_accept_ipv6(server: SystemdServer) -> None:
+    listeners = server.shell("cat /proc/net/tcp6")
+    assert all(f"{0:032}:{port:04X} " in listeners for port in (80, 443))
+
+
 def test_applications_have_no_privileges(server: SystemdServer) -> None:
     logins = "journalctl -u ssh | grep -c Accepted"
     before = int(server.shell(logins))
@@ -144,12 +147,11 @@ def test_reboot_stops_even_kept_applications_in_order(server: SystemdServer) -> 
     server.shell(f"echo 'on-exit = \"keep\"' >> {CONFIG_FILE}; loadbalancer hot-restart")
     server.shell(f"sed -i /^on-exit/d {CONFIG_FILE}")
     start_task(server, 2)
-    server.shell("systemctl --no-block poweroff")
-    server.wait_for_power_off()
-    server.boot()
+    server.reboot()
     assert_clean_stop(server)
 
 
+@pytest.mark.long
 def test_token_rotation_fails_no_request(server: SystemdServer) -> None:
     original = server.shell(f"cat {CONFIG_FILE}") + "\n"
     public = original.replace('"none"', '"lb"') + "admin-public = true\n"
@@ -172,6 +174,7 @@ def make_release(folder: Path, added_line: str) -> Path:
     return folder
 
 
+@pytest.mark.long
 @pytest.mark.timeout(1800)
 def test_upgrades_fail_no_request(server: SystemdServer, tmp_path: Path) -> None:
     newer = make_release(tmp_path / "newer", "log.warning('running the newer release')")
@@ -195,6 +198,7 @@ def test_upgrades_fail_no_request(server: SystemdServer, tmp_path: Path) -> None
         server.client("setup", LOGIN, "--yes", sources=newer)
         assert "running the newer release" in server.shell("journalctl -u loadbalancer -ocat")
         server.client("setup", LOGIN, "--yes")
+    print(f"{len(statuses)} requests")
     assert {*statuses} == {200}
     assert (server.shell(current), list_applications(server)) == (first, applications)
     assert len(server.shell("ls /opt/loadbalancer/releases").split()) == 2

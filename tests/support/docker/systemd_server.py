@@ -60,16 +60,28 @@ class SystemdServer:
         """Run a script as root in the container, with `text` as its input, and return its output."""
         return _run("docker", "exec", "--interactive", self.name, "sh", "-ec", script, text=text)
 
-    def start_client(self, *arguments: str, sources: Path | None = None) -> "subprocess.Popen[str]":
-        """Start a `loadbalancer` command in the project, optionally with the code in `sources`."""
+    def log_in(self, command: str) -> str:
+        """Run a command as `admin` over SSH, and return its output."""
+        return _run(str(self.folder / "ssh"), LOGIN, command)
+
+    def load_image(self, image: str) -> None:
+        """Copy an image to the Docker Engine that `setup` has installed."""
+        _run("sh", "-c", 'docker save "$0" | docker exec --interactive "$1" docker load', image, self.name)
+
+    def start_client(
+        self, *arguments: str, sources: Path | None = None, project: str = "shop"
+    ) -> "subprocess.Popen[str]":
+        """Start a `loadbalancer` command in a project, optionally with the code in `sources`."""
         assert arguments[0] != "setup" or "@" in arguments[1]
         env = {name: value for name, value in os.environ.items() if not name.startswith("LB_")}
         env["PATH"] = f"{self.folder}:{env['PATH']}"
         env["LOADBALANCER_COMPILE"] = os.environ.get("TEST_SERVER_COMPILE", "0")
+        env["DOCKER_HOST"] = f"ssh://{LOGIN}"
+        env["XDG_STATE_HOME"] = str(self.folder / "state")
         env["PYTHONPATH"] = str(sources or Path(__file__).parents[3])
         return subprocess.Popen(
             [sys.executable, "-m", "loadbalancer", *arguments],
-            cwd=self.project,
+            cwd=self.folder / project,
             env=env,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
@@ -77,9 +89,11 @@ class SystemdServer:
             text=True,
         )
 
-    def client(self, *arguments: str, status: int = 0, sources: Path | None = None) -> str:
+    def client(
+        self, *arguments: str, status: int = 0, sources: Path | None = None, project: str = "shop"
+    ) -> str:
         """Like `start_client`, but check the exit status, and return the output."""
-        with self.start_client(*arguments, sources=sources) as process:
+        with self.start_client(*arguments, sources=sources, project=project) as process:
             output, _ = process.communicate()
         assert process.returncode == status, output
         return output
@@ -102,8 +116,11 @@ class SystemdServer:
         _run("docker", "start", self.name)
         eventually(lambda: self.shell("systemctl is-active ssh || true") == "active", "sshd runs")
 
-    def wait_for_power_off(self) -> None:
+    def reboot(self) -> None:
+        """Have systemd power off, and boot again. Pebble does not return."""
+        self.shell("systemctl --no-block poweroff")
         _run("docker", "wait", self.name)
+        self.boot()
 
     def authorize_client(self) -> None:
         folder = self.folder

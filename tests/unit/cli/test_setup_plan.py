@@ -29,6 +29,12 @@ def test_new_server_gets_docker_and_the_compiled_build() -> None:
     assert {"DOCKER=1", "COMPILE=1", "port = 443", 'admin-paths = "none"'} <= {*script.splitlines()}
 
 
+@pytest.mark.parametrize(("fact", "host"), [("ipv6", "::"), ("", "0.0.0.0")])
+def test_listens_on_ipv6_if_the_kernel_has_it(fact: str, host: str) -> None:
+    facts = parse_facts(f"system=debian\nsystemd\n{fact}")
+    assert make_plan(facts, RELEASE, {}).changed_options["host"] == host
+
+
 def test_omitted_options_keep_their_values() -> None:
     assert make_plan(SERVING, RELEASE, {}).steps == ()
     assert make_plan(SERVING, RELEASE, HTTPS).changed_options == {**HTTPS, "port": 443, "http-port": 80}
