@@ -20,6 +20,7 @@ The modules, in reading order:
 - `comparison`: compares mounts, networks and replica counts, with the help of `mounts`.
 - `orphans`: the containers of services that the files no longer have.
 - `host_ports`: refuses a port that is taken.
+- `shared_ports`: puts a project behind ports 80 and 443 of a server from `setup`.
 - `upgrades`: whether the load balancer's container stays.
 - `restarts`: the services that need a restart although they are unchanged.
 - `ports`: the HTTP port of a web service, and its other ports.

@@ -55,6 +55,7 @@ from loadbalancer.cli.compose.observed import (
 )
 from loadbalancer.cli.compose.plan import ImageDefaults, Plan, WebPlan, build_plan, get_fleet
 from loadbalancer.cli.compose.project import Container, load_project
+from loadbalancer.cli.compose.shared_ports import SharedPorts
 from loadbalancer.cli.compose.transaction import Transaction, UndoRecord
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output.plan_notes import confirm_notes, print_notes
@@ -110,6 +111,7 @@ class ComposeDeployment:
         selection.check_original_names(self._choices)
         self._deployed = [name for web, its_workers in self._webs.items() for name in (web, *its_workers)]
         self._engine_socket = engine_socket.result()
+        self._shared_ports = SharedPorts(self._project.name)
 
     def print_plan(self) -> None:
         """Print what `run` would do with the images that are there. Nothing is built, pulled or changed."""
@@ -193,6 +195,7 @@ class ComposeDeployment:
                 ports, volumes = config.get("ExposedPorts") or (), config.get("Volumes") or ()
                 images[name] = ImageDefaults(tuple(ports), tuple(volumes))
         plan = build_plan(self._model, self._webs, self._stored.webs, images, self._choices.original_names)
+        plan = self._shared_ports.adapt(plan)
         plan = comparison.apply_scaling(plan, self._observed)
         return plan, [tables.read_table(plan, web, self._project.directory) for web in plan.webs]
 
@@ -200,7 +203,7 @@ class ComposeDeployment:
         changes = {web.web.service: self._find_change(plan, web) for web in plan.webs}
         options = self._project.options.model_copy(update={"project_name": None})
         title = " ".join(["project", self._project.name, *options.to_arguments()])
-        for line in (title, *description.describe_plan(plan, changes)):
+        for line in (title, *description.describe_plan(plan, changes), *self._shared_ports.describe(plan)):
             print(make_printable(line), flush=True)
         managed = {name for web, workers in self._choices.webs.items() for name in (web, *workers)}
         warnings = [*description.list_warnings(plan, managed)]
@@ -261,7 +264,7 @@ class ComposeDeployment:
         name = web.web.service
         image = self._kept_images.get(name, self._image)
         model = definitions.build_own_model(plan, web, image, self._engine_socket, volumes)
-        model["services"][name]["labels"] |= upgrades.build_labels(self._model, name)
+        model["services"][name]["labels"] |= upgrades.build_labels(plan.model, name)
         return model
 
     # Changing
@@ -352,11 +355,13 @@ class ComposeDeployment:
                 elif own["State"].get("Health", {}).get("Status") != "healthy":  # It may have just started.
                     connection.wait_until_ready(connection.build_container_url(get_name(own)))
                 self._send(get_name(own), table)
+            self._shared_ports.update(web)
         elif own is not None or plain:
             self._replace(plan, web, table, own, plain)
             own = self._project.inspect_services([name])[name][0]
         else:
             own = self._create(plan, web, table)
+            self._shared_ports.update(web)
         if not any(own["NetworkSettings"]["Ports"].values()):  # Otherwise, the URL has been printed.
             print(f"{name}: {description.describe_address(plan, web, own)}", flush=True)
 
@@ -415,6 +420,7 @@ class ComposeDeployment:
             else:
                 self._restart_proxies(plan, update=False)
                 self._send(change.container, table)
+            self._shared_ports.update(web)
 
     def _send_first_version(self, plan: Plan, web: WebPlan, table: ServiceTable, container: str) -> None:
         self._restart_proxies(plan, update=True)

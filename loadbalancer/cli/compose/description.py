@@ -138,7 +138,8 @@ def list_warnings(plan: Plan, managed: set[str]) -> Iterator[str]:
             yield f"{name}: seems to speak FastCGI, and the deployment fails unless it speaks plain HTTP"
         if "VIRTUAL_HOST" in services[name].get("environment", {}):
             yield f"{name}: nginx-proxy follows VIRTUAL_HOST to the replicas, and bypasses the load balancer"
-        if "host" in web.settings.options and not (web.settings.uses_https or plan.proxies):
+        has_proxy = plan.proxies or "trusted_proxies" in web.settings.own
+        if "host" in web.settings.options and not (web.settings.uses_https or has_proxy):
             yield f"{name}: serves plain HTTP; for HTTPS, add acme-email to {EXTENSION}"
     if len(plan.webs) > 1:
         yield "each web service has its own load balancer, so they do not roll back together"

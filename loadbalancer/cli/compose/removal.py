@@ -14,6 +14,7 @@ from loadbalancer.cli.compose.image import ensure_image
 from loadbalancer.cli.compose.model import ProjectRefusedError
 from loadbalancer.cli.compose.plan import get_fleet
 from loadbalancer.cli.compose.project import load_project
+from loadbalancer.cli.compose.shared_ports import SharedPorts
 from loadbalancer.error_codes import ErrorCode
 
 
@@ -31,6 +32,9 @@ def take_down(given: ComposeOptions, names: Sequence[str], prebuilt: str | None)
                 f"{name} has no load balancer; to remove another service, run: docker compose down {name}",
                 code=ErrorCode.UNKNOWN_SERVICE,
             )
+    # After `docker compose down` and a prune, only the server remembers which service had a host.
+    removed = map(project.stored.get_original_name, names or (*known, *project.model["services"]))
+    SharedPorts(project.name).remove({get_fleet(project.name, name) for name in removed})
     for web in names or reversed(known):
         image = None
         # They stop first, each within its own grace period, because they may need the web service.

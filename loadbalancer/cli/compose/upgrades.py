@@ -25,7 +25,7 @@ _INPUT_KEYS = ("ports", "expose", "labels", "container_name", "hostname", "netwo
 
 
 def build_labels(model: Model, web: str) -> dict[str, str]:
-    """Return the labels from which a later `up` decides, given the user's own model."""
+    """Return the labels from which a later `up` decides, given the model of the plan."""
     values = [web, read_settings(model, web).own, *map(model["services"][web].get, _INPUT_KEYS)]
     digest = hashlib.sha256(json.dumps(values, sort_keys=True).encode()).hexdigest()
     return {RELEASE_LABEL: loadbalancer.__version__, INPUT_LABEL: digest}

@@ -12,6 +12,7 @@ from loadbalancer.cli.compose.connection import run_docker
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output.steps import print_result
 from loadbalancer.config.defaults import DEFAULT_SERVICE
+from loadbalancer.net.hostnames import is_loopback
 from loadbalancer.util.urls import ANY_HOST, DEFAULT_PORTS, WILDCARD_ADDRESSES, format_url
 
 if TYPE_CHECKING:
@@ -61,7 +62,7 @@ def complete_url(url: str, address: str) -> str | None:
         address: The address of the admin API.
 
     Returns:
-        The URL, or None if the port is not published.
+        The URL, or None if the port is not published for its host.
     """
     parts = urlsplit(url)
     port = parts.port or DEFAULT_PORTS[parts.scheme]
@@ -70,6 +71,10 @@ def complete_url(url: str, address: str) -> str | None:
         try:
             server, port = _find_published_address(address.removeprefix(CONTAINER_SCHEME), port)
         except (CommandError, ValueError):
+            return None
+        name = parts.hostname or ""
+        is_public_host = name != ANY_HOST and not is_loopback(name) and not name.endswith(".localhost")
+        if is_public_host and is_loopback(server or ""):  # Its clients use the port of a proxy.
             return None
     host = server if parts.hostname == ANY_HOST else parts.hostname
     return format_url(parts.scheme, host or "localhost", port, parts.path)

@@ -61,6 +61,7 @@ def test_terminal_shows_the_running_step_and_color(no_color: str, monkeypatch: p
         ("http://*:8000", "docker://web", "127.0.0.1:81", "http://127.0.0.1:81"),
         ("https://shop.test", "docker://web", "0.0.0.0:8443", "https://shop.test:8443"),
         ("http://*:8000", "docker://web", "", None),
+        ("http://shop.test:8000", "docker://web", "127.0.0.1:20000", None),
     ],
 )
 def test_url_is_the_one_that_visitors_use(

@@ -1,0 +1,97 @@
+"""The registration of Compose projects with a real load balancer. `tests/docker/test_shared_server.py` adds
+Docker, SSH and HTTPS.
+"""
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from loadbalancer.cli.compose import definitions, shared_ports
+from loadbalancer.cli.compose.plan import Plan, build_plan
+from loadbalancer.cli.compose.shared_ports import PORT_LABEL, Server, SharedPorts, choose_port
+from loadbalancer.cli.errors import CommandError
+from loadbalancer.cli.server.plan import ServerFacts
+from tests.support.harness import LoadBalancer, free_port, request
+
+HOST = "blog.example.com"
+
+
+@pytest.fixture(scope="module")
+def lb() -> Iterator[LoadBalancer]:
+    with LoadBalancer("--backend", "process", "--empty", replicas=None) as lb:
+        yield lb
+
+
+def use_server(monkeypatch: pytest.MonkeyPatch, port: int, labels: str = "", *, https: bool = False) -> None:
+    server = Server(f"http://127.0.0.1:{port}", ServerFacts(options={"tls-local": https}))
+    monkeypatch.setattr(shared_ports, "find_server", lambda: server)
+    monkeypatch.setattr(shared_ports, "run_docker", lambda *arguments: labels)
+
+
+def make_plan(project: str, *other_services: str, **settings: Any) -> Plan:
+    services: dict[str, Any] = {name: {"image": name} for name in other_services}
+    services["web"] = {"image": "blog", "ports": [{"target": 8000, "published": "80"}]}
+    return build_plan(
+        {"name": project, "services": services, "x-loadbalancer": settings}, {"web": ()}, {}, {}
+    )
+
+
+def register(project: str, **settings: Any) -> None:
+    shared = SharedPorts(project)
+    shared.update(shared.adapt(make_plan(project, **settings)).webs[0])
+
+
+def test_a_host_belongs_to_one_project_at_a_time(lb: LoadBalancer, monkeypatch: pytest.MonkeyPatch) -> None:
+    def get_status() -> int:
+        return request(lb.port, "GET", "/home", headers={"Host": HOST}).status
+
+    assert get_status() == 404
+    with LoadBalancer(replicas=1) as inner:
+        use_server(monkeypatch, lb.port, f"blog-web:{inner.port}\nwiki-web:{inner.port}")
+        register("blog", host=HOST)
+        register("blog", host=HOST)
+        with pytest.raises(CommandError, match="blog-web"):
+            SharedPorts("wiki").adapt(make_plan("wiki", host=HOST))
+        SharedPorts("wiki").remove(["wiki-web", "blog-web"])
+        assert get_status() == 200
+
+        register("blog")
+        assert get_status() == 404
+        register("wiki", host=HOST)
+        assert get_status() == 200
+        SharedPorts("wiki").remove(["wiki-web"])
+    assert request(lb.port, "GET", "/lb/services").json["message"]["owners"] == {}
+
+
+def test_the_server_takes_over_https(lb: LoadBalancer, monkeypatch: pytest.MonkeyPatch) -> None:
+    given = make_plan("blog", host=HOST, acme_email="me@example.org", trusted_proxies="192.0.2.1")
+    use_server(monkeypatch, lb.port)
+    with pytest.raises(CommandError, match="--acme-email"):
+        SharedPorts("blog").adapt(given)
+
+    taken = choose_port("blog-web", ())
+    use_server(monkeypatch, lb.port, f"stopped-web:{taken}", https=True)
+    plan = SharedPorts("blog").adapt(given)
+    own = definitions.build_own_model(plan, plan.webs[0], "image", "/docker.sock")["services"]["web"]
+    assert [(port["host_ip"], port["published"]) for port in own["ports"]] == [("127.0.0.1", str(taken + 1))]
+    assert own["labels"][PORT_LABEL] == f"blog-web:{taken + 1}"
+    assert "LB_ACME_EMAIL" not in own["environment"]
+    assert {"172.16.0.0/12", "192.0.2.1"} <= {*own["environment"]["LB_TRUSTED_PROXIES"].split()}
+
+
+def test_a_stopped_server_blocks_only_projects_that_need_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    use_server(monkeypatch, free_port())
+    shared = SharedPorts("blog")
+    for plan in (
+        make_plan("blog"),
+        make_plan("blog", "nginx", host=HOST),
+        make_plan("blog", host=HOST, tls_local=True, port=8443),
+    ):
+        assert shared.adapt(plan) == plan
+        shared.update(plan.webs[0])
+    with pytest.raises(CommandError):
+        shared.adapt(make_plan("blog", host=HOST))
+    use_server(monkeypatch, free_port(), "blog-web:20000")
+    with pytest.raises(CommandError):
+        shared.remove(["blog-web"])
