@@ -2,14 +2,13 @@
 
 It serves connections from clients and to upstreams. uvloop's own TLS layer keeps a buffer of 256 KiB for each
 connection, and drops what is in it if the peer closes while reading is paused. This one has no buffers: it
-passes on everything that has arrived at once. OpenSSL gets at most one record's worth of data at a time,
-because its memory buffers never shrink.
+passes on everything that has arrived at once.
 """
 
 import asyncio
 import errno
 import ssl
-from contextlib import suppress
+import threading
 from typing import Any, Final
 
 from loadbalancer.net.tcp_transport import get_tcp_transport
@@ -21,6 +20,47 @@ MAX_UNSOLICITED_BYTES = 64 * 1024
 """The most that OpenSSL may send by itself after the handshake, for example to refuse a renegotiation.
 Backpressure does not apply to these messages, so a peer that never reads could fill the write buffer.
 """
+
+
+class _SharedBuffers:
+    """The memory BIOs through which all connections of a thread exchange ciphertext with OpenSSL.
+
+    A BIO never shrinks, so a pair for each connection would double the memory of an idle one. They can be
+    shared because OpenSSL keeps an incomplete record in the connection's own state. Every call that reads or
+    writes records must be between `acquire` and `release`, and no protocol or transport may be called there.
+    """
+
+    __slots__ = ("_is_acquired", "_read_outgoing", "incoming", "outgoing")
+
+    def __init__(self) -> None:
+        self.incoming = ssl.MemoryBIO()
+        self.outgoing = ssl.MemoryBIO()
+        self._read_outgoing: Any = self.outgoing.read
+        self._is_acquired = False
+
+    def acquire(self) -> None:
+        if self._is_acquired:
+            raise RuntimeError("a TLS connection was used from within a callback of OpenSSL")
+        self._is_acquired = True
+
+    def release(self) -> bytes:
+        """Empty both buffers, and return the ciphertext to send."""
+        self._is_acquired = False
+        if self.incoming.pending:  # This data follows an error or close_notify.
+            self.incoming.read()
+        output: bytes = self._read_outgoing()
+        return output
+
+
+_thread_state: Final = threading.local()
+
+
+def _get_shared_buffers() -> _SharedBuffers:
+    buffers: _SharedBuffers | None = getattr(_thread_state, "buffers", None)
+    if buffers is None:
+        buffers = _SharedBuffers()
+        _thread_state.buffers = buffers
+    return buffers
 
 
 class TlsTransport:
@@ -39,18 +79,17 @@ class TlsTransport:
     """
 
     __slots__ = (
+        "_buffers",
         "_decrypt",
         "_encrypt",
         "_error",
         "_has_close_notify",
         "_has_reported_eof",
-        "_incoming",
         "_is_client",
         "_is_closing",
         "_is_established",
         "_is_lost",
         "_is_read_paused",
-        "_outgoing",
         "_protocol",
         "_shutdown_timeout",
         "_tcp",
@@ -72,11 +111,10 @@ class TlsTransport:
         self._is_client = bool(server_name)
         self._protocol = protocol
         self._shutdown_timeout = shutdown_timeout
-        self._incoming = ssl.MemoryBIO()
-        self._outgoing = ssl.MemoryBIO()
+        self._buffers = _get_shared_buffers()
         self._tls = context.wrap_bio(
-            self._incoming,
-            self._outgoing,
+            self._buffers.incoming,
+            self._buffers.outgoing,
             server_side=not server_name,
             server_hostname=server_name or None,
             session=session,
@@ -106,29 +144,26 @@ class TlsTransport:
         if self._is_closing:
             transport.abort()
         elif self._is_client:
-            with suppress(ssl.SSLWantReadError):
-                self._tls.do_handshake()
-            self._flush()
+            self.data_received(b"")  # This sends the ClientHello.
 
     def data_received(self, data: bytes) -> None:
         """Continue the handshake, and pass all data that can be decrypted to the protocol."""
         was_established = self._is_established
         parts: list[bytes] = []
-        try:
-            self._read_packet(data, parts)
-        except ssl.SSLError as error:
+        output, error = self._read_packet(data, parts)
+        if error is not None:
             self._is_established = was_established  # The protocol never learns of a connection that fails.
             if was_established and parts and not self._is_closing:
                 self._protocol.data_received(b"".join(parts))  # The records before the error are authentic.
-            self._fail(error)
+            self._fail(error, output)
             return
-        if self._outgoing.pending:
+        if output:
             if was_established:
-                self._unsolicited_bytes += self._outgoing.pending
+                self._unsolicited_bytes += len(output)
             if self._unsolicited_bytes > MAX_UNSOLICITED_BYTES:
                 self.abort()
                 return
-            self._flush()
+            self._send(output)
         if self._is_established and not was_established:
             self._end_handshake(None)
             self._protocol.connection_made(self)
@@ -179,18 +214,9 @@ class TlsTransport:
         if self._is_closing or not size or self._tcp.is_closing():
             return
         try:
-            if size <= RECORD_BYTES:
-                self._encrypt(data)
-                self._tcp.write(self._outgoing.read())
-                return
-            view = memoryview(data)
-            records: list[bytes] = []
-            for start in range(0, size, RECORD_BYTES):
-                self._encrypt(view[start : start + RECORD_BYTES])
-                records.append(self._outgoing.read())
-            self._tcp.write(b"".join(records))
+            self._tcp.write(self._encrypt_records(data, size))
         except ssl.SSLError as error:
-            self._fail(error)
+            self._fail(error, b"")
 
     def close(self) -> None:
         """Finish the connection, with close_notify after the data that has been written."""
@@ -201,9 +227,14 @@ class TlsTransport:
 
     def write_eof(self) -> None:
         """Send close_notify after the data that has been written. The peer's data is still delivered."""
-        with suppress(ssl.SSLError):  # The peer's alert has usually not arrived yet.
+        self._buffers.acquire()
+        try:
             self._tls.unwrap()
-        self._flush()
+        except ssl.SSLError:
+            pass  # The peer's alert has usually not arrived yet.
+        finally:
+            output = self._buffers.release()
+        self._send(output)
 
     def abort(self) -> None:
         """Fail the connection, without close_notify."""
@@ -249,19 +280,39 @@ class TlsTransport:
     def decrypt_unread(self, data: bytes) -> bytes:
         """Return the plaintext of data that the event loop had not yet read when the connection was lost."""
         parts: list[bytes] = []
-        with suppress(ssl.SSLError):
-            self._read_packet(data, parts)
+        self._read_packet(data, parts)
         return b"".join(parts)
 
     # Internals
 
-    def _read_packet(self, data: bytes, parts: list[bytes]) -> None:
-        """Give received data to OpenSSL, and append the plaintext to `parts`."""
-        start = 0
-        while start < len(data) and not self._has_close_notify:
-            self._incoming.write(data[start : start + RECORD_BYTES])
-            self._read_records(parts)
-            start += RECORD_BYTES
+    def _encrypt_records(self, data: Any, size: int) -> bytes:
+        self._buffers.acquire()
+        try:
+            if size <= RECORD_BYTES:
+                self._encrypt(data)
+            else:
+                view = memoryview(data)
+                for start in range(0, size, RECORD_BYTES):
+                    self._encrypt(view[start : start + RECORD_BYTES])
+        finally:
+            output = self._buffers.release()
+        return output
+
+    def _read_packet(self, data: bytes, parts: list[bytes]) -> tuple[bytes, ssl.SSLError | None]:
+        """Give received data to OpenSSL, and append the plaintext to `parts`. Return what OpenSSL wants to
+        send, and its fatal error if there is one.
+        """
+        failure: ssl.SSLError | None = None
+        self._buffers.acquire()
+        try:
+            if not self._has_close_notify:
+                self._buffers.incoming.write(data)
+                self._read_records(parts)
+        except ssl.SSLError as error:
+            failure = error.with_traceback(None)
+        finally:
+            output = self._buffers.release()
+        return output, failure
 
     def _read_records(self, parts: list[bytes]) -> None:
         """Process the data that OpenSSL has been given, and append the plaintext to `parts`."""
@@ -271,7 +322,7 @@ class TlsTransport:
                 self._is_established = True
             # A read returns a whole record, so no plaintext stays behind. Reading until OpenSSL reports the
             # lack of data would cost an exception for each packet.
-            while self._incoming.pending:
+            while self._buffers.incoming.pending:
                 part: bytes = self._decrypt(RECORD_BYTES)
                 if not part:
                     self._has_close_notify = True
@@ -292,19 +343,18 @@ class TlsTransport:
         if not self._protocol.eof_received():
             self.close()
 
-    def _flush(self) -> None:
-        data = self._outgoing.read()
+    def _send(self, data: bytes) -> None:
         if data and not self._tcp.is_closing():
             self._tcp.write(data)
 
-    def _fail(self, error: ssl.SSLError) -> None:
+    def _fail(self, error: ssl.SSLError, alert: bytes) -> None:
         """Close the connection after a fatal TLS error. A peer whose handshake failed gets the alert."""
         self._error = error.with_traceback(None)  # Its frames would form a reference cycle with this object.
         if self._is_established:
             self.abort()
         else:
             self._is_closing = True
-            self._flush()
+            self._send(alert)
             self._tcp.close()
 
     def _end_handshake(self, error: Exception | None) -> None:

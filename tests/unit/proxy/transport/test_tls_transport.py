@@ -238,3 +238,27 @@ async def test_abort_before_the_transport_exists() -> None:
     tcp.connect(layer)
     await layer.handshake_ended
     assert tcp.closed
+
+
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+@pytest.mark.parametrize("ending", ["failed handshake", "corrupt record", "data after close_notify"])
+def test_connections_leave_nothing_in_the_shared_buffers(version: ssl.TLSVersion, ending: str) -> None:
+    async def main() -> None:
+        bystander = Connection(version).shake_hands()
+        bystander.client.write(LARGE)
+        bystander.tcp.send(bystander.outgoing.read(1000))  # This ends in the middle of a record.
+
+        other = Connection(version)
+        if ending != "failed handshake":
+            other.shake_hands().read()
+        if ending == "data after close_notify":
+            with suppress(ssl.SSLWantReadError):
+                other.client.unwrap()
+        other.tcp.send(other.outgoing.read() + b"\x17\x03\x03\x00\x20" + LARGE)
+        assert other.layer.is_closing()
+
+        bystander.layer.write(b"response")
+        assert bystander.read() == (b"response", False)
+        assert bystander.received == LARGE
+
+    run(main())
