@@ -8,7 +8,7 @@ from typing import Any
 
 from loadbalancer.errors import HeadTimeoutError, LoadBalancerError
 from loadbalancer.local_response import LocalResponse
-from loadbalancer.net.tcp_transport import fail_unless_finished, get_tcp_transport
+from loadbalancer.net.tcp_transport import MAX_READ_BYTES, fail_unless_finished, get_tcp_transport
 from loadbalancer.proxy.core.context import ProxyContext
 from loadbalancer.proxy.core.handler import handle_request
 from loadbalancer.proxy.core.session import NO_REQUEST, QUEUED, ClientDisconnectedError, DownstreamSession
@@ -364,8 +364,8 @@ class Http1DownstreamConnection(DownstreamSession, BatchReceiver):
         super().spool_request(body)
         # Each upload holds its last read until the disk has it, which adds up with hundreds of them.
         tcp = get_tcp_transport(self.transport)
-        if tcp is not None:
-            tcp.max_read_bytes = 2 * BLOCK_BYTES
+        if tcp is not None and self.request_spool is not None:
+            tcp.max_read_bytes = MAX_READ_BYTES if self.request_spool.is_large else 2 * BLOCK_BYTES
 
     def pin_connection(self, connection: UpstreamChannel) -> bool:
         is_pinned = self.parser.state is not CLOSED and self._pinned.pin(self.upstream, connection)

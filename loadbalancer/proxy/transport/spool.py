@@ -40,6 +40,9 @@ MAX_LARGE_SPOOLS = 16
 slow, most bodies therefore never reach the disk.
 """
 
+MAX_MERGED_BYTES = 4096
+"""Parts are merged up to this size, because an object for each tiny part would multiply the memory."""
+
 BURST_BYTES = 1 << 20
 BURST_GAP_SECONDS = 0.25
 """A consumer that takes this much without such a gap is fast, and also gets several blocks at once. A round
@@ -96,6 +99,47 @@ class SpoolStorage:
         )
 
 
+class _ByteQueue:
+    """Bytes in memory. Unlike a `bytearray`, it returns a long part without having copied it."""
+
+    def __init__(self) -> None:
+        self.size = 0
+        self._parts: deque[bytes] = deque()
+
+    def append(self, data: bytes) -> None:
+        self.size += len(data)
+        if self._parts and len(self._parts[-1]) + len(data) <= MAX_MERGED_BYTES:
+            self._parts[-1] += data
+        elif data:
+            self._parts.append(data)
+
+    def prepend(self, data: bytes) -> None:
+        self.size += len(data)
+        self._parts.appendleft(data)
+
+    def take(self, max_bytes: int) -> bytes:
+        taken: list[bytes] = []
+        missing = min(max_bytes, self.size)
+        self.size -= missing
+        while missing:
+            part = self._parts.popleft()
+            if len(part) > missing:
+                self._parts.appendleft(part[missing:])
+                part = part[:missing]
+            taken.append(part)
+            missing -= len(part)
+        return b"".join(taken)
+
+
+def _merge_blocks(offsets: list[int]) -> list[tuple[int, int]]:
+    """Return the offset and the size of each run of adjacent blocks, which one system call can transfer."""
+    runs: list[tuple[int, int]] = []
+    for offset in offsets:
+        start, size = runs.pop() if runs and sum(runs[-1]) == offset else (offset, 0)
+        runs.append((start, size + BLOCK_BYTES))
+    return runs
+
+
 class _SpoolFile:
     """The file of one spool, which the first write creates. Every method may wait for the disk."""
 
@@ -107,21 +151,22 @@ class _SpoolFile:
         self._lock = threading.Lock()
         """Keeps `close` from freeing the descriptor, which a socket could then get, during a write."""
 
-    def write(self, offsets: list[int], data: bytearray) -> None:
+    def write(self, offsets: list[int], data: bytes) -> None:
         """Write one block of `data` at each offset."""
         with self._lock:
             descriptor = self._open()
             disk = os.fstatvfs(descriptor)
             if disk.f_bavail * disk.f_frsize < MIN_FREE_BYTES + len(data):
                 raise OSError(errno.ENOSPC, f"less than {MIN_FREE_BYTES >> 20} MiB are free on the disk")
-            for index, offset in enumerate(offsets):
-                block = memoryview(data)[index * BLOCK_BYTES : (index + 1) * BLOCK_BYTES]
-                if os.pwrite(descriptor, block, offset) < BLOCK_BYTES:
+            rest = memoryview(data)
+            for offset, size in _merge_blocks(offsets):
+                if os.pwrite(descriptor, rest[:size], offset) < size:
                     raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+                rest = rest[size:]
 
     def read(self, offsets: list[int]) -> bytes:
         with self._lock:
-            data = b"".join([os.pread(self._open(), BLOCK_BYTES, offset) for offset in offsets])
+            data = b"".join([os.pread(self._open(), size, offset) for offset, size in _merge_blocks(offsets)])
         if len(data) < len(offsets) * BLOCK_BYTES:
             raise OSError(errno.EIO, "its file is truncated")
         return data
@@ -176,23 +221,24 @@ class Spool:
         self._stored: deque[int] = deque()
         """The offsets of the blocks that hold data, oldest first."""
         self._free: list[int] = []
-        self._tail = bytearray()
+        self._tail = _ByteQueue()
         self._burst_bytes = 0
         self._taken_at = 0.0
-        self._is_large = False
+        self.is_large = False
+        """Whether this is one of the `MAX_LARGE_SPOOLS`."""
         self._is_reading = False
         self._is_writing = False
         self._is_closed = False
 
     @property
     def is_full(self) -> bool:
-        return self._is_writing or len(self._tail) > (LARGE_TAIL_BYTES if self._is_large else BLOCK_BYTES)
+        return self._is_writing or self._tail.size > (LARGE_TAIL_BYTES if self.is_large else BLOCK_BYTES)
 
     def append(self, data: bytes) -> None:
-        self._tail += data
+        self._tail.append(data)
         self.size += len(data)
-        if self.is_full and not self._is_large:
-            self._is_large = self._storage.try_reserve_memory()
+        if self.is_full and not self.is_large:
+            self.is_large = self._storage.try_reserve_memory()
         self._start_write()
 
     def take(self) -> bytes:
@@ -201,15 +247,14 @@ class Spool:
         if now - self._taken_at > BURST_GAP_SECONDS:
             self._burst_bytes = 0
         self._taken_at = now
-        blocks = LARGE_TAKE_BLOCKS if self._is_large or self._burst_bytes > BURST_BYTES else 1
+        blocks = LARGE_TAKE_BLOCKS if self.is_large or self._burst_bytes > BURST_BYTES else 1
         data = self._head
         if data or self._is_reading:
             self._head = b""
         elif self._stored:
             self._start_read(min(blocks, len(self._stored)))
         elif not self._is_writing:
-            data = bytes(self._tail[: blocks * BLOCK_BYTES])
-            del self._tail[: len(data)]
+            data = self._tail.take(blocks * BLOCK_BYTES)
         self.size -= len(data)
         self._burst_bytes += len(data)
         return data
@@ -222,25 +267,21 @@ class Spool:
         if self._is_closed:
             return
         self._is_closed = True
-        self._storage.release(self._file_bytes, is_large=self._is_large)
+        self._storage.release(self._file_bytes, is_large=self.is_large)
         if self._file_bytes:
             _disk_threads.submit(self._file.close)
 
     def _start_write(self) -> None:
         if self._is_writing or not self.is_full:
             return
-        wanted = len(self._tail) // BLOCK_BYTES
+        wanted = self._tail.size // BLOCK_BYTES
         while len(self._free) < wanted and self.overflow is None:
             self._grow()
         offsets = self._free[-wanted:]
         if offsets:
             del self._free[-wanted:]
             self._is_writing = True
-            # The thread gets the array itself. A copy would double the memory of all that wait for the disk.
-            size = len(offsets) * BLOCK_BYTES
-            data = self._tail
-            self._tail = data[size:]
-            del data[size:]
+            data = self._tail.take(len(offsets) * BLOCK_BYTES)
             writing = self._loop.run_in_executor(_disk_threads, self._file.write, offsets, data)
             writing.add_done_callback(partial(self._on_written, offsets, data))
 
@@ -255,7 +296,7 @@ class Spool:
         else:
             self.overflow = storage.report_full(f"bodies already take up {storage.used_bytes >> 20} MiB")
 
-    def _on_written(self, offsets: list[int], data: bytearray, writing: "asyncio.Future[None]") -> None:
+    def _on_written(self, offsets: list[int], data: bytes, writing: "asyncio.Future[None]") -> None:
         self._is_writing = False
         error = writing.exception()
         if self._is_closed:
@@ -264,7 +305,7 @@ class Spool:
             self._stored.extend(offsets)
             self._start_write()
         else:
-            self._tail = data + self._tail
+            self._tail.prepend(data)
             self.overflow = self._storage.report_full(str(error))
         self._notify()
 

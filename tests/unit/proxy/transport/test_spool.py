@@ -73,7 +73,7 @@ async def test_shortage_loses_nothing(tmp_path: Path, monkeypatch: pytest.Monkey
 
     def fill_the_disk(*arguments: Any) -> int:
         writers.append(threading.get_ident())
-        if len(writers) > 20:
+        if len(writers) > 1:
             raise OSError(errno.ENOSPC, "full")
         return write(*arguments)
 
