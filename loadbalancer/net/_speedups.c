@@ -263,7 +263,7 @@ static const byte *find_byte(const byte *at, const byte *end, byte wanted) {
 }
 
 /* Return whether the text starts with `name` and a colon, if both are translated with a table of 256 bytes. */
-static bool starts_with_name(const byte *at, const byte *end, PyObject *name, const byte *table) {
+static inline bool starts_with_name(const byte *at, const byte *end, PyObject *name, const byte *table) {
     Py_ssize_t size = PyBytes_GET_SIZE(name);
     if (end - at <= size || at[size] != ':') return false;
     for (Py_ssize_t i = 0; i < size; i++) {
@@ -319,16 +319,21 @@ static PyObject *filter_lines(PyObject *const *args, Py_ssize_t count, bool keep
     }
     PyObject *head = args[0], *names = args[1], *result = NULL;
     if (!require_bytes(head)) return NULL;
+    const byte *table = BEGIN(args[2]);
+    uint64_t initials = 0; /* A bit for the first letter of each name rules out most lines at once. */
     for (Py_ssize_t i = 0; i < PyTuple_GET_SIZE(names); i++) {
-        if (!require_bytes(PyTuple_GET_ITEM(names, i))) return NULL;
+        PyObject *name = PyTuple_GET_ITEM(names, i);
+        if (!require_bytes(name)) return NULL;
+        initials |= (uint64_t)1 << (table[PyBytes_GET_SIZE(name) ? *BEGIN(name) : ':'] % 64);
     }
     const byte *end = END(head), *rest = BEGIN(head); /* `rest` follows the last named line. */
     byte *out = NULL; /* It gets disjoint parts of the head, so the size of the head is enough. */
     for (const byte *at = rest; (at = find_byte(at, end, '\n')) < end;) {
         const byte *line = at++;
+        if (at == end || !((initials >> (table[*at] % 64)) & 1)) continue;
         bool is_named = false;
         for (Py_ssize_t i = 0; i < PyTuple_GET_SIZE(names) && !is_named; i++) {
-            is_named = starts_with_name(at, end, PyTuple_GET_ITEM(names, i), BEGIN(args[2]));
+            is_named = starts_with_name(at, end, PyTuple_GET_ITEM(names, i), table);
         }
         if (!is_named) continue;
         if ((at = find_byte(at, end, '\r')) == end) break;

@@ -9,7 +9,8 @@ nginx; headers that carry secrets are not.
 import re
 import time
 from collections.abc import Callable
-from json.encoder import encode_basestring_ascii as quoted
+from json.encoder import encode_basestring_ascii
+from typing import Final
 
 from loadbalancer.telemetry.access_log_file import AccessLogFile
 from loadbalancer.telemetry.request_record import RequestRecord, RequestTimeline
@@ -17,12 +18,13 @@ from loadbalancer.telemetry.request_record import RequestRecord, RequestTimeline
 MAX_CACHED_HEADERS = 4096
 """Maximum number of escaped header values to cache. Many requests share the same values."""
 
-BATCH_SIZE = 64
+BATCH_SIZE: Final = 64
 """Number of queued requests at which their log lines are formatted. Formatting that many takes about 0.1 ms.
 """
 
 MONTHS = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
 
+quoted: Final = encode_basestring_ascii  # mypyc would look up the original on each use.
 
 _UNSAFE = re.compile(r'[^\x20-\x7e]|["\\]')
 
@@ -129,7 +131,7 @@ def _format_service_field(name: str) -> str:
     return f'"service": "{name}", ' if name else ""
 
 
-_SINGLE_ATTEMPT_FIELDS = '"attempts": 1, "queue_seconds": 0, "connect_seconds": 0, "head_seconds": '
+_SINGLE_ATTEMPT_FIELDS: Final = '"attempts": 1, "queue_seconds": 0, "connect_seconds": 0, "head_seconds": '
 
 
 def _format_phases(timeline: RequestTimeline) -> str:

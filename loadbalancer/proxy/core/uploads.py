@@ -2,6 +2,8 @@
 replica has responded early. In between, `DownstreamSession.on_request_body` forwards the body by itself.
 """
 
+from typing import Final
+
 import structlog
 
 from loadbalancer.log_codes import LogCode
@@ -18,8 +20,14 @@ from loadbalancer.proxy.message.request import ProxyRequest
 from loadbalancer.proxy.message.request_body import MAX_REPLAY_BYTES, RequestBody
 from loadbalancer.proxy.message.response import ResponseChunk, ResponseHead
 from loadbalancer.proxy.upstream.channel import HandlerSteps, UpstreamChannel
-from loadbalancer.routing.server_kind import is_buffered
+from loadbalancer.routing.server_kind import ServerKind, is_buffered
 from loadbalancer.routing.upstream import Upstream
+
+_BUFFERED_KINDS: Final = {
+    buffering: {kind for kind in ServerKind if is_buffered(buffering, kind)}
+    for buffering in ("auto", "on", "off")
+}
+"""The results of `is_buffered`, which is not compiled, and would run twice for each request with a body."""
 
 log = structlog.get_logger(__name__)
 
@@ -27,7 +35,7 @@ log = structlog.get_logger(__name__)
 def buffers_for(session: DownstreamSession, upstream: Upstream) -> bool:
     """Return whether the bodies of the session's request are buffered if it goes to `upstream`."""
     return (
-        is_buffered(session.limits.buffering, upstream.server_kind)
+        upstream.server_kind in _BUFFERED_KINDS[session.limits.buffering]
         and GrpcCall.from_request(session.request) is None
     )
 

@@ -333,7 +333,7 @@ class ResponseFastPath:
 
     def read(self, packet: bytes, max_head_bytes: int) -> ResponseChunk | None:
         """Parse a packet that holds exactly one complete response with a Content-Length and a body. Return
-        None for any other packet, which needs the full parser.
+        None for any other packet, which needs the full parser. The compiled build also accepts a 204 or 304.
         """
         if _scan_response is not None:
             scanned = _scan_response(packet)
@@ -365,13 +365,14 @@ class ResponseFastPath:
     ) -> ResponseChunk | None:
         head, summary, length = scanned
         end = len(head) + 2
-        if end > max_head_bytes or end + length != len(packet):
+        body_bytes = len(packet) - end
+        if end > max_head_bytes or (body_bytes and body_bytes != length):
             return None
         if summary != self._summary:
             self.info, self._summary = _parse_summary(summary), summary
-        if not self.info.has_body:
+        if body_bytes != (length if self.info.has_body else 0):
             return None
-        return ResponseChunk(ResponseHead(head, False, self.info, length), packet[end:], [])
+        return ResponseChunk(ResponseHead(head, False, self.info, body_bytes), packet[end:], [])
 
 
 def to_response_chunk(response: LocalResponse, is_head_request: bool) -> ResponseChunk:

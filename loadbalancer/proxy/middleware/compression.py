@@ -77,6 +77,8 @@ _response_forbids = re.compile(rb"\n(?i:(?:%b):|%b)" % (b"|".join(_FORBIDDING_NA
 _DECIDING_REQUEST_HEADERS: Final = HeaderFilter((b"accept-encoding", b"cache-control"))
 _DECIDING_RESPONSE_HEADERS: Final = HeaderFilter((b"content-type", b"cache-control", *_FORBIDDING_NAMES))
 _CONTENT_TYPE: Final = HeaderFilter((b"content-type",))
+_CONTENT_LENGTH: Final = HeaderFilter((b"content-length",))
+_VARY: Final = HeaderFilter((b"vary",))
 _IDENTITY_ONLY_HEADERS: Final = HeaderNameSet((b"content-length", b"accept-ranges"))
 _find_complete_length = re.compile(rb"/0*(\d{1,18})\Z").search
 
@@ -98,9 +100,15 @@ def _allows_compression(lines: bytes) -> bool:
     return bool(_has_compressible_type(lines)) and not _response_forbids(lines)
 
 
+def _varies_by_coding(lines: bytes) -> bool:
+    listed = split_tokens(get_header_values(lines, b"vary"))
+    return b"accept-encoding" in listed or b"*" in listed
+
+
 # Most messages repeat the deciding lines of an earlier one.
 _cached_encoding: Final = lru_cache(maxsize=256)(_negotiate)
 _cached_allows_compression: Final = lru_cache(maxsize=256)(_allows_compression)
+_cached_varies_by_coding: Final = lru_cache(maxsize=256)(_varies_by_coding)
 
 
 class ETagSuffixRemover(RequestMiddleware):
@@ -153,6 +161,10 @@ class ResponseCompression(ResponseMiddleware):
                 _live_encoders.add(encode)
             elif not chunk.trailers:
                 headers += b"content-length: %d\r\n" % len(chunk.body)
+                if head.info.has_length:  # The framing is unchanged, so the head need not be parsed again.
+                    head.outgoing = headers
+                    head.length = len(chunk.body)
+                    return
         scanned = scan_response_head(headers + b"\r\n") if head.info.has_body else None
         chunk.head = scanned or ResponseHead(headers, is_head_request=not head.info.has_body)
 
@@ -177,8 +189,10 @@ def _should_compress(head: ResponseHead, chunk: ResponseChunk) -> bool:
 
 def _add_vary(head: bytes) -> bytes:
     """Add `Vary: Accept-Encoding` to a head unless `Vary` already covers it."""
-    listed = split_tokens(get_header_values(head, b"vary"))
-    return head if b"accept-encoding" in listed or b"*" in listed else head + b"vary: Accept-Encoding\r\n"
+    lines = _VARY.select(head)
+    is_short = len(lines) <= MAX_CACHED_LINE_BYTES
+    is_covered = _cached_varies_by_coding(lines) if is_short else _varies_by_coding(lines)
+    return head if is_covered else head + b"vary: Accept-Encoding\r\n"
 
 
 def _may_be_compressible(head: bytes, length: int) -> bool:
@@ -187,6 +201,9 @@ def _may_be_compressible(head: bytes, length: int) -> bool:
     """
     has_other_type = bool(get_header(head, b"content-type")) and not _has_compressible_type(head)
     return not (has_other_type or 0 < length < MIN_COMPRESS_BYTES or _response_forbids(head))
+
+
+_cached_may_be_compressible: Final = lru_cache(maxsize=256)(_may_be_compressible)
 
 
 def _is_range_of_compressible(head: bytes) -> bool:
@@ -199,7 +216,7 @@ def _is_range_of_compressible(head: bytes) -> bool:
 
 
 def _guess_media_type(path: bytes) -> bytes:
-    extension = posixpath.splitext(path)[1] if b"." in path else b""
+    extension = posixpath.splitext(path)[1] if ord(".") in path else b""
     return mimetypes.types_map.get(extension.decode("latin-1").lower(), "").encode()
 
 
@@ -214,7 +231,11 @@ def _adapt_not_modified(head: bytes, request: ProxyRequest) -> bytes:
     media_type = get_header(head, b"content-type") or _guess_media_type(request.target.partition(b"?")[0])
     lines = _DECIDING_RESPONSE_HEADERS.select(_CONTENT_TYPE.remove_from(head))
     typed_head = lines + b"\ncontent-type: %b\r\n" % media_type
-    is_compressible = _may_be_compressible(typed_head, get_content_length(head))
+    length = get_content_length(_CONTENT_LENGTH.select(head))
+    if len(typed_head) <= MAX_CACHED_LINE_BYTES:
+        is_compressible = _cached_may_be_compressible(typed_head, length)
+    else:
+        is_compressible = _may_be_compressible(typed_head, length)
     accepted = _select_encoding(request)
     coding = find_cached_coding(request.head, head, accepted)
     if coding is None:

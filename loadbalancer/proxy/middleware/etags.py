@@ -6,21 +6,23 @@ A compressed response is a different representation, so it needs a different str
 """
 
 import re
+from typing import Final
 
 from loadbalancer.proxy.message.raw_head import HeaderFilter, get_header, get_header_values
 from loadbalancer.proxy.middleware.encoders import ENCODERS
 
-IDENTITY = b"identity"
+IDENTITY: Final = b"identity"
 
 # The coding is optional because some WebDAV clients strip Apache's suffix, `-gzip`, from every tag.
-_SUFFIX = re.compile(rb'-lb(?:-(%b))?"' % b"|".join((*ENCODERS, IDENTITY)))
-_STRONG_ETAG = re.compile(rb'(\n(?i:etag):[ \t]*+"[^"\r]*+)"')
-_ETAG = re.compile(rb'(\n(?i:etag):[ \t]*+(?:W/)?"[^"\r]*+)"')
-_OPAQUE_TAG = re.compile(rb'"[^"]*+"')
+_SUFFIX: Final = re.compile(rb'-lb(?:-(%b))?"' % b"|".join((*ENCODERS, IDENTITY)))
+_STRONG_ETAG: Final = re.compile(rb'(\n(?i:etag):[ \t]*+"[^"\r]*+)"')
+_ETAG: Final = re.compile(rb'(\n(?i:etag):[ \t]*+(?:W/)?"[^"\r]*+)"')
+_OPAQUE_TAG: Final = re.compile(rb'"[^"]*+"')
+_ETAG_HEADER: Final = HeaderFilter((b"etag",))
 _CONDITION_NAMES = (b"if", b"if-match", b"if-none-match", b"if-range")
-_CONDITION = re.compile(rb"\n(?i:(%b)):[^\r]*+" % b"|".join(_CONDITION_NAMES))
+_CONDITION: Final = re.compile(rb"\n(?i:(%b)):[^\r]*+" % b"|".join(_CONDITION_NAMES))
 
-CONDITION_HEADERS = HeaderFilter(_CONDITION_NAMES)
+CONDITION_HEADERS: Final = HeaderFilter(_CONDITION_NAMES)
 """The request headers that may contain ETags."""
 
 
@@ -35,12 +37,18 @@ def add_etag_suffix(head: bytes, coding: bytes) -> bytes:
     if not tags:
         return head
     tag = tags[0]
-    has_suffix = b"-lb" in tag and _SUFFIX.search(tag) is not None
+    has_suffix = _SUFFIX.search(tag) is not None
     if not (coding or has_suffix):
         return head
+    if not has_suffix and len(tags) == 1 and tag.startswith(b"W/"):
+        return head
     suffix = b'-lb-%b"' % (coding or IDENTITY)
-    # A replacement template would be expanded in Python, at several times the cost.
-    return (_ETAG if has_suffix else _STRONG_ETAG).sub(lambda line: line[1] + suffix, head)
+    # The regex visits every byte of the head, which a single ordinary tag does not need.
+    if len(tags) == 1 and _OPAQUE_TAG.fullmatch(tag):
+        parts = head.split(tag)
+        if len(parts) == 2:
+            return b"".join((parts[0], tag[:-1], suffix, parts[1]))
+    return (_ETAG if has_suffix else _STRONG_ETAG).sub(rb"\1" + suffix, head)
 
 
 def remove_etag_suffixes(head: bytes, coding: bytes) -> bytes:
@@ -71,9 +79,12 @@ def find_cached_coding(request_head: bytes, response_head: bytes, coding: bytes)
     """Return the content coding of the cached copy that a 304 response confirms. The result is `coding`,
     empty bytes for an uncompressed copy, or None if the ETags do not reveal it.
     """
-    plain = get_header(add_etag_suffix(response_head, b""), b"etag")
-    encoded = get_header(add_etag_suffix(response_head, coding), b"etag")
-    if plain == encoded:  # A weak or missing tag is the same for all codings.
+    etags = _ETAG_HEADER.select(response_head)
+    if not etags:
+        return None
+    plain = get_header(add_etag_suffix(etags, b""), b"etag")
+    encoded = get_header(add_etag_suffix(etags, coding), b"etag")
+    if plain == encoded:  # A weak tag is the same for all codings.
         return None
     client_tags = _OPAQUE_TAG.findall(b",".join(get_header_values(request_head, b"if-none-match")))
     if encoded in client_tags or encoded.replace(b'-lb-gzip"', b'-lb"') in client_tags:

@@ -51,6 +51,9 @@ _MAX_ROUTED_TARGET_BYTES: Final = 1024
 service. The target may be arbitrarily long.
 """
 
+MAX_CACHED_HOSTS: Final = 4096
+MAX_CACHED_HOST_BYTES: Final = 260
+
 
 @dataclass(frozen=True, slots=True, eq=False)
 class ProxiedService:
@@ -194,7 +197,15 @@ class RouteTable:
         ValueError: Two services have the same route.
     """
 
-    __slots__ = ("_by_name", "_has_wildcards", "_hosts", "_https_headers", "only_service", "services")
+    __slots__ = (
+        "_by_name",
+        "_has_wildcards",
+        "_hosts",
+        "_https_headers",
+        "_routes_by_header",
+        "only_service",
+        "services",
+    )
 
     def __init__(self, routes: Iterable[tuple[ServiceRoute, ProxiedService]]) -> None:
         hosts: dict[bytes, dict[bytes, ProxiedService]] = {}
@@ -206,6 +217,8 @@ class RouteTable:
         """Maps each configured host to the routes that apply to it. The empty host stands for all other
         hosts.
         """
+        self._routes_by_header: dict[bytes, _HostRoutes] = {}
+        """The results of `_get_host_routes`. A full cache starts over."""
         self._has_wildcards = any(host.startswith(b"*") for host in hosts)
         self.services = tuple({service: None for paths in hosts.values() for service in paths.values()})
         self._by_name = {service.name: service for service in self.services}
@@ -240,7 +253,7 @@ class RouteTable:
         """
         if self.only_service is not None:
             return self.only_service
-        paths = self._hosts.get(host) or self._get_host_routes(host)  # Most Host values need no parsing.
+        paths = self._get_host_routes(host)
         return paths.catch_all or paths.find(target)
 
     def is_for_application(self, request: ProxyRequest) -> bool:
@@ -353,11 +366,20 @@ class RouteTable:
         """Return the routes for a `Host` value: those of the exact host if it is configured, otherwise those
         of a matching wildcard, otherwise those without a host.
         """
+        cached = self._routes_by_header.get(host)
+        if cached is not None:
+            return cached
         name = parse_host_header(host)
         routes = self._hosts.get(name) or (
             self._hosts.get(_to_wildcard(name)) if self._has_wildcards else None
         )
-        return routes or self._hosts[b""]
+        if routes is None:
+            routes = self._hosts[b""]
+        if len(host) <= MAX_CACHED_HOST_BYTES:
+            if len(self._routes_by_header) >= MAX_CACHED_HOSTS:
+                self._routes_by_header.clear()
+            self._routes_by_header[host] = routes
+        return routes
 
 
 class _HostRoutes:
