@@ -5,7 +5,7 @@ Each builds a request, has `change_plan` turn it into a plan, stores the result,
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -100,9 +100,7 @@ class ConfigCommands:
                 raise BadRequestError(EMPTY_CONFIG_MESSAGE, code=ErrorCode.EMPTY_CONFIG_FILE)
             if query.directories and identify_directory(Path()) not in query.directories.split(","):
                 await self._check_published_directories(configuration.services, loaded)
-            specs = {
-                one.name: one.settings.service_spec() for one in configuration.services if one.has_replicas
-            }
+            specs = await _build_specs(one for one in configuration.services if one.has_replicas)
             plan = await self._plan(ChangeRequest(loaded.services, specs, force=force))
             if len(plan.wanted) > len(loaded.services):
                 await self._check_together(plan.wanted)
@@ -147,7 +145,7 @@ class ConfigCommands:
                 )
                 for service, sent in zip(services, request.services.values(), strict=True)
             ]
-            specs = {service.name: service.settings.service_spec() for service in services}
+            specs = await _build_specs(services)
             plan = await self._plan(ChangeRequest(entries, specs, project, force=True, names=request.names))
             wanted = plan.wanted
             await self._check_together(wanted)
@@ -231,10 +229,7 @@ class ConfigCommands:
     async def plan_reload(self, wanted: Sequence[ServiceEntry]) -> ChangePlan:
         """Return the plan of a reload that has merged the server's own configuration into `wanted`."""
         own = [entry for entry in wanted if not entry.project]
-        specs = {}
-        for entry in own:
-            specs[entry.name] = entry.build_service(self._context.settings).settings.service_spec()
-            await yield_if_needed()
+        specs = await _build_specs(entry.build_service(self._context.settings) for entry in own)
         return await self._plan(ChangeRequest(wanted, specs))
 
     async def wait_until_applied(
@@ -259,6 +254,7 @@ class ConfigCommands:
             if controller.is_removed_by(project) and (message := controller.status.message):
                 result["failures"].append(f"{name}: {message}")
         for entry in services:
+            await yield_if_needed()
             name = entry.name
             if name not in controllers or controllers[name].fingerprint != entry.compute_fingerprint():
                 result["failures"].append(f"{name}: {REPLACED_MESSAGE}")
@@ -352,11 +348,20 @@ class ConfigCommands:
 
     async def _predict_drift(self, specs: Mapping[str, ServiceSpec], *, force: bool) -> dict[str, list[str]]:
         fleets = {name: one.fleet for name, one in self._manager.controllers.items() if name in specs}
-        return {
-            name: fields
-            for name, fleet in fleets.items()
-            if (fields := await fleet.history.predict_drift(specs[name], force=force))
-        }
+        drift = {}
+        for name, fleet in fleets.items():
+            if fields := await fleet.history.predict_drift(specs[name], force=force):
+                drift[name] = fields
+            await yield_if_needed()
+        return drift
+
+
+async def _build_specs(services: Iterable[ServiceSettings]) -> dict[str, ServiceSpec]:
+    specs = {}
+    for service in services:
+        specs[service.name] = service.settings.service_spec()
+        await yield_if_needed()
+    return specs
 
 
 async def _observe(controller: ServiceController, request: ChangeRequest) -> ObservedService:
