@@ -16,6 +16,8 @@ def copy_message(value: Any) -> Any:
     kind = type(value)
     if kind in _IMMUTABLE_TYPES:
         return value
+    if kind in _field_names:
+        return _copy_frozen(value, _field_names[kind])
     if kind is dict:
         return {
             key: item if type(item) in _IMMUTABLE_TYPES else copy_message(item) for key, item in value.items()
@@ -29,16 +31,23 @@ def copy_message(value: Any) -> Any:
         if all(map(is_, parts, value)):
             return value
         return kind._make(parts) if hasattr(kind, "_make") else kind(parts)
-    names = _field_names.get(kind)
-    if names is None:
-        if isinstance(value, type) or not is_dataclass(value) or not kind.__dataclass_params__.frozen:
-            return copy.deepcopy(value)
-        names = _field_names[kind] = tuple(field.name for field in fields(value))
+    if isinstance(value, type) or not is_dataclass(value) or not kind.__dataclass_params__.frozen:
+        return copy.deepcopy(value)
+    _field_names[kind] = tuple(field.name for field in fields(value))
+    return _copy_frozen(value, _field_names[kind])
+
+
+def _copy_frozen(value: Any, names: tuple[str, ...]) -> Any:
+    for name in names:
+        if type(getattr(value, name)) not in _IMMUTABLE_TYPES:
+            break
+    else:
+        return value  # Most messages hold only numbers and text.
     originals = [getattr(value, name) for name in names]
     parts = [item if type(item) in _IMMUTABLE_TYPES else copy_message(item) for item in originals]
     if all(map(is_, parts, originals)):
         return value
-    clone = object.__new__(kind)
+    clone = object.__new__(type(value))
     for name, part in zip(names, parts, strict=True):
         object.__setattr__(clone, name, part)
     return clone

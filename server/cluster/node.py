@@ -350,6 +350,8 @@ class Node:
 
 def _as_awaitable(result: Any) -> Awaitable[Any] | None:
     """Convert a handler's result to an awaitable, or return None if it is a plain value."""
+    if result is None:
+        return None
     if inspect.isgenerator(result):
         return _drive_generator(result)
     return (
