@@ -113,11 +113,7 @@ async def test_names_the_node_in_a_swarm(page: Page, lb: LoadBalancer) -> None:
     [
         ("mailer", ["deploy", "roll-back"], ["workers", "deployment", "journal"]),
         ("docs", ["deploy", "roll-back"], ["deployment", "failures", "traffic", "journal"]),
-        (
-            "legacy",
-            ["roll-back", "pause"],
-            ["replicas", "deployment", "failures", "traffic", "ring", "journal"],
-        ),
+        ("legacy", ["roll-back", "pause"], ["replicas", "deployment", "failures", "traffic", "journal"]),
     ],
 )
 async def test_offers_only_what_applies(
@@ -126,6 +122,7 @@ async def test_offers_only_what_applies(
     await open_service(page, lb, service)
     buttons = page.locator("[data-action]:visible, .replicas [data-act]:visible")
     assert await buttons.evaluate_all("all => all.map((one) => one.dataset.action)") == actions
+    await expect(page.locator("section.ring")).to_be_hidden()  # None of them has two replicas.
     sections = page.locator("section:not(#verdict):visible")
     assert await sections.evaluate_all("all => all.map((one) => one.id || one.className)") == panels
     await expect(page.locator("[data-action=roll-back]")).to_be_disabled()

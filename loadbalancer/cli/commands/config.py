@@ -24,7 +24,6 @@ from loadbalancer.cli.output.change_progress import (
     describe_change,
     follow_changes,
     make_printers,
-    print_check_warnings,
     print_finished,
 )
 from loadbalancer.cli.output.deployment_steps import DeploymentPrinter
@@ -82,9 +81,6 @@ def apply(file: Path, check: bool, force: bool, client: AdminClient) -> None:
         print(f"after a restart: {', '.join(applied['after_restart'])}")
     printers = make_printers(applied["deploying"]) | printers
     failures = follow_changes(applied, client, printers)
-    for planned in read_plan(applied)["changes"]:
-        if planned["action"] == "add" and planned["service"] not in printers and not check:
-            print_check_warnings(client.for_service(planned["service"]))
     print_finished(client, printers)
     print_drift(applied.get("drift", {}))
     if failures:

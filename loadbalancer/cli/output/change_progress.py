@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from loadbalancer.advice import format_keys
@@ -13,7 +12,6 @@ from loadbalancer.cli.errors import CommandError, DetachedError
 from loadbalancer.cli.output.deploy_progress import POLL_SECONDS, describe_failure, wait_for_deployment
 from loadbalancer.cli.output.deployment_steps import DeploymentPrinter
 from loadbalancer.cli.output.outcome import print_deployed
-from loadbalancer.cli.output.steps import print_step, print_step_output
 from loadbalancer.config.defaults import DEFAULT_SERVICE
 from loadbalancer.error_codes import ErrorCode
 
@@ -63,15 +61,6 @@ def print_finished(client: AdminClient, printers: Mapping[str, DeploymentPrinter
     for name, printer in printers.items():
         if printer.state is not None and printer.state["state"] == "done":
             print_deployed(client.for_service(name), printer.state["to"]["version"])
-
-
-def print_check_warnings(client: AdminClient) -> None:
-    """Warn about the failing pages of a new service that no printer has watched."""
-    with suppress(CommandError):
-        for check in client.get_deployment().get("checks", ()):
-            if check["outcome"] == "warning":
-                print_step(f"warning: {client.service}: checked {check['message']}", color="yellow")
-                print_step_output(filter(None, [check["output"]]))
 
 
 def _report_early_failure(failure: str, printers: Mapping[str, DeploymentPrinter]) -> str:

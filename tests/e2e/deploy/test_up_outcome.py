@@ -74,16 +74,11 @@ def test_up_does_not_say_that_a_service_in_maintenance_serves(lb: LoadBalancer, 
 
 def test_failed_up_names_the_service_that_it_has_deployed(lb: LoadBalancer, tmp_path: Path) -> None:
     table = TABLE + '[service.blog]\nhost = "blog.test"\nstatic = "."\n'
-    result = run_up(lb, write_files(tmp_path / "shop", {"lb.toml": table, "app.py": "exit('NO_DATABASE')"}))
+    result = run_up(
+        lb, write_files(tmp_path / "shop", {"lb.toml": table, "app.py": "raise SystemExit('NO_DATABASE')"})
+    )
     assert (result.returncode, result.stderr.count("NO_DATABASE")) == (1, 1)
     assert f"http://blog.test:{lb.port}" in result.stdout
-
-
-def test_apply_warns_about_the_page_of_a_new_service(lb: LoadBalancer, tmp_path: Path) -> None:
-    shop = write_shop(tmp_path, 500)
-    (shop / "lb.toml").write_text(TABLE.replace('"."', f"'{shop}'"))
-    output = assert_succeeds(loadbalancer("apply", str(shop / "lb.toml"), "--url", url_of(lb)))
-    assert re.search(r"warning.*shop.*\b500\b", output)
 
 
 def test_first_project_of_the_manual(lb: LoadBalancer, tmp_path: Path) -> None:
