@@ -13,7 +13,7 @@ from loadbalancer.api.plan import PlanNote, make_data_note
 from loadbalancer.backends.docker.anonymous_volumes import find_unnamed_mounts
 from loadbalancer.backends.docker.container_config import LABEL_NUMBER, get_labels
 from loadbalancer.cli.compose import mounts
-from loadbalancer.cli.compose.observed import ObservedProject
+from loadbalancer.cli.compose.observed import ObservedProject, get_service
 from loadbalancer.cli.compose.plan import Plan, ProcessPlan, WebPlan
 from loadbalancer.cli.compose.project import ComposeProject, Container
 from loadbalancer.config.mounts import Mount, list_data_mounts
@@ -52,6 +52,10 @@ def list_notes(project: ComposeProject, plan: Plan, observed: ObservedProject) -
         yield from _compare_mounts(project, plan, observed, name)
         yield from _compare_networks(plan, observed, name)
     for web in plan.webs:
+        own = observed.find_load_balancer(web.fleet)
+        if own is not None and get_service(own) != web.web.service:
+            message = f"is taken for the new name of {get_service(own)}, and keeps its versions and its data"
+            yield PlanNote(service=web.web.service, code="notice", message=message)
         yield from _list_abandoned_volumes(web, observed)
         for process in web.processes:
             yield from _compare_replicas(process, observed.list_containers(plan, process.service))

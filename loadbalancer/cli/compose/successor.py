@@ -80,8 +80,11 @@ def _post(path: str, body: Mapping[str, Any]) -> None:
     content = json.dumps(body)
     # With HTTP/1.0, the response is not chunked, and ends with the connection.
     head = f"POST {path} HTTP/1.0\r\nContent-Type: application/json\r\nContent-Length: {len(content)}\r\n\r\n"
+    # The CLI may log a harmless error when the engine closes the connection first.
     argv = ["docker", "system", "dial-stdio"]
-    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as process:
+    with subprocess.Popen(
+        argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, bufsize=0
+    ) as process:
         # The input stays open, because its end would cancel the request.
         with suppress(BrokenPipeError):
             cast("IO[bytes]", process.stdin).write((head + content).encode())
