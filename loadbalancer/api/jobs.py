@@ -1,5 +1,7 @@
 """The responses about jobs and cron jobs."""
 
+from typing import NotRequired
+
 from typing_extensions import TypedDict
 
 
@@ -9,6 +11,8 @@ class JobState(TypedDict):
     Args:
         state: A `JobStatus` value.
         lines: The number of output lines so far.
+        unshared_volumes: The paths at which the job has a new anonymous volume instead of the replicas' data.
+            Only the response that starts a job has this field, and only if there are any.
     """
 
     id: str
@@ -21,6 +25,7 @@ class JobState(TypedDict):
     reason: str | None
     reason_code: str | None
     lines: int
+    unshared_volumes: NotRequired[list[str]]
 
 
 class JobDetails(JobState):

@@ -162,6 +162,8 @@ def test_a_failed_up_restores_the_old_container_with_its_anonymous_volume(projec
     project.write("release", "two")
     project.loadbalancer("up")
     assert request(project.port, "GET", "/").headers["X-Price"] == "5$"
+    assert "/data" in project.loadbalancer("run", "migrate")
+    assert project.loadbalancer("exec", "ls", "/data").split() == ["rows.db"]
     project.check_rows()
 
     replicas = project.list_replicas("notes")

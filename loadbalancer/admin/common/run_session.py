@@ -8,8 +8,8 @@ connection. Acknowledgments also renew a lease, which detects a client that vani
 import asyncio
 import json
 from collections.abc import AsyncIterator
-from dataclasses import asdict
 
+from loadbalancer.admin.common.serializers import serialize_started_job
 from loadbalancer.fleet.jobs import Job
 from loadbalancer.fleet.model.job_streams import (
     FRAME_HEADER,
@@ -86,7 +86,7 @@ class RunSession:
             self.disconnect()
 
     def _send_state(self) -> None:
-        state = json.dumps(asdict(self.job.describe())).encode()
+        state = json.dumps(serialize_started_job(self.job)).encode()
         self._frames.put_nowait(FRAME_HEADER.pack(STATE, len(state)) + state)
 
     async def _read_output(self) -> AsyncIterator[tuple[int, bytes]]:

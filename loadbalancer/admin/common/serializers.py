@@ -15,7 +15,7 @@ from loadbalancer.fleet.api_views import (
     ScalingState,
 )
 from loadbalancer.fleet.cron import CronJobView, CronRunView
-from loadbalancer.fleet.jobs import JobState
+from loadbalancer.fleet.jobs import Job, JobState
 from loadbalancer.fleet.resource_usage import ResourceUsage
 from loadbalancer.fleet.state.variables import Variable
 from loadbalancer.status.summary import BufferingSummary, MiddlewareSummary, ServiceSummary, StatusProblem
@@ -115,6 +115,13 @@ def serialize_job(job: JobState) -> jobs.JobState:
         "reason_code": job.reason_code,
         "lines": job.lines,
     }
+
+
+def serialize_started_job(job: Job) -> jobs.JobState:
+    state = serialize_job(job.describe())
+    if job.request.runs_in is None and job.instance.anonymous_volumes:
+        state["unshared_volumes"] = [*job.instance.anonymous_volumes]
+    return state
 
 
 def serialize_cron_run(cron_run: CronRunView) -> jobs.CronRunView:

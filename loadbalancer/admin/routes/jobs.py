@@ -23,7 +23,7 @@ from loadbalancer.admin.common.query_parsing import QueryInt, parse_query
 from loadbalancer.admin.common.response_schemas import FailureResponse
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.run_session import RunSession
-from loadbalancer.admin.common.serializers import serialize_job
+from loadbalancer.admin.common.serializers import serialize_job, serialize_started_job
 from loadbalancer.admin.common.service_context import current_service
 from loadbalancer.admin.common.validation import validate_fields
 from loadbalancer.admin.routes.deployments import parse_env
@@ -127,7 +127,7 @@ def add_job_routes(app: Quart, identify_client: Callable[[], str]) -> None:
         """Run a command in the current version, in the background. Responds once it has started."""
         job = _start(await _parse_body(StartJobRequest), None, identify_client(), "detached")
         await _wait_until_started(job)
-        return success_response(serialize_job(job.describe()), 202)
+        return success_response(serialize_started_job(job), 202)
 
     @app.get("/lb/jobs")
     @document_response(JobsResponse)

@@ -86,6 +86,16 @@ def run_attached(client: AdminClient, body: dict[str, Any], *, terminal: bool) -
     return client.use_connection(lambda connection: _run(connection, client.address, body))
 
 
+def warn_of_unshared_volumes(job: JobState) -> None:
+    if paths := job.get("unshared_volumes"):
+        print(
+            f"warning: this command gets a new anonymous volume at {', '.join(paths)}; to reach a replica's "
+            "data, use `loadbalancer exec`",
+            file=sys.stderr,
+            flush=True,
+        )
+
+
 async def _run(connection: AdminConnection, url: str, body: dict[str, Any]) -> JobState:
     client = _RunClient(connection, url, body)
     with client.handle_signals():
@@ -151,6 +161,7 @@ class _RunClient:
             data = await content.readexactly(size)
             if kind == STATE and not self._path:
                 job: JobState = json.loads(data)
+                warn_of_unshared_volumes(job)
                 self._on_started(job["id"])
             elif kind in (STATE, STDOUT, STDERR):
                 self._output.put_nowait((kind, data))

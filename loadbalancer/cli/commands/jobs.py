@@ -86,6 +86,8 @@ def run_command(
     \b
     loadbalancer run -- python manage.py createsuperuser
     """
+    from loadbalancer.cli.client import run_client
+
     body: dict[str, Any] = {"command": command, "timeout": timeout}
     if env:  # An earlier release rejects the field.
         body["env"] = _resolve_variables(env)
@@ -98,12 +100,14 @@ def run_command(
             if status == NOT_FOUND_STATUS and (hint := _explain_missing_program(command[0], client)):
                 print(hint, file=sys.stderr)
             return status
-        id = client.start_job(body)["id"]
+        job = client.start_job(body)
     except CommandError as error:
         if error.code is ErrorCode.COMMAND_NOT_EXECUTABLE:
             lines = (error.message, _explain_missing_program(command[0], client))
             raise _NotExecutableError("\n".join(filter(None, lines)), code=error.code) from None
         raise
+    run_client.warn_of_unshared_volumes(job)
+    id = job["id"]
     print(id)
     hint = cli_hint(f"jobs logs --follow {id}", client.service)
     print(add_destination(f"to see its output, run: {hint}"), file=sys.stderr)
