@@ -8,8 +8,9 @@ import threading
 import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
+from unittest.mock import patch
 
 from analysis.harness.docker_cli import docker, remove_networks
 from tests.support.docker.engine import ROOT, list_containers
@@ -48,6 +49,10 @@ class UserProject:
 
     def write(self, name: str, text: str) -> None:
         (self.directory / name).write_text(text)
+
+    def setting(self, **variables: str) -> AbstractContextManager[object]:
+        """Give the commands in the block further environment variables."""
+        return patch.dict(self._environment, variables)
 
     def _run(self, *argv: str, status: int) -> str:
         result = subprocess.run(
