@@ -146,7 +146,7 @@ def test_preview_for_each_branch(reader: Reader) -> None:
     for code, branch in branches.items():
         reader.run(f"git checkout -b {branch}")
         reader.commit(code)
-        (hosts[code],) = re.findall(r"\S+\.preview\.example\.com", reader.run(up))
+        (hosts[code],) = re.findall(r"[\w-]+\.preview\.example\.com", reader.run(up))
     for code, host in hosts.items():
         assert reader.fetch(host) == f"{code} preview"
 
