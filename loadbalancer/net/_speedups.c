@@ -652,14 +652,28 @@ static PyObject *encode_response_head(PyObject *module, PyObject *head) {
 
 static char read_buffer[256 * 1024]; /* The GIL protects it. */
 
+/* After a long read, the next one is probably long too. Copying it would then cost more than the allocation. */
+enum { LONG_READ = 64 * 1024 };
+static bool was_long_read;
+
 static PyObject *read_socket(PyObject *module, PyObject *const *args, Py_ssize_t count) {
     if (count != 2) return PyErr_Format(PyExc_TypeError, "expected a file descriptor and a size");
     int fd = PyObject_AsFileDescriptor(args[0]);
     if (fd < 0) return NULL;
     size_t max_size = PyLong_AsSize_t(args[1]);
     if (max_size == (size_t)-1 && PyErr_Occurred()) return NULL;
-    ssize_t size = recv(fd, read_buffer, Py_MIN(max_size, sizeof(read_buffer)), MSG_DONTWAIT);
-    return size < 0 ? PyErr_SetFromErrno(PyExc_OSError) : PyBytes_FromStringAndSize(read_buffer, size);
+    max_size = Py_MIN(max_size, sizeof(read_buffer));
+    PyObject *data = NULL;
+    if (was_long_read && !(data = PyBytes_FromStringAndSize(NULL, max_size))) return NULL;
+    ssize_t size = recv(fd, data ? PyBytes_AS_STRING(data) : read_buffer, max_size, MSG_DONTWAIT);
+    was_long_read = size >= LONG_READ;
+    if (size < 0) {
+        PyErr_SetFromErrno(PyExc_OSError);
+        Py_XDECREF(data);
+        return NULL;
+    }
+    if (!data) return PyBytes_FromStringAndSize(read_buffer, size);
+    return _PyBytes_Resize(&data, size) ? NULL : data;
 }
 
 static PyObject *write_socket(PyObject *module, PyObject *const *args, Py_ssize_t count) {

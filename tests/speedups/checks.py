@@ -207,6 +207,24 @@ def check_socket_arguments() -> None:
         assert receiver.recv(1) == b""
 
 
+def check_long_reads() -> None:
+    """Check each kind of read after a long one, which makes `read_socket` skip its buffer."""
+    long_data = bytes(range(256)) * 256
+    sender, receiver = socket.socketpair()
+    with sender, receiver:
+        sender.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2 * len(long_data))
+        sender.setblocking(False)
+        for data in (long_data, long_data, b"short", long_data, None, long_data, b""):
+            if data:
+                sender.sendall(data)
+            elif data is not None:
+                sender.close()
+            received = None
+            with suppress(BlockingIOError):
+                received = SPEEDUPS.read_socket(receiver.fileno(), 1 << 20)
+            assert received == data
+
+
 def check(data: bytes) -> None:
     """Give the data to every function of the extension, and compare the results with those of Python."""
     check_request(data)

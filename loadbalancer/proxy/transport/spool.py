@@ -117,6 +117,10 @@ class _ByteQueue:
         self.size += len(data)
         self._parts.appendleft(data)
 
+    @property
+    def first_part_size(self) -> int:
+        return len(self._parts[0]) if self._parts else 0
+
     def take(self, max_bytes: int) -> bytes:
         taken: list[bytes] = []
         missing = min(max_bytes, self.size)
@@ -254,7 +258,8 @@ class Spool:
         elif self._stored:
             self._start_read(min(blocks, len(self._stored)))
         elif not self._is_writing:
-            data = self._tail.take(blocks * BLOCK_BYTES)
+            # A long part leaves by itself, because joining it with the next one would copy both.
+            data = self._tail.take(min(blocks * BLOCK_BYTES, max(BLOCK_BYTES, self._tail.first_part_size)))
         self.size -= len(data)
         self._burst_bytes += len(data)
         return data
