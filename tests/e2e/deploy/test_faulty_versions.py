@@ -5,8 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.deployments import assert_succeeds, run_cli
 from tests.support.faulty_versions import ProjectSite, check_all_faults, check_failing_home_page
-from tests.support.harness import PYTHON, LoadBalancer
+from tests.support.harness import PYTHON, LoadBalancer, replica_command
 from tests.support.shop_project import describe
 
 
@@ -31,3 +32,11 @@ def test_first_version_only_gets_a_warning(lb: LoadBalancer, tmp_path: Path, cod
     ProjectSite(lb, tmp_path, PYTHON, code).up("/", status=0)
     (check,) = describe(lb, "deploy")["checks"]
     assert (check["outcome"], check["status"], check["output"]) == ("warning", 500, "KeyError: 'STRIPE_KEY'")
+
+
+def test_grpc_server_without_a_grpc_heartbeat_is_recognized() -> None:
+    with LoadBalancer(
+        "--command", replica_command("grpc_calls"), "--upstream-protocol", "h2c", replicas=1
+    ) as lb:
+        assert_succeeds(run_cli(lb, "deploy", "--bake", "0"))
+        assert "checks" not in describe(lb, "deploy", "default")
