@@ -207,8 +207,9 @@ def wants_shared_ports(web: WebPlan) -> bool:
 
 def choose_port(fleet: str, taken: Collection[int]) -> int:
     """Return a free port. It depends on the fleet, so that projects that start at once rarely collide."""
-    start = zlib.crc32(fleet.encode()) % len(PORTS)
-    for port in (*PORTS[start:], *PORTS[:start]):
+    start = zlib.crc32(fleet.encode())
+    for offset in range(len(PORTS)):
+        port = PORTS[(start + offset) % len(PORTS)]
         if port not in taken:
             return port
     raise ProjectRefusedError(f"every port from {PORTS[0]} to {PORTS[-1]} is taken on the server; free one")
