@@ -414,9 +414,10 @@ class Replica:
 
     def adopt_exit_reason(self, found: Sequence[Instance]) -> None:
         """Set `reason` to the exit reason of the first instance in `found` that has exited, or to None if
-        none has.
+        none has. A resumable instance does not count, because every shutdown leaves one behind.
         """
-        self.reason = next((instance.exited.result() for instance in found if instance.exited.done()), None)
+        exited = (instance for instance in found if instance.exited.done() and not instance.is_resumable)
+        self.reason = next((instance.exited.result() for instance in exited), None)
 
     def remove_instance(self, instance: Instance) -> None:
         self.instances.remove(instance)
