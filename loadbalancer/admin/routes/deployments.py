@@ -23,13 +23,13 @@ from loadbalancer.artifacts.uploads import Digest
 from loadbalancer.config.command_line import describe_shell_operator, find_shell_operator
 from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS, DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
 from loadbalancer.config.option_types import Seconds
+from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.config.services import list_unversioned_keys
 from loadbalancer.config.uploaded_options import COMMIT_PATTERN, FOLDER_NAME_PATTERN
 from loadbalancer.config.validators import RESERVED_VARIABLES, check_image, is_valid_text, is_variable_name
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError, UnknownDeploymentError
 from loadbalancer.fleet.deploy.request import DeploymentRequest
-from loadbalancer.fleet.state.desired import ServiceVersion
 
 MAX_BAKE_SECONDS = 86_400.0
 """Upper limit of a deployment's `bake` time, during which the canary replicas are monitored: one day."""
