@@ -17,7 +17,8 @@ The modules, in reading order:
 - `plan`: the order of the steps, and the options of each process.
 - `observed`: the project's containers and saved state on the engine.
 - `identity`: compares the project's name and options with those that it runs with.
-- `comparison`: compares mounts, networks and replica counts, with the help of `mounts`.
+- `comparison`: compares mounts, networks and replica counts.
+- `mounts`: describes the mounts of services and containers in the same terms.
 - `orphans`: the containers of services that the files no longer have.
 - `host_ports`: refuses a port that is taken.
 - `shared_ports`: puts a project behind ports 80 and 443 of a server from `setup`.
