@@ -25,7 +25,15 @@ LOCKED_METHODS = {
 }
 LIST_MUTATORS = {"append", "extend", "insert", "remove", "pop", "clear", "sort", "reverse"}
 
-OTHER_OBJECTS = {"self", "self._backend", "self.upstream", "replica_set", "problem", "preparation"}
+OTHER_OBJECTS = {
+    "self",
+    "self._backend",
+    "self.backend",
+    "self.upstream",
+    "replica_set",
+    "problem",
+    "preparation",
+}
 """Variables that never hold a replica or an instance outside the owning modules."""
 
 
