@@ -314,13 +314,13 @@ class RolloutRunner:
 def _observe_replica(
     replica: Replica, process_types: tuple[str, ...], *, awaits_skew: bool
 ) -> ObservedReplica:
+    is_external_and_down = bool(replica.version.spec.upstream and not replica.serving_instance)
     return ObservedReplica(
         replica.hostname,
         replica.version.number,
         is_up=replica.state is ReplicaStatus.UP,
-        # Nobody restarts an external server, so a rollout does not wait for one that is down.
-        down_count=replica.down_count
-        + 2 * bool(replica.version.spec.upstream and not replica.serving_instance),
+        # Nobody restarts an external server or a worker that a user has stopped, so a rollout does not wait.
+        down_count=replica.down_count + 2 * (is_external_and_down or replica.is_stopped_externally),
         successor_version=replica.successor_version,
         is_draining=replica.is_draining or (replica.is_lingering and awaits_skew),
         has_reserve=replica.reserve_instance is not None,

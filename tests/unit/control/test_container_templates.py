@@ -1,13 +1,17 @@
 """Services whose containers are cloned from a template, from `up` to a rollback."""
 
+import asyncio
 import json
 from typing import Any
 from unittest.mock import patch
 
 import pytest
 
+from loadbalancer.config.container_template import COMPOSE_SERVICE_KEY
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.error_codes import ErrorCode
+from loadbalancer.fleet.model.exit_reasons import describe_stop_signal
+from loadbalancer.fleet.model.instance import Instance
 from tests.support.container_templates import SECRET, image_id, make_inspect_data
 from tests.support.control.rig import ControlPlaneRig, ServiceBackend, scenario
 
@@ -138,3 +142,29 @@ async def test_a_container_is_kept_until_its_version_or_its_replica_goes(world: 
         await world.restart("stop", backend="docker")
         assert [call.args[1].identity.hostname for call in suspend.call_args_list[2:]] == ["web-1"]
         assert [call.args[0].hostname for call in discard.call_args_list] == ["web-celery-1"]
+
+
+@pytest.mark.slow
+@scenario
+async def test_a_deployment_replaces_a_worker_that_compose_has_stopped(world: ControlPlaneRig) -> None:
+    options = build_options()
+    service = {"name": "celery", "config_hash": "", "image_digest": ""}
+    options["process"]["celery"]["container-template"][COMPOSE_SERVICE_KEY] = service
+    await world.start("", backend="docker")
+    await up(world, options)
+    reason = describe_stop_signal(15)
+    start = ServiceBackend.start
+
+    async def start_unless_stopped(backend: ServiceBackend, instance: Instance) -> None:
+        while instance.version.number == 1:
+            instance.report_start_delay(reason)
+            await asyncio.sleep(1)
+        await start(backend, instance)
+
+    with patch.object(ServiceBackend, "start", start_unless_stopped):
+        (worker,) = world.controllers["web"].fleet.workers
+        worker.instances[0].terminating.set_result(reason)
+        await asyncio.sleep(60)
+        assert worker.is_waiting_for_user
+        await up(world, build_options(3, 4))
+    assert get_images(world) == {"web-1": image_id(3), "web-celery-1": image_id(4)}
