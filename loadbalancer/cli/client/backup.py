@@ -46,8 +46,12 @@ def translate_errors(file: Path) -> Iterator[None]:
         ) from None
 
 
-def create_backup(client: AdminClient, file: Path) -> BackupManifest:
-    """Write a private backup file. It gets its name only after it has been read back and verified."""
+def create_backup(client: AdminClient, file: Path) -> tuple[BackupManifest, Path]:
+    """Write a private backup file, which gets its name only after it has been read back and verified.
+
+    Returns:
+        The manifest and the file. An incomplete backup gets another name instead of replacing `file`.
+    """
     description = client.describe_backup()
     check_format(description["format"])
     server = ServerBackup.model_validate(description)
@@ -60,10 +64,12 @@ def create_backup(client: AdminClient, file: Path) -> BackupManifest:
             stream.flush()
             os.fsync(stream)
             manifest = open_backup(stream).manifest
+        if manifest.problems and file.exists():
+            file = file.with_name(f"{file.name}.incomplete")
         os.replace(temp_name, file)
     finally:
         Path(temp_name).unlink(missing_ok=True)
-    return manifest
+    return manifest, file
 
 
 def open_backup(stream: IO[bytes]) -> BackupReader:

@@ -33,7 +33,7 @@ def backup(file: Path, force: bool, client: AdminClient) -> None:
             raise click.UsageError("FILE must be a regular file")
         if file.exists() and not force:
             raise click.UsageError(f"{file} exists; choose another name, or pass --force to replace it")
-        manifest = create_backup(client.for_service(""), file)
+        manifest, file = create_backup(client.for_service(""), file)
         size = decimal(file.stat().st_size)
     for service in manifest.services:
         _print_lines("not included", (f"{service.name}: {data.describe()}" for data in service.data))

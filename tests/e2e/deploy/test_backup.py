@@ -94,7 +94,9 @@ def test_moves_to_a_server_with_other_paths(tmp_path: Path) -> None:
         assert (find_folder(new) / "media" / "photo").read_text() == "photo"
 
         shutil.rmtree(second)
+        complete = Path(file).read_bytes()
         assert run(new, "backup", file, "--force").error_code is ErrorCode.INCOMPLETE_BACKUP
+        assert Path(file).read_bytes() == complete
         assert "secret-" not in json.dumps([*old.records, *new.records])
 
 
