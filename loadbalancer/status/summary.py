@@ -300,7 +300,8 @@ def describe_recovered_service(service: str, fleet_name: str, reason: str) -> St
         f"check the disk and `{cli_hint('versions', fleet_name)}`; no folder or image is deleted until the "
         "next deployment succeeds, which ends this warning"
     )
-    return StatusProblem(Severity.WARN, title, reason, hint, services=(service,))
+    trouble = f"the saved state was damaged: {reason}"
+    return StatusProblem(Severity.WARN, title, trouble, hint, services=(service,))
 
 
 def describe_failed_rollback(service: str, fleet_name: str, deployment: Deployment) -> StatusProblem:

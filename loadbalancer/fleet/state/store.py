@@ -63,8 +63,8 @@ class StoredState(BaseModel):
                 return fallback.model_copy(update={"recovery": damage})
         raise StateCorruptedError(
             f"cannot read the saved state ({damage}), and it has no intact copy; nothing was deleted; to "
-            "rebuild it with `loadbalancer up` or `loadbalancer restore`, first discard it: "
-            f"{storage.reset_command}"
+            "deploy again, discard the state (a service whose state you discard loses its earlier "
+            f"versions, and runs the code of its last `up`): {storage.reset_command}"
         )
 
     @classmethod
