@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Sequence
 from contextlib import closing
+from dataclasses import replace
 
 import h2.exceptions
 
@@ -16,6 +17,8 @@ from loadbalancer.net.upstream_tls import connect
 
 USER_AGENT = "loadbalancer-check"
 
+MAX_REDIRECTS = 3
+
 UNSUPPORTED_MEDIA_TYPE = 415
 """The status with which a gRPC server should reject other requests (gRPC's `doc/PROTOCOL-HTTP2.md`)."""
 
@@ -23,11 +26,29 @@ UNSUPPORTED_MEDIA_TYPE = 415
 async def request_page(
     instance: Instance, request: PageRequest, configured_headers: Sequence[str], timeout: float
 ) -> PageResponse:
-    """Send the request on a new connection. Only the head of the response is evaluated.
+    """Return the replica's response, or the server error to which its redirects lead.
+
+    A 4xx after a redirect proves nothing, because the target may need a cookie or belong to another service.
 
     Args:
         configured_headers: The `--request-header` values.
     """
+    first = await _request_once(instance, request, configured_headers, timeout)
+    response = first
+    for _ in range(MAX_REDIRECTS):
+        target = request.follow(response.location) if response.location else None
+        if target is None or target == request:
+            break
+        request = target
+        response = await _request_once(instance, request, configured_headers, timeout)
+        if response.is_server_error:
+            return replace(response, redirected_to=request.path.partition("?")[0])
+    return first
+
+
+async def _request_once(
+    instance: Instance, request: PageRequest, configured_headers: Sequence[str], timeout: float
+) -> PageResponse:
     send = _send_http2 if instance.version.spec.is_http2 else _send_http1
     try:
         async with asyncio.timeout(timeout):
@@ -67,7 +88,9 @@ async def _send_http1(
         await connect(exchange, instance.host, instance.port, None)
         await exchange.closed
     if isinstance(exchange.response, HeartbeatResponse):
-        return PageResponse(exchange.response.status)
+        if exchange.has_eof and exchange.response.lacks_body:
+            return PageResponse(error="the body was cut short")
+        return PageResponse(exchange.response.status, location=exchange.response.location)
     return PageResponse(error=exchange.response or "the connection was closed")
 
 
@@ -85,4 +108,8 @@ async def _send_http2(
     if response.reset_code is not None:  # gRPC's C core treats a GET this way.
         return PageResponse(error="the stream was reset", is_grpc=True)
     status = int(response.headers[":status"])
-    return PageResponse(status, is_grpc="grpc-status" in response.headers or status == UNSUPPORTED_MEDIA_TYPE)
+    return PageResponse(
+        status,
+        is_grpc="grpc-status" in response.headers or status == UNSUPPORTED_MEDIA_TYPE,
+        location=response.headers.get("location", "") if 300 <= status < 400 else "",
+    )

@@ -23,6 +23,7 @@ _STATUS_LINE = re.compile(rb"HTTP/\d\.\d +(\d{3})\s")
 _MALFORMED_HEADER = re.compile(rb"\n[^\s:][^:\n]*\n")
 _LOAD_HEADER = re.compile(rb"\nx-load:([^\n]*)", re.IGNORECASE)
 _ERROR_CODE_HEADER = re.compile(rb"\nx-lb-error-code: *(\w+)", re.IGNORECASE)
+_LOCATION_HEADER = re.compile(rb"\nlocation: *([!-~]+)\s*?\n", re.IGNORECASE)
 _CONNECTION_HEADER = re.compile(rb"\nconnection:([^\n]*)")
 _CONTENT_LENGTH = re.compile(rb"\ncontent-length: *(\d{1,18})", re.IGNORECASE)
 
@@ -36,13 +37,16 @@ _TLS_ALERT = b"\x15\x03"
 
 class HeartbeatResponse(NamedTuple):
     """The parsed response to a heartbeat: its status, its `X-Load` header, whether the whole body is known
-    to have arrived, and the error code of a load balancer that responded instead of a server.
+    to have arrived, and the error code of a load balancer that responded instead of a server. Only
+    page checks need `location`, and `lacks_body`: whether less than the `Content-Length` has arrived.
     """
 
     status: int
     load: str
     is_complete: bool
     error_code: str = ""
+    location: str = ""
+    lacks_body: bool = False
 
 
 def parse_response_head(data: bytes) -> HeartbeatResponse | str | None:
@@ -62,11 +66,14 @@ def parse_response_head(data: bytes) -> HeartbeatResponse | str | None:
             load, length = _LOAD_HEADER.search(head), _CONTENT_LENGTH.search(head)
             is_complete = length is not None and len(data) >= int(length[1])
             error = _ERROR_CODE_HEADER.search(head) if status >= 500 else None
+            location = _LOCATION_HEADER.search(head) if 300 <= status < 400 else None
             return HeartbeatResponse(
                 status,
                 load[1].decode("latin-1") if load else "",
                 is_complete,
                 error[1].decode() if error else "",
+                location[1].decode() if location else "",
+                length is not None and not is_complete and status not in (204, 304),
             )
 
 
@@ -95,6 +102,7 @@ class HeartbeatProtocol(asyncio.Protocol):
         """The parsed response, an error message if the response is malformed or the connection broke, or None
         until the response head has arrived.
         """
+        self.has_eof = False
         self.closed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         """Resolved when the connection is closed."""
 
@@ -115,6 +123,7 @@ class HeartbeatProtocol(asyncio.Protocol):
             self._close_timer = self.closed.get_loop().call_later(BODY_TIMEOUT_SECONDS, self.close)
 
     def eof_received(self) -> None:
+        self.has_eof = True
         self.response = self.response or "Server disconnected"
 
     def connection_lost(self, error: Exception | None) -> None:

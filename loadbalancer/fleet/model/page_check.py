@@ -1,6 +1,7 @@
 """Decides whether a page of a new version is worse than the same page of the old version. No I/O."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from urllib.parse import urljoin, urlsplit
 
 from loadbalancer.api.deployments import CheckOutcome, PageCheckSchema
 
@@ -28,6 +29,17 @@ class PageRequest:
         """The path and query string that the replica receives."""
         return "/" + self.path.removeprefix(self.stripped_prefix).removeprefix("/")
 
+    def follow(self, location: str) -> "PageRequest | None":
+        """Return the request for a redirect's target, or None if that is not a page of the same site."""
+        try:
+            url = urlsplit(urljoin(f"{self.scheme}://{self.host}{self.path}", location))
+        except ValueError:
+            return None
+        is_same_site = url.scheme in ("http", "https") and url.netloc.lower() == self.host.lower()
+        if not is_same_site or not f"{url.path}/".startswith(f"{self.stripped_prefix}/"):
+            return None
+        return replace(self, path=f"{url.path}?{url.query}" if url.query else url.path, scheme=url.scheme)
+
 
 @dataclass(frozen=True, slots=True)
 class PageResponse:
@@ -37,11 +49,15 @@ class PageResponse:
         status: None if the replica did not respond.
         error: Why there was no response.
         is_grpc: Whether the replica has reacted like a gRPC server, which has no pages.
+        location: The target of a redirect.
+        redirected_to: The path that gave this response, if a redirect has led there.
     """
 
     status: int | None = None
     error: str = ""
     is_grpc: bool = False
+    location: str = ""
+    redirected_to: str = ""
 
     @property
     def is_ok(self) -> bool:
@@ -101,6 +117,8 @@ def describe_page(
     """Return the responses of two versions in words."""
     result = f"no response ({new.error})" if new.status is None else new.status
     message = f"GET {request.path} on version {new_version}: {result}"
+    if new.redirected_to:
+        message += f" after a redirect to {new.redirected_to}"
     if old.status is None:
         return message
     if old.status == new.status:

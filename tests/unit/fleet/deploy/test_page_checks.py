@@ -99,6 +99,32 @@ async def test_request_has_the_headers_of_the_proxy() -> None:
     assert (await request_page(instance, request, [], 60)).status is None
 
 
+@pytest.mark.parametrize(
+    ("head", "status"),
+    [
+        ("302 Found\r\nLocation: /500?next=/", 500),
+        ("301 Moved\r\nLocation: https://localhost/500", 500),
+        ("302 Found\r\nLocation: /404", 302),
+        ("302 Found\r\nLocation: /", 302),
+        ("302 Found\r\nLocation: //other.test/500", 302),
+        ("200 OK\r\nContent-Length: 9", None),
+    ],
+)
+async def test_redirects_and_truncated_bodies(
+    head: str, status: int | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        path = (await reader.readuntil(b"\r\n\r\n")).decode().split()[1]
+        writer.write(f"HTTP/1.1 {path[1:4] or head}\r\n\r\n".encode())
+        writer.close()
+
+    monkeypatch.setattr("loadbalancer.fleet.health.probe_http1.BODY_TIMEOUT_SECONDS", 60)
+    instance = Instance(ReplicaIdentity("shop-1", 1))
+    async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
+        instance.mark_started("1", *server.sockets[0].getsockname())
+        assert (await request_page(instance, PageRequest("/"), [], 60)).status == status
+
+
 @asynccontextmanager
 async def checked_fleet(
     get_status: Callable[[int], int], **spec: Any
