@@ -55,7 +55,7 @@ from loadbalancer.cli.compose.observed import (
 )
 from loadbalancer.cli.compose.plan import ImageDefaults, Plan, WebPlan, build_plan, get_fleet
 from loadbalancer.cli.compose.project import Container, load_project
-from loadbalancer.cli.compose.shared_ports import SharedPorts
+from loadbalancer.cli.compose.shared_ports import PORT_LABEL, SharedPorts
 from loadbalancer.cli.compose.transaction import Transaction, UndoRecord
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output.plan_notes import confirm_notes, print_notes
@@ -139,7 +139,7 @@ class ComposeDeployment:
             CommandError: A step has failed. A web service that has served keeps its version.
         """
         with transaction.interrupt_on_signals():
-            self._recover()
+            self._recover(yes=yes)
             self._make_plan(())  # A refusal should not have to wait for the build.
             check_networks(self._project)
             self._prepare_images(pull=pull)
@@ -269,8 +269,10 @@ class ComposeDeployment:
 
     # Changing
 
-    def _recover(self) -> None:
+    def _recover(self, *, yes: bool) -> None:
         for pending in self._observed.list_pending():
+            if not yes:
+                transaction.check_abandoned(pending)
             outcome = "completed" if Transaction.recover(self._project, self._observed, pending) else "undone"
             print(f"{get_service(pending)}: an earlier `up` did not end, and is now {outcome}", flush=True)
             self._observed = self._observe()
@@ -407,6 +409,7 @@ class ComposeDeployment:
                 if any(map(is_running, self._observed.list_replicas(web.fleet, worker.name)))
             ],
             proxies=[*plan.proxies],
+            client=transaction.ClientProcess.get_current(),
         )
         change = Transaction(self._project, record)
         with change:
@@ -420,7 +423,20 @@ class ComposeDeployment:
             else:
                 self._restart_proxies(plan, update=False)
                 self._send(change.container, table)
+            self._register_successor(web, own)
+
+    def _register_successor(self, web: WebPlan, previous: Container | None) -> None:
+        """Update the server's upstream within a transaction, whose rollback may close the upstream's port."""
+        try:
             self._shared_ports.update(web)
+        except CommandError as error:
+            if previous is None or PORT_LABEL not in get_labels(previous):
+                with suppress(CommandError):  # The first error says more.
+                    self._shared_ports.remove([web.fleet])
+            if previous is None:
+                raise
+            message = f"{error}\nthe version above keeps serving, at the previous address"
+            raise CommandError(message, code=error.code) from None
 
     def _send_first_version(self, plan: Plan, web: WebPlan, table: ServiceTable, container: str) -> None:
         self._restart_proxies(plan, update=True)

@@ -5,7 +5,9 @@ in `PENDING_SUFFIX`, and a label that says how to undo the change. If `up` is ki
 that the next `up` needs, on whichever machine that runs.
 """
 
+import os
 import signal
+import socket
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from types import FrameType
@@ -19,9 +21,14 @@ from loadbalancer.cli.compose.connection import PENDING_SUFFIX, run_docker
 from loadbalancer.cli.compose.observed import ObservedProject, get_name, is_running
 from loadbalancer.cli.compose.project import ComposeProject, Container
 from loadbalancer.cli.errors import CommandError, DetachedError
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.util.clock_and_random import wall_time
 
 UNDO_LABEL = "loadbalancer.compose.undo"
 """The label with the `UndoRecord` of the transaction that has created a load balancer."""
+
+MAX_TRANSACTION_SECONDS = 3600
+"""After this time, the `up` that has started a transaction is presumed dead."""
 
 _SIGNALS = [getattr(signal, name) for name in ("SIGINT", "SIGTERM", "SIGHUP") if hasattr(signal, name)]
 
@@ -30,6 +37,29 @@ class UpInterruptedError(CommandError):
     """A signal has ended `up`."""
 
     exit_code = 130
+
+
+class ClientProcess(BaseModel):
+    """The `up` that runs a transaction."""
+
+    host: str
+    pid: int
+    started_at: float
+
+    @classmethod
+    def get_current(cls) -> "ClientProcess":
+        return cls(host=socket.gethostname(), pid=os.getpid(), started_at=wall_time())
+
+    def may_be_running(self) -> bool:
+        if wall_time() - self.started_at > MAX_TRANSACTION_SECONDS:
+            return False
+        if self.host != socket.gethostname() or os.name != "posix":
+            return True
+        try:
+            os.kill(self.pid, 0)
+        except OSError as error:
+            return isinstance(error, PermissionError)
+        return True
 
 
 class UndoRecord(BaseModel):
@@ -53,6 +83,18 @@ class UndoRecord(BaseModel):
     replicas: list[str]
     workers: list[str]
     proxies: list[str]
+    client: ClientProcess | None = None
+
+
+def check_abandoned(pending: Container) -> None:
+    """Raise `CommandError` if the `up` that has created a pending container may still be working on it."""
+    client = UndoRecord.model_validate_json(get_labels(pending)[UNDO_LABEL]).client
+    if client is not None and client.may_be_running():
+        raise CommandError(
+            f"another `up` (process {client.pid} on {client.host}) may still be deploying this project; "
+            "wait for it, or pass --yes if it has ended",
+            code=ErrorCode.CONFIRMATION_REQUIRED,
+        )
 
 
 class Transaction:
