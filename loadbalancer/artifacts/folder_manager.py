@@ -220,7 +220,7 @@ class FolderManager:
                 )
             if new and self.has(new):
                 data = {path: paths.find_data(running, path) for path in persistent}
-                differing = [path for path in persistent if paths.has_other_files(new, path, data[path])]
+                differing = [path for path in persistent if paths.differs_from_data(new, path, data[path])]
                 result = replace(
                     result,
                     shadowed=[path for path in differing if data[path]],

@@ -76,7 +76,7 @@ class PersistentPaths:
         places = [self._data, self._store.root / current] if current else [self._data]
         return next((place / path for place in places if (place / path).exists()), None)
 
-    def has_other_files(self, name: str, path: str, data: Path | None) -> bool:
+    def differs_from_data(self, name: str, path: str, data: Path | None) -> bool:
         """Return whether a version folder's own copy of `path` has a file that `data` lacks or differs in."""
         folder = self._store.root / name
         own = folder / REPLACED_DIRECTORY / path if self._is_linked(name, path) else folder / path

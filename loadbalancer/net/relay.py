@@ -93,7 +93,7 @@ class _PortRelay:
 
 
 def _enable_keepalive(writer: asyncio.StreamWriter) -> None:
-    """Detect a peer that has vanished. An idle timeout would also end connections that are in order."""
+    """Detect a peer that has vanished. An idle timeout would also end healthy connections."""
     if not writer.is_closing():
         writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
 

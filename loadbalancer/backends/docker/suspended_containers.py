@@ -85,7 +85,7 @@ class SuspendedContainers:
             return None
         if name := await self._find_unmanaged_container(service.name):
             return Reason(
-                f"Compose runs {name} in its place, which will not roll back",
+                f"Compose runs {name} instead, so `rollback` does not affect it",
                 ReasonCode.STOPPED_EXTERNALLY,
             )
         stopped = self._stopped_by_user.get(instance.identity)

@@ -54,7 +54,7 @@ def list_notes(project: ComposeProject, plan: Plan, observed: ObservedProject) -
     for web in plan.webs:
         own = observed.find_load_balancer(web.fleet)
         if own is not None and get_service(own) != web.web.service:
-            message = f"is taken for the new name of {get_service(own)}, and keeps its versions and its data"
+            message = f"is treated as {get_service(own)} renamed, and keeps its versions and its data"
             yield PlanNote(service=web.web.service, code="notice", message=message)
         yield from _list_abandoned_volumes(web, observed)
         for process in web.processes:

@@ -116,7 +116,7 @@ class ComposeDeployment:
     def print_plan(self) -> None:
         """Print what `run` would do with the images that are there. Nothing is built, pulled or changed."""
         for pending in self._observed.list_pending():
-            print(f"{get_service(pending)}: an earlier `up` has not ended, and is first completed or undone")
+            print(f"{get_service(pending)}: `up` will first finish or undo an interrupted deployment")
         check_networks(self._project)
         plan, service_tables = self._make_plan(self._deployed)
         self._print(plan, service_tables)
@@ -308,9 +308,9 @@ class ComposeDeployment:
         # These outlast a failure, or a bare `up` after the fix would deploy with other variables.
         write_choices(self._project.name, self._choices)
         connection.remember_project(self._project.name)
-        # The old version may need an orphan, so each runs for as long as it is in nobody's way.
+        # The old version may need an orphan, so it runs until another service needs its port or volume.
         early = [orphan for orphan in removed if orphan.successors - {*plan.after}]
-        with self._retiring(early):
+        with self._removing_orphans(early):
             if plan.needs:
                 self._project.run_model(
                     definitions.build_gate_model(plan, self._image),
@@ -321,7 +321,7 @@ class ComposeDeployment:
                 )
             for web, table in zip(plan.webs, service_tables, strict=True):
                 self._deploy(plan, web, table)
-        with self._retiring([orphan for orphan in removed if orphan not in early]):
+        with self._removing_orphans([orphan for orphan in removed if orphan not in early]):
             if plan.after:
                 self._project.run(
                     *("up", "--detach", "--no-deps", "--no-build", *plan.after),
@@ -332,14 +332,16 @@ class ComposeDeployment:
         if restarts.list_triggers(plan):
             self._restart_dependents(plan, before)
 
-    def _retiring(self, removed: Sequence[orphans.Orphan]) -> AbstractContextManager[None]:
+    def _removing_orphans(self, removed: Sequence[orphans.Orphan]) -> AbstractContextManager[None]:
         running = {container["Id"] for container in filter(is_running, self._observed.containers)}
 
         def stop_successors() -> None:
             found = self._project.find_running([name for orphan in removed for name in orphan.successors])
             transaction.apply_to_containers("stop", [id for id in found if id not in running])
 
-        return transaction.retiring([one for orphan in removed for one in orphan.containers], stop_successors)
+        return transaction.removing_on_success(
+            [one for orphan in removed for one in orphan.containers], stop_successors
+        )
 
     def _deploy(self, plan: Plan, web: WebPlan, table: ServiceTable) -> None:
         name = web.web.service
@@ -350,7 +352,7 @@ class ComposeDeployment:
         plain = [one for process in web.processes for one in self._observed.list_plain(process.service)]
         self._prepare_fleet(web)
         if own is not None and self._find_change(plan, web) is ContainerChange.KEEP:
-            with transaction.retiring(plain):  # These are workers that have just been named.
+            with transaction.removing_on_success(plain):  # These are workers that have just been named.
                 if not is_running(own):
                     own = self._start_load_balancer(plan, web)
                     self._restart_proxies(plan, update=False)
@@ -374,7 +376,7 @@ class ComposeDeployment:
         stale = replicas.list_stale_replicas(web, self._observed)
         replicas.hand_over_volumes(web, self._observed, stale or ())
         if stale is not None and removal.has_remains(web.fleet):
-            with transaction.retiring(stale):
+            with transaction.removing_on_success(stale):
                 removal.retire_fleet(self._project.name, web.original_service, web.fleet, self._image)
 
     def _create(self, plan: Plan, web: WebPlan, table: ServiceTable) -> Container:

@@ -27,7 +27,6 @@ from loadbalancer.config.service_spec import WEB
 from loadbalancer.fleet.state.desired import DesiredFleet
 
 LABEL_DIRECTORY = "com.docker.compose.project.working_dir"
-_LABEL_ONE_OFF = "com.docker.compose.oneoff"
 
 
 @dataclass(frozen=True, repr=False)
@@ -116,7 +115,7 @@ class _Row(NamedTuple):
 
 
 def _observe(project: ComposeProject, fleets: Collection[str]) -> ObservedProject:
-    labels = (LABEL_FLEET, compose_labels.LABEL_PROJECT, _LABEL_ONE_OFF, LABEL_DIRECTORY)
+    labels = (LABEL_FLEET, compose_labels.LABEL_PROJECT, compose_labels.LABEL_ONE_OFF, LABEL_DIRECTORY)
     rows = [_Row(*row) for row in _list_objects(("ps", "--all", "--no-trunc"), "ID", labels)]
     replicas = [row.id for row in rows if _strip_service(row.fleet) in fleets]
     of_compose = [row for row in rows if row.one_off == "False" and not row.fleet]

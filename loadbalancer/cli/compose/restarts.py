@@ -60,8 +60,8 @@ def list_changed_files(plan: Plan, observed: ObservedProject) -> Iterator[PlanNo
         if changed:
             command = "loadbalancer restart" if plan.find_process(name) else f"docker compose restart {name}"
             message = (
-                f"{', '.join(sorted(changed))} has changed since the service started, which alone restarts "
-                f"nothing; to apply it, run: {command}"
+                f"{', '.join(sorted(changed))} has changed since the service started, but `up` does not "
+                f"restart it for that; to apply it, run: {command}"
             )
             yield PlanNote(service=name, code="notice", message=message)
 

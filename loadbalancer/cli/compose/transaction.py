@@ -217,7 +217,9 @@ def _is_serving(load_balancer: Container) -> bool:
 
 
 @contextmanager
-def retiring(containers: Sequence[Container], release: Callable[[], None] = lambda: None) -> Iterator[None]:
+def removing_on_success(
+    containers: Sequence[Container], release: Callable[[], None] = lambda: None
+) -> Iterator[None]:
     """Stop containers for the block. Remove them if it succeeds, and start them again if it fails.
 
     Args:
