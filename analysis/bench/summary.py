@@ -1,4 +1,4 @@
-"""The table and the chart with which the performance page begins."""
+"""The summary table of the benchmark, and its chart."""
 
 import resource
 import socket
