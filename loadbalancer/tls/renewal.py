@@ -209,6 +209,10 @@ class CertificateRenewer:
             yield CertificateInfo(
                 name, split_subject(name), self._source, subject.validity, problem, subject.get_due_time(now)
             )
+        # A host that was added after the last check must not look as if it needed no certificate.
+        for name in self.list_own_subjects():
+            if name not in self._subjects and self._cache.get(name) is None:
+                yield CertificateInfo(name, split_subject(name), self._source, None, renew_at=now)
 
     def _observe(self, subject: _SubjectState) -> None:
         """Update the status of a subject whose certificate another load balancer orders."""

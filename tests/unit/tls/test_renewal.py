@@ -112,6 +112,13 @@ class ObservedRenewalRig(RenewalRig):
         return self.certificates.list_states()[0]
 
 
+async def test_new_host_is_listed_before_its_first_check(tmp_path: Path) -> None:
+    lb = ObservedRenewalRig(tmp_path)
+    assert [view.state.value for view in lb.certificates.list_states()] == ["ordering"]
+    await lb.advance(0)
+    assert [view.state.value for view in lb.certificates.list_states()] == ["valid"]
+
+
 async def test_renewal_failure_emits_one_event_per_state(tmp_path: Path) -> None:
     lb = ObservedRenewalRig(tmp_path)
     assert (await lb.advance(0)).trouble is None
