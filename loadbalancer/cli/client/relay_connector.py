@@ -116,7 +116,7 @@ class _RelayProcess:
         assert self._process.stdin and self._process.stdout  # noqa: S101, PT018
         self._input_fd = self._process.stdout.fileno()
         self._output_fd = self._process.stdin.fileno()
-        atexit.register(self.close)
+        atexit.register(self._stop_at_exit)
 
     def connect(self) -> bool:
         """Return whether the socket accepted a connection.
@@ -147,9 +147,17 @@ class _RelayProcess:
             self.lock.release()
 
     def close(self) -> None:
-        atexit.unregister(self.close)
+        atexit.unregister(self._stop_at_exit)
         self._process.kill()
         self._resources.close()
+
+    def _stop_at_exit(self) -> None:
+        if self.lock.acquire(blocking=False):
+            self.close()
+        else:
+            # A thread still uses the pipes. If they were closed, it would write its last frame to whichever
+            # file gets the descriptor next.
+            self._process.kill()
 
 
 _idle: list[_RelayProcess] = []
