@@ -22,7 +22,7 @@ from loadbalancer.cli.output.hints import add_destination
 from loadbalancer.cli.output.stdout import write_output
 
 if TYPE_CHECKING:
-    from loadbalancer.api.status import StatusReport
+    from loadbalancer.api.status import ServiceState, StatusReport
     from loadbalancer.cli.output.status_render import StatusSnapshot
 
 
@@ -98,6 +98,12 @@ def _fetch_status(client: AdminClient) -> StatusReport | None:
         return None
 
 
+def _format_hosts(service: ServiceState, *, has_route: bool) -> str:
+    if service.get("waiting"):
+        return "none yet"
+    return ", ".join(service["host"]) or ("every host" if has_route else "no route")
+
+
 @click.command(short_help="List the services and their routes.")
 @add_load_balancer_options
 def services(client: AdminClient) -> None:
@@ -110,13 +116,16 @@ def services(client: AdminClient) -> None:
     if retired := ", ".join(message.get("retired", ())):
         hint = add_destination("to delete them, run `loadbalancer forget NAME`")
         print(f"removed services with saved versions ({hint}): {retired}", file=sys.stderr)
-    if sys.stdout.isatty() and (report := _fetch_status(client)):
+    report = _fetch_status(client)
+    if report and sys.stdout.isatty():
         Console().print(status_render.render_services(report))
         return
+    summaries = report["services"] if report else []
+    unrouted = {summary["service"] for summary in summaries if not summary["addresses"]}
     rows: list[tuple[str, ...]] = [
         (
             service["service"],
-            "none yet" if service.get("waiting") else ", ".join(service["host"]) or "every host",
+            _format_hosts(service, has_route=service["service"] not in unrouted),
             ", ".join(service["path"]) or "/",
             f"{service['up']} of {service['N']}",
             service["trouble"] or "",
