@@ -38,3 +38,6 @@ DEFAULT_START_TIMEOUT_SECONDS = 30.0
 
 UNNAMED_IMAGE_REPOSITORY = "loadbalancer-built"
 """The repository name for images that the user did not name."""
+
+COMPOSE_PROJECT_PREFIX = "compose."
+"""On a server, this keeps the routes to a Compose project apart from an lb.toml project of the same name."""

@@ -31,6 +31,7 @@ from loadbalancer.artifacts.folder_store import FolderStore
 from loadbalancer.artifacts.image import UNNAMED_IMAGE_REPOSITORY
 from loadbalancer.artifacts.persistent_paths import PersistentPaths
 from loadbalancer.artifacts.uploads import Blob, CorruptedUploadError, SharedUploads, UploadStore
+from loadbalancer.config.defaults import COMPOSE_PROJECT_PREFIX
 from loadbalancer.config.image_record import ImageOrigin
 from loadbalancer.config.loader.service_tables import SERVICE_NAME_PATTERN
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
@@ -108,9 +109,27 @@ class BackupImporter:
             active = [ServiceEntry.model_validate(service.active) for service in services]
             await self._manager.restore(wanted, active, manifest.volume_owners)
             log.info("backup restored", code=LogCode.BACKUP_RESTORED, services=len(services))
-        is_applied = await self._config.wait_until_applied(wanted, "")
-        result["failures"] = [*map(str, self._manager.errors)] if is_applied else [SHUTDOWN_MESSAGE]
+        await self._wait_until_started(wanted, result)
         return result
+
+    async def _wait_until_started(self, services: list[ServiceEntry], result: RestoreResult) -> None:
+        # A Compose project is deployed after the restore, so the service that forwards to it is still down.
+        forwarding = [
+            entry.name
+            for entry in services
+            if entry.project.startswith(COMPOSE_PROJECT_PREFIX) and "upstream" in entry.options
+        ]
+        result["notes"] += (
+            f"{name} only forwards to a Compose project; deploy that project here with `loadbalancer up`"
+            for name in forwarding
+        )
+        if not await self._config.wait_until_applied(services, ""):
+            result["failures"].append(SHUTDOWN_MESSAGE)
+            return
+        for name, controller in self._manager.controllers.items():
+            is_expected = name in forwarding and controller.has_version
+            if controller.status.message and not is_expected:
+                result["failures"].append(f"{name}: {controller.status.message}")
 
     def _check_compatible(self, manifest: BackupManifest) -> None:
         backend = self._context.settings.effective_backend()

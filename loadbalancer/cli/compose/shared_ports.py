@@ -28,6 +28,7 @@ from loadbalancer.cli.output.change_progress import follow_changes
 from loadbalancer.cli.project.deployment import START_TIMEOUT_SECONDS
 from loadbalancer.cli.server.plan import ServerFacts
 from loadbalancer.cli.server.shell import ServerShell
+from loadbalancer.config.defaults import COMPOSE_PROJECT_PREFIX
 from loadbalancer.config.option_types import split_lines
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.net.hostnames import is_loopback
@@ -96,8 +97,7 @@ class SharedPorts:
     """The services that one Compose project has on the server. Without a server, nothing happens."""
 
     def __init__(self, project: str) -> None:
-        # The prefix keeps it apart from an lb.toml project of the same name.
-        self._owner = f"compose.{project}"[:63]
+        self._owner = f"{COMPOSE_PROJECT_PREFIX}{project}"[:63]
         self._ports: dict[str, int] = {}
         """The loopback port of each fleet that `adapt` has put behind the server."""
 

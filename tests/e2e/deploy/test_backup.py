@@ -5,6 +5,7 @@ import shutil
 import ssl
 from pathlib import Path
 
+from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.log_codes import LogCode
 from tests.support.certificates import https_status
@@ -98,6 +99,23 @@ def test_moves_to_a_server_with_other_paths(tmp_path: Path) -> None:
         assert run(new, "backup", file, "--force").error_code is ErrorCode.INCOMPLETE_BACKUP
         assert Path(file).read_bytes() == complete
         assert "secret-" not in json.dumps([*old.records, *new.records])
+
+
+def test_route_to_absent_compose_project_is_no_failure(tmp_path: Path) -> None:
+    file = tmp_path / "backup.tar"
+    with (
+        create_server(tmp_path / "blog", "--replicas", "1") as blog,
+        create_server(tmp_path / "old", "--empty") as old,
+        AdminClient(url_of(old)) as client,
+    ):
+        options = {"host": ["blog.test"], "upstream": url_of(blog), "start_timeout": 2}
+        project = {"file": "x-loadbalancer", "services": {"blog-web": {"options": options}}}
+        client.update_project("compose.blog", project, check=False)
+        assert_succeeds(run(old, "backup", file))
+    with create_server(tmp_path / "new", "--empty") as new:
+        restored = run(new, "restore", file)
+        assert_succeeds(restored)
+        assert "blog-web only forwards to a Compose project" in restored.stderr
 
 
 def test_keeps_certificates_and_access_controls(tmp_path: Path) -> None:
