@@ -39,14 +39,18 @@ from loadbalancer.control.backup import reject_compose_project
 from loadbalancer.control.config_commands import SHUTDOWN_MESSAGE, ConfigCommands
 from loadbalancer.control.desired_state import ServiceEntry
 from loadbalancer.control.process_context import BalancerProcessContext
+from loadbalancer.control.service_controller import ServiceController
 from loadbalancer.control.service_manager import ServiceManager
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, ConflictError
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.backup_driver import look_up_path
 from loadbalancer.fleet.model.storage import StateCorruptedError
+from loadbalancer.fleet.state.changes import ChangeStage
 from loadbalancer.fleet.state.upgrade import SavedFleet
 from loadbalancer.log_codes import LogCode
+
+POLL_SECONDS = 0.1
 
 log = structlog.get_logger(__name__)
 
@@ -109,10 +113,14 @@ class BackupImporter:
             active = [ServiceEntry.model_validate(service.active) for service in services]
             await self._manager.restore(wanted, active, manifest.volume_owners)
             log.info("backup restored", code=LogCode.BACKUP_RESTORED, services=len(services))
-        await self._wait_until_started(wanted, result)
+        failed = [service.name for service in services if _has_failed_change(service)]
+        await self._wait_until_started(wanted, failed, result)
         return result
 
-    async def _wait_until_started(self, services: list[ServiceEntry], result: RestoreResult) -> None:
+    async def _wait_until_started(
+        self, services: list[ServiceEntry], failed: list[str], result: RestoreResult
+    ) -> None:
+        """Add each service's outcome to `result`. `failed` names those whose last change had failed."""
         # A Compose project is deployed after the restore, so the service that forwards to it is still down.
         forwarding = [
             entry.name
@@ -126,10 +134,24 @@ class BackupImporter:
         if not await self._config.wait_until_applied(services, ""):
             result["failures"].append(SHUTDOWN_MESSAGE)
             return
-        for name, controller in self._manager.controllers.items():
+        for name, controller in [*self._manager.controllers.items()]:
             is_expected = name in forwarding and controller.has_version
-            if controller.status.message and not is_expected:
+            if controller.status.message and name in failed and await self._starts_serving(controller):
+                result["notes"].append(
+                    f"the last change of {name} had failed before the backup, so it serves version "
+                    f"{controller.fleet.desired.current}; the next successful deployment clears the error"
+                )
+            elif controller.status.message and not is_expected:
                 result["failures"].append(f"{name}: {controller.status.message}")
+
+    async def _starts_serving(self, controller: ServiceController) -> bool:
+        """Wait until a replica serves, or until all have failed, which `start-timeout` guarantees."""
+        while controller.has_version and not self._context.shutdown.requested.is_set():
+            progress = controller.get_progress(controller.fingerprint)
+            if progress.is_serving or progress.replica_error:
+                return progress.is_serving
+            await asyncio.sleep(POLL_SECONDS)
+        return False
 
     def _check_compatible(self, manifest: BackupManifest) -> None:
         backend = self._context.settings.effective_backend()
@@ -224,6 +246,11 @@ class BackupImporter:
             for service in services:
                 await _save_state(service, backends[service.name])
         return services
+
+
+def _has_failed_change(service: ServiceBackup) -> bool:
+    change = SavedFleet.model_validate(service.state or {}).change
+    return change is not None and change.stage is ChangeStage.FAILED
 
 
 def _take_manifest(uploads: UploadStore, blob: Blob) -> BackupManifest:

@@ -137,6 +137,18 @@ def test_keeps_certificates_and_access_controls(tmp_path: Path) -> None:
     assert before.read_bytes() == after.read_bytes()
 
 
+def test_a_failed_deployment_before_the_backup_does_not_fail_the_restore(tmp_path: Path) -> None:
+    shop = write_shop(tmp_path / "shop", 1)
+    with create_server(tmp_path / "old", "--empty") as old:
+        assert_succeeds(run_in(shop, old, "up"))
+        write_files(shop, {"app.py": "raise SystemExit(1)"})
+        assert run_in(shop, old, "up").error_code is ErrorCode.DEPLOYMENT_FAILED
+        assert_succeeds(run(old, "backup", tmp_path / "backup.tar"))
+    with create_server(tmp_path / "new", "--empty") as new:
+        assert_succeeds(run(new, "restore", tmp_path / "backup.tar"))
+        assert_serves(new, 1)
+
+
 def test_routes_are_guarded_like_a_deployment() -> None:
     token = {"Authorization": f"Bearer {'t' * 32}"}
     with LoadBalancer(replicas=0, env={"LB_ADMIN_TOKEN": "t" * 32}) as lb:
