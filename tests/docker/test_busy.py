@@ -2,12 +2,15 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from analysis.harness.docker_cli import docker
 from loadbalancer.log_codes import LogCode
 from tests.support.docker.balancer import DockerBalancer, build_replica_options
 from tests.support.harness import eventually
 
 
+@pytest.mark.usefixtures("images")
 def test_busy_container_is_kept_until_its_process_stops(fleet: str) -> None:
     options = (*build_replica_options("blocking"), "--heartbeat-timeout", "1")
     with DockerBalancer(fleet, *options, replicas=1) as lb, ThreadPoolExecutor() as clients:

@@ -130,6 +130,8 @@ class UserProject:
         remove_networks(*docker("network", "ls", "--quiet", f"--filter=name={self.name}").split())
         if volumes := docker("volume", "ls", "--quiet", f"--filter=name={self.name}").split():
             docker("volume", "rm", *volumes)
-        images = docker("images", "--format", "{{.Repository}}:{{.Tag}}").split()
+        # Without a filter, the engine computes the size of every image.
+        filters = [f"--filter=reference={pattern}" for pattern in (f"*{self.name}*", f"*:*{self.name}*")]
+        images = docker("images", *filters, "--format", "{{.Repository}}:{{.Tag}}").split()
         if own_images := [image for image in images if self.name in image]:
             docker("rmi", "--force", "--no-prune", *own_images)
