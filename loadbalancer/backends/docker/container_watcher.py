@@ -290,7 +290,9 @@ class ContainerWatcher:
                     async with engine_call("read the health status of a replica"):
                         with ignore_not_found():
                             details = await self._docker.containers.container(container_id).show()
-                            statuses.append(parse_health(details))
+                            # The engine also reports a container that has exited as unhealthy.
+                            if is_running(details):
+                                statuses.append(parse_health(details))
             except BackendError as error:
                 log.warning(
                     "cannot read health check status",
