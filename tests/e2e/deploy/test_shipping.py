@@ -102,7 +102,7 @@ def test_keeps_ten_folders_and_uploads_only_changes(site: Path) -> None:
         folders = [Path(one["folder"]) for one in versions(lb)]
         assert [int((one / "page").read_text()) for one in folders] == [*range(12, 2, -1)]
         (change,) = versions(lb)[0]["changes"]
-        assert "folder" in change
+        assert change == "new code"
         eventually(lambda: len([*folders[0].parent.glob("*/page")]) == 10, "the others are removed")
         assert folders[-1].joinpath("noise").samefile(folders[-2] / "noise")
 

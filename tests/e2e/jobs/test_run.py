@@ -74,7 +74,7 @@ def test_build_and_release_output_reaches_the_client(tmp_path: Path) -> None:
 
     def run(*arguments: str) -> tuple[int, list[str]]:
         result = loadbalancer(*arguments, *get_options(lb))
-        lines = result.stderr.splitlines()
+        lines = [line.strip() for line in result.stderr.splitlines()]
         assert [line for line in lines if line.isdigit()] == [str(number) for number in range(1, 301)], result
         return result.returncode, [line for line in lines if line.startswith(("built", "released"))]
 
