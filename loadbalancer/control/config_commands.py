@@ -100,7 +100,7 @@ class ConfigCommands:
                 raise BadRequestError(EMPTY_CONFIG_MESSAGE, code=ErrorCode.EMPTY_CONFIG_FILE)
             if query.directories and identify_directory(Path()) not in query.directories.split(","):
                 await self._check_published_directories(configuration.services, loaded)
-            specs = await _build_specs(one for one in configuration.services if one.has_replicas)
+            specs = await _build_specs(service for service in configuration.services if service.has_replicas)
             plan = await self._plan(ChangeRequest(loaded.services, specs, force=force))
             if len(plan.wanted) > len(loaded.services):
                 await self._check_together(plan.wanted)

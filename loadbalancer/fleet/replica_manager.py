@@ -492,7 +492,9 @@ class ReplicaManager:
         """Leave the workers of a Compose project running at shutdown. A command that is meant for them, such
         as `docker compose stop`, reaches them directly.
         """
-        workers = [one for one in self._replica_set.workers if one.is_member and one.is_compose_worker]
+        workers = [
+            worker for worker in self._replica_set.workers if worker.is_member and worker.is_compose_worker
+        ]
         if workers:
             async with self._replica_set.lock.write():
                 for worker in workers:

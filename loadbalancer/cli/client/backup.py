@@ -109,7 +109,9 @@ class _Downloader:
     def write(self, server: ServerBackup) -> None:
         images = {}
         folders = {}
-        services = {name: one for one in server.services for name in (*one.images, *one.folders)}
+        services = {
+            name: service for service in server.services for name in (*service.images, *service.folders)
+        }
         for number, (artifact, service) in enumerate(services.items(), 1):
             name = make_printable(service.name)
             with tempfile.TemporaryFile(dir=self._file.parent) as archive:

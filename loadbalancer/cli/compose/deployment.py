@@ -340,7 +340,7 @@ class ComposeDeployment:
             transaction.apply_to_containers("stop", [id for id in found if id not in running])
 
         return transaction.removing_on_success(
-            [one for orphan in removed for one in orphan.containers], stop_successors
+            [container for orphan in removed for container in orphan.containers], stop_successors
         )
 
     def _deploy(self, plan: Plan, web: WebPlan, table: ServiceTable) -> None:
@@ -349,7 +349,9 @@ class ComposeDeployment:
         if self._find_change(plan, web) is not ContainerChange.KEEP:
             self._observed = self._observe()  # The build and the migrations may have taken minutes.
         own = self._observed.find_load_balancer(web.fleet)
-        plain = [one for process in web.processes for one in self._observed.list_plain(process.service)]
+        plain = [
+            container for process in web.processes for container in self._observed.list_plain(process.service)
+        ]
         self._prepare_fleet(web)
         if own is not None and self._find_change(plan, web) is ContainerChange.KEEP:
             with transaction.removing_on_success(plain):  # These are workers that have just been named.

@@ -82,7 +82,9 @@ def list_notes(
         for mount in mounts.list_planned_mounts(project.model, name)
     )
     for name, choices in others.items():
-        containers = [one for one in observed.other_projects if get_labels(one)[LABEL_PROJECT] == name]
+        containers = [
+            container for container in observed.other_projects if get_labels(container)[LABEL_PROJECT] == name
+        ]
         options = choices.options if choices.webs else _read_options(project, containers)
         its_files = {*map(os.path.basename, normalize_files(choices.selected_files or options.files))}
         if not is_named and (files <= its_files or its_files <= files):

@@ -108,7 +108,12 @@ class ComposeProject:
     def find_running(self, names: Sequence[str]) -> dict[str, str]:
         """Return the service of each running container of the named services, by container ID."""
         found = self.inspect_services(names) if names else {}
-        return {one["Id"]: name for name in found for one in found[name] if one["State"]["Running"]}
+        return {
+            container["Id"]: name
+            for name in found
+            for container in found[name]
+            if container["State"]["Running"]
+        }
 
     def select_undefined(self, names: Collection[str]) -> list[str]:
         """Return those of the services that the files do not have, even in an inactive profile."""

@@ -25,7 +25,7 @@ def take_down(given: ComposeOptions, names: Sequence[str], prebuilt: str | None)
     """
     project = load_project(given)
     containers = list_load_balancers(project.name)
-    known = [*dict.fromkeys((*project.stored.webs, *(one.web_service for one in containers)))]
+    known = [*dict.fromkeys((*project.stored.webs, *(balancer.web_service for balancer in containers)))]
     for name in names:
         if name not in known:
             raise ProjectRefusedError(
@@ -41,7 +41,7 @@ def take_down(given: ComposeOptions, names: Sequence[str], prebuilt: str | None)
         if workers := project.find_running(project.stored.webs.get(web, ())):
             run_docker("stop", *workers)
         # An `up` that was killed may have left two.
-        for container in (one.name for one in containers if one.web_service == web):
+        for container in (balancer.name for balancer in containers if balancer.web_service == web):
             image = run_docker("container", "inspect", "--format={{.Image}}", container)
             run_docker("stop", container)  # The load balancer drains and stops its web replicas.
             run_docker("rm", container)

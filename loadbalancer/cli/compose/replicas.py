@@ -25,7 +25,11 @@ def find_anonymous_volumes(web: WebPlan, observed: ObservedProject) -> dict[str,
     volumes: dict[str, str] = {}
     for marker in _list_markers(fleet):
         volumes |= marker.mounts
-    first = [one for one in observed.list_replicas(web.fleet, WEB) if get_labels(one)[LABEL_NUMBER] == "1"]
+    first = [
+        replica
+        for replica in observed.list_replicas(web.fleet, WEB)
+        if get_labels(replica)[LABEL_NUMBER] == "1"
+    ]
     own = observed.find_load_balancer(web.fleet)
     for container in filter(None, (*first, own, *observed.list_plain(web.web.service)[:1])):
         volumes |= anonymous_volumes.find_unnamed_mounts(container)

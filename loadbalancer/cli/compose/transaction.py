@@ -194,7 +194,9 @@ class Transaction:
         """
         record = UndoRecord.model_validate_json(get_labels(pending)[UNDO_LABEL])
         transaction = cls(project, record)
-        old = next((one for one in observed.containers if one["Id"] == record.replaced[0]), None)
+        old = next(
+            (container for container in observed.containers if container["Id"] == record.replaced[0]), None
+        )
         if old is None or _is_serving(pending):
             transaction.commit()
         else:

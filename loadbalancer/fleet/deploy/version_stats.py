@@ -35,7 +35,7 @@ class VersionStats:
     @property
     def has_traffic(self) -> bool:
         """Whether a request is in flight, or has finished since the first call of `observe`."""
-        return self._count_requests() != self._initial or any(one.in_flight for one in self._versions)
+        return self._count_requests() != self._initial or any(version.in_flight for version in self._versions)
 
     def observe(self, replicas: Iterable[Replica]) -> None:
         """Start tracking any new upstreams of `replicas`. When an upstream has been removed and has finished

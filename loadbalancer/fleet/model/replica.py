@@ -139,7 +139,9 @@ class Replica:
     @property
     def reserve_instance(self) -> Instance | None:
         """The instance that is kept for a rollback, if there is one."""
-        return next((one for one in self.instances if one.phase is InstancePhase.RESERVE), None)
+        return next(
+            (instance for instance in self.instances if instance.phase is InstancePhase.RESERVE), None
+        )
 
     @property
     def serving_instance(self) -> Instance | None:
@@ -269,7 +271,9 @@ class Replica:
     @property
     def is_lingering(self) -> bool:
         """Whether a previous instance is waiting for the end of its skew window before it stops."""
-        return any(one.is_lingering and one.phase is InstancePhase.STOPPING for one in self.instances)
+        return any(
+            instance.is_lingering and instance.phase is InstancePhase.STOPPING for instance in self.instances
+        )
 
     @property
     def state(self) -> ReplicaStatus:
