@@ -32,7 +32,7 @@ LABEL_IMAGE = "loadbalancer.volume.image"
 LABEL_MOUNTS = "loadbalancer.volume.mounts"
 """The label with a JSON object that maps mount points to volume names."""
 
-_ANONYMOUS_NAME = re.compile(r"[0-9a-f]{64}")
+ANONYMOUS_NAME_PATTERN = re.compile(r"[0-9a-f]{64}")
 
 log = structlog.get_logger(__name__)
 
@@ -44,12 +44,14 @@ class VolumeMarker:
     Args:
         image: The ID of the image that last used them, or empty if any image may take them over.
         mounts: The volume names, by mount point.
+        replica: The value of `LABEL_REPLICA`.
     """
 
     name: str = ""
     order: int = 0
     image: str = ""
     mounts: dict[str, str] = field(default_factory=dict)
+    replica: str = ""
 
 
 def list_anonymous_targets(spec: ServiceSpec, declared: Collection[str]) -> list[str]:
@@ -80,7 +82,7 @@ def find_unnamed_mounts(details: dict[str, Any]) -> dict[str, str]:
     return {
         _normalize(mount["Destination"]): mount["Name"]
         for mount in details.get("Mounts") or ()
-        if _ANONYMOUS_NAME.fullmatch(mount.get("Name") or "")
+        if ANONYMOUS_NAME_PATTERN.fullmatch(mount.get("Name") or "")
     }
 
 
@@ -92,6 +94,7 @@ def parse_markers(volumes: Iterable[dict[str, Any]]) -> list[VolumeMarker]:
             int(volume["Labels"][LABEL_ORDER]),
             volume["Labels"][LABEL_IMAGE],
             json.loads(volume["Labels"][LABEL_MOUNTS]),
+            volume["Labels"][LABEL_REPLICA],
         )
         for volume in volumes
     ]
@@ -219,12 +222,10 @@ class AnonymousVolumes:
         """Return each replica's existing volumes by mount point. The identities have no hostname."""
         filters = {"label": [f"{LABEL_FLEET}={self._fleet}"]}
         listed: dict[str, Any] = await self._docker.volumes.list(filters=filters)  # type: ignore[no-untyped-call]
-        markers = [volume["Labels"] for volume in listed["Volumes"] or ()]
         mounts_by_replica = {}
-        for labels in sorted(markers, key=lambda labels: int(labels[LABEL_ORDER])):
-            process, _, number = labels[LABEL_REPLICA].rpartition("-")
-            mounts = json.loads(labels[LABEL_MOUNTS]).items()
-            existing = {target: name for target, name in mounts if await self._exists(name)}
+        for marker in parse_markers(listed["Volumes"] or ()):
+            process, _, number = marker.replica.rpartition("-")
+            existing = {target: name for target, name in marker.mounts.items() if await self._exists(name)}
             mounts_by_replica[ReplicaIdentity("", int(number), process)] = existing
         return mounts_by_replica
 

@@ -100,7 +100,7 @@ class EngineStateStore:
     async def read_fallback(self) -> str:
         async with engine_call("read the saved state"):
             objects = await self._object_store.list_objects()
-        return next(filter(None, map(_decode, _sort_newest_first(objects)[1:])), "")
+        return decode_fallback(objects)
 
     async def read_legacy(self) -> str:
         """Return the saved state if it is intact and a release up to 1.0.0 wrote it, else an empty string."""
@@ -138,6 +138,11 @@ def decode_newest(objects: list[EngineStateObject]) -> str | None:
     are no objects, or None if the text cannot be decoded.
     """
     return _decode(_sort_newest_first(objects)[0]) if objects else ""
+
+
+def decode_fallback(objects: list[EngineStateObject]) -> str:
+    """Return the newest state text that can be decoded apart from the primary copy, or an empty string."""
+    return next(filter(None, map(_decode, _sort_newest_first(objects)[1:])), "")
 
 
 def _sort_newest_first(objects: list[EngineStateObject]) -> list[EngineStateObject]:

@@ -13,7 +13,12 @@ from typing import Self
 
 from pydantic import BaseModel, ConfigDict, ValidationError
 
-from loadbalancer.cli.compose.connection import COMPOSE_FILES, list_load_balancers, run_docker
+from loadbalancer.cli.compose.connection import (
+    COMPOSE_FILES,
+    STATE_DIRECTORY,
+    list_load_balancers,
+    run_docker,
+)
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.error_codes import ErrorCode
 
@@ -22,7 +27,7 @@ LABEL_ORDER = "loadbalancer.choices.order"
 """A label cannot change, so each write creates a volume with the next number. The highest number counts."""
 LABEL_TEXT = "loadbalancer.choices.text"
 
-_COPY_PATH = "/var/lib/loadbalancer/compose-choices.json"
+_COPY_PATH = f"{STATE_DIRECTORY}/compose-choices.json"
 
 
 class ComposeOptions(BaseModel):

@@ -32,6 +32,9 @@ from loadbalancer.util.private_files import make_folder
 ADMIN_LISTEN = f"unix:{CONTAINER_SOCKET}"
 """The value of `LB_ADMIN_LISTEN` in the load balancer's container."""
 
+STATE_DIRECTORY = "/var/lib/loadbalancer"
+"""The mount point of the state volume in that container."""
+
 SERVICE_LABEL = "loadbalancer.compose.service"
 """Marks the container of a load balancer. The value is the name of the service that it runs."""
 

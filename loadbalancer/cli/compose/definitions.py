@@ -11,15 +11,18 @@ from typing import Any
 from loadbalancer.backends.docker.state_copy import STATE_COPY_VARIABLE
 from loadbalancer.cli.compose import limits
 from loadbalancer.cli.compose import model as queries
-from loadbalancer.cli.compose.connection import ADMIN_LISTEN, DEFAULT_ENGINE_SOCKET, SERVICE_LABEL
+from loadbalancer.cli.compose.connection import (
+    ADMIN_LISTEN,
+    DEFAULT_ENGINE_SOCKET,
+    SERVICE_LABEL,
+    STATE_DIRECTORY,
+)
 from loadbalancer.cli.compose.model import Model, ProjectRefusedError, Service
 from loadbalancer.cli.compose.plan import Plan, WebPlan
 from loadbalancer.cli.compose.settings import EXTENSION
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.net.hostnames import is_loopback
 from loadbalancer.net.relay import PORTS_VARIABLE
-
-STATE_DIRECTORY = "/var/lib/loadbalancer"
 
 DIGEST_LABEL = "loadbalancer.compose.digest"
 """The label with a hash of the load balancer's definition. Its container stays while this is unchanged."""

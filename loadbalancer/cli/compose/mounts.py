@@ -1,14 +1,12 @@
 """Describes the mounts of services and of containers in the same terms, so that they can be compared."""
 
-import re
 from collections.abc import Iterable
 
+from loadbalancer.backends.docker.anonymous_volumes import ANONYMOUS_NAME_PATTERN
 from loadbalancer.cli.compose.model import Model, unescape
 from loadbalancer.cli.compose.project import Container
 from loadbalancer.config.container_template import list_volumes
 from loadbalancer.config.mounts import Mount, list_data_mounts
-
-_ANONYMOUS_NAME = re.compile(r"[0-9a-f]{64}")
 
 
 def list_planned_mounts(model: Model, service: str) -> list[Mount]:
@@ -27,7 +25,7 @@ def list_planned_mounts(model: Model, service: str) -> list[Mount]:
 def list_container_mounts(containers: Iterable[Container]) -> list[Mount]:
     """Return the distinct mounts of containers. An inherited anonymous volume has no source here either."""
     mounts = (
-        mount._replace(source="") if _ANONYMOUS_NAME.fullmatch(mount.source) else mount
+        mount._replace(source="") if ANONYMOUS_NAME_PATTERN.fullmatch(mount.source) else mount
         for container in containers
         for mount in list_data_mounts(list_volumes(container["Config"], container["HostConfig"]))
     )

@@ -95,6 +95,7 @@ def is_load_balancer(container: Container) -> bool:
 
 
 def is_running(container: Container) -> bool:
+    """Return whether a container needs a stop, which includes one that the engine is about to restart."""
     return bool(container["State"]["Running"])
 
 
@@ -143,11 +144,18 @@ def _read_saved_states(fleets: Collection[str]) -> dict[str, DesiredFleet]:
             objects.setdefault(owner, []).append(state_store.EngineStateObject(name, sequence, payload))
     saved = {}
     for owner, revisions in objects.items():
-        with suppress(ValidationError):  # The load balancer reports a damaged state.
-            desired = DesiredFleet.model_validate_json(state_store.decode_newest(revisions) or "")
-            if desired.current:
-                saved[_strip_service(owner)] = desired
+        desired = _parse_intact_state(revisions)
+        if desired is not None and desired.current:
+            saved[_strip_service(owner)] = desired
     return saved
+
+
+def _parse_intact_state(revisions: list[state_store.EngineStateObject]) -> DesiredFleet | None:
+    """Return the copy that the load balancer would load. It reports any damage itself."""
+    for text in (state_store.decode_newest(revisions), state_store.decode_fallback(revisions)):
+        with suppress(ValidationError):
+            return DesiredFleet.model_validate_json(text or "")
+    return None
 
 
 def _list_objects(command: Sequence[str], key: str, labels: Sequence[str]) -> list[list[str]]:

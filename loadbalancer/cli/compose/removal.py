@@ -99,6 +99,6 @@ def _run_with_state(project: str, web: str, *arguments: str) -> None:
     )
     volumes = run_docker("volume", "ls", "--quiet", *filters).split()
     mounts = [f"{connection.find_engine_socket()}:{connection.DEFAULT_ENGINE_SOCKET}"]
-    mounts += [f"{volume}:{definitions.STATE_DIRECTORY}" for volume in volumes[:1]]
+    mounts += [f"{volume}:{connection.STATE_DIRECTORY}" for volume in volumes[:1]]
     options = ("--rm", "--network=none", *(f"--volume={mount}" for mount in mounts))
     run_docker("run", *options, *arguments)
