@@ -1,7 +1,7 @@
 """The same commands on a plain Compose project and on one with a load balancer.
 
 After each step, ours must respond at every address and have every file that the plain project has. The one
-documented exception is the web container's own file system when Compose and the load balancer swap places.
+exception is the web container's own file system when `up` takes it over, and the plan must then say so.
 
 With `TEST_RESTART_ENGINE=1`, a reboot really restarts the engine. Set it only for an engine that you have
 started for this test.
@@ -114,18 +114,22 @@ def has_load_balancer(project: ProbeProject) -> bool:
 def compare(plain: ProbeProject, ours: ProbeProject, steps: Sequence[str]) -> None:
     excused: set[str] = set()
     expected: set[str] = set()
+    output: list[str] = []
     for number, step in enumerate(("up", *steps)):
         print(f"step {number}: {step}")
         had_load_balancer = has_load_balancer(ours)
+        output.clear()
         if step == "reboot" and os.environ.get("TEST_RESTART_ENGINE") == "1":
             restart_engine([plain, ours])
         else:
             with ThreadPoolExecutor(1) as executor:
                 reference = executor.submit(run_step, plain, step, lambda: plain.compose("up", "--detach"))
-                run_step(ours, step, lambda: ours.loadbalancer(*UP))
+                run_step(ours, step, lambda: output.extend(ours.loadbalancer(*UP).splitlines()))
                 reference.result()
         if has_load_balancer(ours) != had_load_balancer:
             assert step in ("run --rm -T cli", "up -d web") or step.endswith("up")
+        if any("discarded: /files/container/" in line for line in output if "web: " in line):
+            assert not had_load_balancer
             excused |= {file for file in expected if file.startswith("web/container/")}
         for project in (plain, ours):
             project.wait_for_addresses(project.release)

@@ -7,6 +7,7 @@ ends the program. `/via/HOST:PORT/PATH` passes a request on. Port 22 greets firs
 import json
 import os
 import signal
+import socket
 import sys
 import threading
 from http.client import HTTPConnection, HTTPException
@@ -66,6 +67,7 @@ def main() -> None:
     if (FILES / "bind").exists():
         with (FILES / "bind/starts").open("a") as starts:
             print(RELEASE, file=starts)
+    socket.getfqdn = str  # type: ignore[assignment]  # Each server would wait for a reverse lookup.
     servers = [
         ThreadingHTTPServer(("", port), GreetingHandler if port == 22 else HttpHandler)
         for port in map(int, sys.argv[1:])

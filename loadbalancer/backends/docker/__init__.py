@@ -25,6 +25,7 @@ The modules, in reading order:
 - `compose_volume_names`: resolves volume names in a Compose project.
 - `anonymous_volumes`: passes a replica's anonymous volumes to its next container.
 - `volume_copy`: copies anonymous volumes to the container that replaces the load balancer.
+- `writable_layer`: copies a replica's other files to that container.
 - `suspended_containers`: keeps the stopped containers of a Compose project for their next start.
 - `own_container`: the load balancer's own container.
 - `compose_labels`: the labels that Docker Compose sets.

@@ -93,6 +93,7 @@ from loadbalancer.backends.docker.template_config import add_binds, build_compos
 from loadbalancer.backends.docker.template_readiness import TemplateReadinessCheck
 from loadbalancer.backends.docker.ulimits import raise_open_files
 from loadbalancer.backends.docker.volume_copy import copy_anonymous_volumes
+from loadbalancer.backends.docker.writable_layer import copy_writable_layer, runs_same_program
 from loadbalancer.backends.interrupted_jobs import log_interrupted_job
 from loadbalancer.backends.procfs import are_leaves_stopped
 from loadbalancer.backends.replica_env import check_env_size
@@ -248,9 +249,14 @@ class DockerBackend(Backend):
 
         After a failure, their containers stay. They protect the volumes from a prune, and `up` reports them.
         """
-        if (own := self._own_container) is not None and own.plain_replacement is not None:
-            await copy_anonymous_volumes(self._docker, own.details, own.plain_replacement)
-            await self._suspended.discard_one_offs()
+        own = self._own_container
+        if own is None or own.plain_replacement is None:
+            return
+        await copy_anonymous_volumes(self._docker, own.details, own.plain_replacement)
+        replica = await self._suspended.inspect_first_web_replica()
+        if replica is not None and runs_same_program(replica, own.plain_replacement):
+            await copy_writable_layer(self._docker, replica, own.plain_replacement)
+        await self._suspended.discard_one_offs()
 
     async def _remove_networks(self) -> None:
         for replica_network in filter(None, (*self._networks.values(), self._former_network)):

@@ -4,6 +4,7 @@ import asyncio
 import base64
 import json
 import posixpath
+from collections.abc import Mapping
 from typing import IO, Any
 
 from aiodocker import Docker
@@ -76,6 +77,11 @@ async def _find_image(docker: Docker, image: str, record: ImageRecord | None) ->
     return pulled.id
 
 
+def parse_path_status(headers: Mapping[str, str]) -> dict[str, Any]:
+    """Return the mode, the size and the link target of a path, given the response headers of its archive."""
+    return dict(json.loads(base64.b64decode(headers["X-Docker-Container-Path-Stat"])))
+
+
 async def _download(docker: Docker, container_id: str, source: str, archive: IO[bytes]) -> str:
     """Write the archive of `source`, or of its target if it is a symlink, and return the path read."""
     endpoint = f"containers/{container_id}/archive"
@@ -83,7 +89,7 @@ async def _download(docker: Docker, container_id: str, source: str, archive: IO[
         asyncio.timeout(CALL_TIMEOUT_SECONDS),
         docker._query(endpoint, params={"path": source}) as response,
     ):  # Only the header is read. HEAD would do, but aiodocker fails on an error response without a body.
-        status = json.loads(base64.b64decode(response.headers["X-Docker-Container-Path-Stat"]))
+        status = parse_path_status(response.headers)
     source = status.get("linkTarget") or source
     loop = asyncio.get_running_loop()
     async with (

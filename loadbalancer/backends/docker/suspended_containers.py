@@ -66,6 +66,11 @@ class SuspendedContainers:
             self._stopped_by_user.pop(previous.identity, None)
             await self._remove(previous.id)
 
+    async def inspect_first_web_replica(self) -> dict[str, Any] | None:
+        replicas = (instance for instance in self._select(None) if not instance.identity.is_worker)
+        first = min(replicas, key=lambda instance: instance.identity.number, default=None)
+        return await self._inspect(first.id) if first else None
+
     async def discard_one_offs(self) -> None:
         """Remove all containers except those of the workers, which Compose takes for its own."""
         for previous in self._select(None):
