@@ -13,7 +13,7 @@ from loadbalancer.api.plan import PlanNote, make_data_note
 from loadbalancer.backends.docker.anonymous_volumes import find_unnamed_mounts
 from loadbalancer.backends.docker.container_config import LABEL_NUMBER, get_labels
 from loadbalancer.cli.compose import mounts
-from loadbalancer.cli.compose.observed import ObservedProject, get_service
+from loadbalancer.cli.compose.observed import ObservedProject, get_name, get_service, is_running
 from loadbalancer.cli.compose.plan import Plan, ProcessPlan, WebPlan
 from loadbalancer.cli.compose.project import ComposeProject, Container
 from loadbalancer.config.mounts import Mount, list_data_mounts
@@ -57,6 +57,7 @@ def list_notes(project: ComposeProject, plan: Plan, observed: ObservedProject) -
             message = f"is treated as {get_service(own)} renamed, and keeps its versions and its data"
             yield PlanNote(service=web.web.service, code="notice", message=message)
         yield from _list_abandoned_volumes(web, observed)
+        yield from _list_undeleted_volumes(web, observed)
         for process in web.processes:
             yield from _compare_replicas(process, observed.list_containers(plan, process.service))
 
@@ -65,13 +66,28 @@ def _list_abandoned_volumes(web: WebPlan, observed: ObservedProject) -> Iterator
     """Yield the replicas' volumes that Compose's container lacks. A stopped load balancer passes none on."""
     plain = observed.list_plain(web.web.service)
     used = {name for container in plain for name in find_unnamed_mounts(container).values()}
-    for replica in observed.list_replicas(web.fleet, WEB) if plain else ():
+    for replica in observed.list_superseded_replicas(web):
         for target, name in find_unnamed_mounts(replica).items():
             if name not in used:
                 message = (
-                    f"keeps what Compose's container has at {target}; earlier data is in the volume {name}"
+                    f"keeps what Compose's container has at {target}, but earlier data is in the volume "
+                    f"{name}; to return to that data, first run: docker rm --force {get_name(plain[0])}"
                 )
-                yield PlanNote(service=web.web.service, code="notice", message=message)
+                yield make_data_note(web.web.service, "detaches_data", message, is_edited=False)
+
+
+def _list_undeleted_volumes(web: WebPlan, observed: ObservedProject) -> Iterator[PlanNote]:
+    """Yield the volumes of the replicas that `docker compose down` has left. Its options leave no trace."""
+    if observed.find_load_balancer(web.fleet) or observed.list_plain(web.web.service):
+        return
+    stopped = (replica for replica in observed.list_replicas(web.fleet, WEB) if not is_running(replica))
+    used = mounts.list_container_mounts(stopped)
+    if targets := [mount.target for mount in used if not mount.source.startswith("/")]:
+        message = (
+            f"still has its data at {', '.join(targets)}; `docker compose down --volumes` deletes that data "
+            "only with --remove-orphans"
+        )
+        yield PlanNote(service=web.web.service, code="notice", message=message)
 
 
 def _compare_mounts(
@@ -152,7 +168,7 @@ def _compare_replicas(process: ProcessPlan, containers: list[Container]) -> Iter
 
 
 def list_discarded_files(service: str, container: Container, diff: Sequence[str]) -> Iterator[PlanNote]:
-    """Yield a note about what a container of plain Compose has written outside its volumes.
+    """Yield a note about what a container that `up` removes has written outside its volumes.
 
     Args:
         diff: The lines of `docker diff`.
@@ -170,7 +186,7 @@ def list_discarded_files(service: str, container: Container, diff: Sequence[str]
     if listed := (databases or files)[:MAX_LISTED_FILES]:
         rest = f" and {len(files) - len(listed)} more" if len(files) > len(listed) else ""
         message = (
-            f"its container has files outside its volumes, which are discarded: {', '.join(listed)}{rest}; "
-            "to keep them, copy them out with `docker compose cp`, and mount them"
+            f"the container {get_name(container)} has files outside its volumes, which are discarded: "
+            f"{', '.join(listed)}{rest}; to keep them, copy them out with `docker cp`, and mount them"
         )
         yield make_data_note(service, "leaves_files", message, is_edited=not databases)

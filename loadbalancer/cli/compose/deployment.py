@@ -220,10 +220,12 @@ class ComposeDeployment:
         yield from restarts.list_changed_files(plan, observed)
         for orphan in found:
             yield from orphans.list_notes(orphan, plan, observed, removes=self._removes_orphans)
-        for name in self._deployed:
-            for container in observed.list_plain(name):
-                diff = run_docker("diff", container["Id"]).splitlines()
-                yield from comparison.list_discarded_files(name, container, diff)
+        replaced = [container for name in self._deployed for container in observed.list_plain(name)]
+        for web in plan.webs:
+            replaced += observed.list_superseded_replicas(web)
+        for container in replaced:
+            diff = run_docker("diff", container["Id"]).splitlines()
+            yield from comparison.list_discarded_files(get_service(container), container, diff)
 
     def _find_orphans(self, plan: Plan) -> list[orphans.Orphan]:
         names = orphans.list_orphaned_services(self._project, self._observed)

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 import loadbalancer
+from loadbalancer.backends.docker.container_config import LABEL_NUMBER
 from loadbalancer.cli.compose import (
     comparison,
     description,
@@ -131,6 +132,22 @@ def test_a_scaled_count_stays_until_the_file_changes_it() -> None:
     assert "2 replicas" in describe(plan)
     assert compare(plan, observed) == [("shares_data", False)]
     assert "3 replicas" in describe(comparison.apply_scaling(make_plan(web={"scale": 3}), observed))
+
+
+def test_the_data_of_a_stopped_replica_is_reported() -> None:
+    def make_web(volume: str, labels: dict[str, str] | None = None) -> Container:
+        container = make_container("web", f"{volume * 64}:/data", labels=labels)
+        container["Mounts"][0]["Name"] = volume * 64
+        container["State"]["Running"] = False
+        return container
+
+    plan = make_plan(web={"volumes": [ANONYMOUS]})
+    replicas = [
+        make_web(number, {"loadbalancer.fleet": "shop-web.web", LABEL_NUMBER: number}) for number in "12"
+    ]
+    assert compare(plan, ObservedProject([], replicas)) == [("notice", False)]
+    assert compare(plan, ObservedProject([make_web("1")], replicas)) == []
+    assert compare(plan, ObservedProject([make_web("3")], replicas)) == [("detaches_data", True)]
 
 
 def test_a_network_that_was_connected_by_hand_is_reported() -> None:
