@@ -333,6 +333,9 @@ class ComposeDeployment:
                 )
         if restarts.list_triggers(plan):
             self._restart_dependents(plan, before)
+        if plan.proxies:
+            for web in plan.webs:
+                self._shared_ports.update(web)
 
     def _removing_orphans(self, removed: Sequence[orphans.Orphan]) -> AbstractContextManager[None]:
         running = {container["Id"] for container in filter(is_running, self._observed.containers)}
@@ -363,13 +366,13 @@ class ComposeDeployment:
                 elif own["State"].get("Health", {}).get("Status") != "healthy":  # It may have just started.
                     connection.wait_until_ready(connection.build_container_url(get_name(own)))
                 self._send(get_name(own), table)
-            self._shared_ports.update(web)
+            self._register(plan, web)
         elif own is not None or plain:
             self._replace(plan, web, table, own, plain)
             own = self._project.inspect_services([name])[name][0]
         else:
             own = self._create(plan, web, table)
-            self._shared_ports.update(web)
+            self._register(plan, web)
         if not any(own["NetworkSettings"]["Ports"].values()):  # Otherwise, the URL has been printed.
             print(f"{name}: {description.describe_address(plan, web, own)}", flush=True)
 
@@ -429,12 +432,17 @@ class ComposeDeployment:
             else:
                 self._restart_proxies(plan, update=False)
                 self._send(change.container, table)
-            self._register_successor(web, own)
+            self._register_successor(plan, web, own)
 
-    def _register_successor(self, web: WebPlan, previous: Container | None) -> None:
+    def _register(self, plan: Plan, web: WebPlan) -> None:
+        """Update the server's upstream, unless that is the project's proxy, which starts last."""
+        if not plan.proxies:
+            self._shared_ports.update(web)
+
+    def _register_successor(self, plan: Plan, web: WebPlan, previous: Container | None) -> None:
         """Update the server's upstream within a transaction, whose rollback may close the upstream's port."""
         try:
-            self._shared_ports.update(web)
+            self._register(plan, web)
         except CommandError as error:
             if previous is None or PORT_LABEL not in get_labels(previous):
                 with suppress(CommandError):  # The first error says more.

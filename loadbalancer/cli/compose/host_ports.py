@@ -12,7 +12,7 @@ from loadbalancer.error_codes import ErrorCode
 
 _SHARING_ADVICE = (
     "to share ports 80 and 443 between projects, prepare the server with `loadbalancer setup`, and set host "
-    "in x-loadbalancer"
+    "in x-loadbalancer; a project's own proxy must then publish a loopback port, as in 127.0.0.1:8080:80"
 )
 
 

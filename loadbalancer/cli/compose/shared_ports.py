@@ -2,6 +2,7 @@
 
 The project's load balancer publishes a port on loopback. The server's load balancer terminates TLS, and has a
 service with that port as its `upstream`. Deployments and middleware stay with the project.
+If the project has its own proxy, which may serve files or check passwords, that proxy is the upstream.
 """
 
 import os
@@ -20,6 +21,7 @@ from loadbalancer.cli.client.admin_client import AdminClient, Fields
 from loadbalancer.cli.client.ssh import SshDestination
 from loadbalancer.cli.compose.connection import DEFAULT_ENGINE_SOCKET, run_docker
 from loadbalancer.cli.compose.definitions import PRIVATE_NETWORKS
+from loadbalancer.cli.compose.host_ports import list_published_ports
 from loadbalancer.cli.compose.model import ProjectRefusedError
 from loadbalancer.cli.compose.plan import Plan, WebPlan, to_valid_name
 from loadbalancer.cli.compose.settings import EXTENSION
@@ -34,7 +36,9 @@ from loadbalancer.error_codes import ErrorCode
 from loadbalancer.net.hostnames import is_loopback
 
 PORT_LABEL = "loadbalancer.compose.upstream-port"
-"""`FLEET:PORT`, on a load balancer's container. It reserves the port even while the container is stopped."""
+"""`FLEET:PORT`, on a load balancer's container. It reserves the port even while the container is stopped.
+The port is 0 if the project's own proxy is the upstream.
+"""
 
 PORTS = range(20000, 30000)
 """These lie below the ephemeral ports. A port that Docker chose would change at each restart."""
@@ -112,11 +116,11 @@ class SharedPorts:
             CommandError: The server is unreachable, or would refuse the host.
         """
         for web in filter(wants_shared_ports, plan.webs):
-            # Requests must not bypass the project's own proxy, which may serve files or check passwords.
-            if plan.proxies or self._server is None:
+            proxy_port = find_proxy_port(plan)
+            if (plan.proxies and proxy_port is None) or self._server is None:
                 break
             if web.fleet not in self._ports:
-                port = self._find_port(self._server, web.fleet)
+                port = proxy_port or self._find_port(self._server, web.fleet)
                 self._check(self._server, web, port)
                 self._ports[web.fleet] = port
             plan = publish_on_loopback(plan, web, self._ports[web.fleet])
@@ -129,15 +133,18 @@ class SharedPorts:
                 return
             name = web.web.service
             if port := self._ports.get(web.fleet):
+                target = "the project's proxy at " if plan.proxies else ""
                 yield (
                     f"{name}: the server's load balancer forwards its host over "
-                    f"{'HTTPS' if self._server.has_https else 'plain HTTP'} to 127.0.0.1:{port}; other "
-                    "machines cannot reach the service's own HTTP port"
+                    f"{'HTTPS' if self._server.has_https else 'plain HTTP'} to {target}127.0.0.1:{port}; "
+                    "other machines cannot reach the service's own HTTP port"
                 )
+                if plan.proxies:
+                    yield f"{name}: that proxy must pass Host, X-Forwarded-For and X-Forwarded-Proto on"
             else:
                 yield (
-                    f"{name}: the server's load balancer does not forward its host, because that would "
-                    f"bypass {plan.proxies[0]}; give the server an upstream for that proxy instead"
+                    f"{name}: the server's load balancer does not forward its host; for that, "
+                    f"{plan.proxies[0]} must publish its plain HTTP port on loopback, as in 127.0.0.1:8080:80"
                 )
 
     def update(self, web: WebPlan) -> None:
@@ -205,6 +212,24 @@ def wants_shared_ports(web: WebPlan) -> bool:
     return bool(web.settings.options.get("host")) and str(web.settings.own.get("port", 443)) == "443"
 
 
+def find_proxy_port(plan: Plan) -> int | None:
+    """Return the loopback port on which the project's own proxy takes plain HTTP, if that is unambiguous.
+
+    A public port does not qualify, because the proxy could not tell the server from other clients.
+    """
+    published = [
+        entry
+        for name in plan.proxies
+        for entry in plan.model["services"][name].get("ports", ())
+        if entry.get("protocol", "tcp") == "tcp" and entry["target"] != 443
+    ]
+    candidates = [entry for entry in published if entry["target"] == 80] or published
+    if len(candidates) != 1:
+        return None
+    fixed = list_published_ports({"ports": candidates})
+    return next((port.number for port, address in fixed.items() if address == "127.0.0.1"), None)
+
+
 def choose_port(fleet: str, taken: Collection[int]) -> int:
     """Return a free port. It depends on the fleet, so that projects that start at once rarely collide."""
     start = zlib.crc32(fleet.encode())
@@ -227,9 +252,9 @@ def publish_on_loopback(plan: Plan, web: WebPlan, port: int) -> Plan:
         for entry in service.get("ports", ())
         if entry["target"] != web.port or is_loopback(entry.get("host_ip", "0.0.0.0"))  # noqa: S104
     ]
-    if web.port:
+    if web.port and not plan.proxies:
         ports.append({"host_ip": "127.0.0.1", "published": str(port), "target": web.port, "protocol": "tcp"})
-    labels = {**service.get("labels", {}), PORT_LABEL: f"{web.fleet}:{port}"}
+    labels = {**service.get("labels", {}), PORT_LABEL: f"{web.fleet}:{0 if plan.proxies else port}"}
     services = {**plan.model["services"], web.web.service: {**service, "ports": ports, "labels": labels}}
 
     own = {

@@ -80,6 +80,32 @@ def test_the_server_takes_over_https(lb: LoadBalancer, monkeypatch: pytest.Monke
     assert {"172.16.0.0/12", "192.0.2.1"} <= {*own["environment"]["LB_TRUSTED_PROXIES"].split()}
 
 
+@pytest.mark.parametrize(
+    ("published", "upstream"),
+    [
+        ([("127.0.0.1", 8080, 80), ("127.0.0.1", 8443, 443), ("127.0.0.1", 9000, 9000)], 8080),
+        ([("127.0.0.1", 8080, 8000)], 8080),
+        ([("", 8080, 80), ("127.0.0.1", 9000, 9000)], None),
+        ([("127.0.0.1", 8080, 8000), ("127.0.0.1", 9000, 9000)], None),
+    ],
+)
+def test_the_upstream_of_a_project_with_a_proxy_is_that_proxy(
+    lb: LoadBalancer, monkeypatch: pytest.MonkeyPatch, published: list[Any], upstream: int | None
+) -> None:
+    use_server(monkeypatch, lb.port)
+    given = make_plan("blog", "nginx", host=HOST)
+    given.model["services"]["nginx"]["ports"] = [
+        {"host_ip": address, "published": str(port), "target": target} for address, port, target in published
+    ]
+    shared = SharedPorts("blog")
+    plan = shared.adapt(given)
+    if upstream is None:
+        assert plan == given
+    else:
+        assert f"proxy at 127.0.0.1:{upstream};" in next(shared.describe(plan))
+        assert plan.model["services"]["web"]["ports"] == []
+
+
 def test_a_stopped_server_blocks_only_projects_that_need_it(monkeypatch: pytest.MonkeyPatch) -> None:
     use_server(monkeypatch, free_port())
     shared = SharedPorts("blog")
