@@ -174,6 +174,39 @@ def test_data_and_versions_survive_when_compose_replaces_the_load_balancer(
     assert {"web/anonymous/0", "jobs/anonymous/0"} <= ours.add_files("last")
 
 
+@pytest.mark.long
+def test_a_change_of_a_worker_loses_no_data_unannounced(ours: ProbeProject) -> None:
+    ours.loadbalancer(*UP)
+    ours.wait_for_addresses("1")
+    files = ours.add_files("rows.db")
+    ours.write("secrets.env", "SECRET=other\n")
+    assert "discarded: /files/container/rows.db" in ours.loadbalancer("up", status=1)
+
+    remedy = "up --detach --no-deps --force-recreate jobs"
+    assert remedy in ours.loadbalancer("up", "--worker", "", status=1)
+    assert ours.add_files("rows.db") == files
+    ours.compose(*remedy.split())
+    ours.loadbalancer("up", "--worker", "", "--yes")
+    assert "jobs/anonymous/rows.db" in ours.add_files("last")
+
+    assert f"{ours.name}-jobs-1" in ours.loadbalancer("rollback", status=1)
+
+
+@pytest.mark.long
+def test_up_leads_back_to_the_data_of_a_stopped_replica(ours: ProbeProject) -> None:
+    ours.loadbalancer(*UP)
+    ours.wait_for_addresses("1")
+    ours.add_files("first")
+    ours.compose("stop", "web")
+    ours.compose("run", "--rm", "-T", "cli")
+
+    remedy = f"rm --force {ours.name}-web-1"
+    assert remedy in ours.loadbalancer("up", status=1)
+    docker(*remedy.split())
+    ours.loadbalancer("up")
+    assert "web/anonymous/first" in ours.add_files("last")
+
+
 def wait_for_problem(project: ProbeProject, container: str) -> None:
     def is_reported() -> bool:
         with AdminClient(build_container_url(f"{project.name}-web-1")) as client:

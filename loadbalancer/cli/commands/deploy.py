@@ -19,7 +19,7 @@ from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output import deploy_progress
 from loadbalancer.cli.output.deployment_steps import DeploymentPrinter
 from loadbalancer.cli.output.hints import add_destination
-from loadbalancer.cli.output.outcome import print_deployed
+from loadbalancer.cli.output.outcome import lacks_workers, print_deployed
 from loadbalancer.cli.output.steps import print_result
 from loadbalancer.cli.shared_options import ArtifactOptions
 from loadbalancer.config.defaults import (
@@ -27,6 +27,7 @@ from loadbalancer.config.defaults import (
     DEFAULT_BATCH_SIZE,
     DEFAULT_CANARY_PERCENT,
 )
+from loadbalancer.error_codes import ErrorCode
 
 if TYPE_CHECKING:
     from loadbalancer.api.deployments import DeploymentSchema, VersionList
@@ -227,8 +228,20 @@ def rollback(version: int | None, client: AdminClient) -> int:
         _print_rollback_notes(history, client)
         if history.get("project") and history.get("drift"):
             result += add_destination(" The next `loadbalancer up` deploys your directory again.")
+    if client.address.startswith(CONTAINER_SCHEME):
+        _check_compose_workers(client)
     print_result(result)
     return 0
+
+
+def _check_compose_workers(client: AdminClient) -> None:
+    """Raise `CommandError` if a worker is missing. A rollout skips one that Compose has replaced."""
+    status = client.get_status()
+    for row in filter(lacks_workers, status["services"]):
+        for problem in status["problems"]:
+            if row["service"] in problem["services"]:
+                message = f"the web service was rolled back, but {problem['trouble']}"
+                raise CommandError(message, code=ErrorCode.DEPLOYMENT_FAILED)
 
 
 def _print_rollback_notes(history: VersionList, client: AdminClient) -> None:

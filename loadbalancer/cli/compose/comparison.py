@@ -5,7 +5,7 @@ of the checkout or of the shell, so it always needs a confirmation.
 """
 
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import PurePosixPath
 
@@ -16,8 +16,10 @@ from loadbalancer.cli.compose import mounts
 from loadbalancer.cli.compose.observed import ObservedProject, get_name, get_service, is_running
 from loadbalancer.cli.compose.plan import Plan, ProcessPlan, WebPlan
 from loadbalancer.cli.compose.project import ComposeProject, Container
+from loadbalancer.config.container_template import ContainerTemplate
 from loadbalancer.config.mounts import Mount, list_data_mounts
 from loadbalancer.config.service_spec import WEB
+from loadbalancer.fleet.state.desired import DesiredFleet
 
 MAX_LISTED_FILES = 5
 
@@ -51,6 +53,8 @@ def list_notes(project: ComposeProject, plan: Plan, observed: ObservedProject) -
     for name in plan.services:
         yield from _compare_mounts(project, plan, observed, name)
         yield from _compare_networks(plan, observed, name)
+    for name in plan.after:
+        yield from _compare_former_worker(name, observed.list_workers(name))
     for web in plan.webs:
         own = observed.find_load_balancer(web.fleet)
         if own is not None and get_service(own) != web.web.service:
@@ -60,6 +64,19 @@ def list_notes(project: ComposeProject, plan: Plan, observed: ObservedProject) -
         yield from _list_undeleted_volumes(web, observed)
         for process in web.processes:
             yield from _compare_replicas(process, observed.list_containers(plan, process.service))
+
+
+def _compare_former_worker(service: str, replicas: Sequence[Container]) -> Iterator[PlanNote]:
+    if replicas:
+        message = "is no longer a worker, so Compose runs it in a new container"
+        yield PlanNote(service=service, code="notice", message=message)
+    for replica in replicas:
+        for target, name in find_unnamed_mounts(replica).items():
+            message = (
+                f"would start without its data at {target}, which is in the volume {name}; to keep it, first "
+                f"run: docker compose up --detach --no-deps --force-recreate {service}"
+            )
+            yield make_data_note(service, "detaches_data", message, is_edited=False)
 
 
 def _list_abandoned_volumes(web: WebPlan, observed: ObservedProject) -> Iterator[PlanNote]:
@@ -165,6 +182,18 @@ def _compare_replicas(process: ProcessPlan, containers: list[Container]) -> Iter
             "during a deployment; if they must not, first scale it to 1"
         )
         yield make_data_note(process.service, "shares_data", message, is_edited=True)
+
+
+def list_unchanged_processes(
+    saved: DesiredFleet | None, templates: Mapping[str, ContainerTemplate]
+) -> list[str]:
+    """Return the process types that already run with their template."""
+    if saved is None or not saved.current:
+        return []
+    spec = saved.get_version(saved.current).spec
+    return [
+        name for name, template in templates.items() if spec.for_process(name).container_template == template
+    ]
 
 
 def list_discarded_files(service: str, container: Container, diff: Sequence[str]) -> Iterator[PlanNote]:

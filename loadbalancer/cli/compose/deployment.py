@@ -4,7 +4,7 @@ import copy
 import json
 import shlex
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import replace
@@ -92,6 +92,7 @@ class ComposeDeployment:
     ) -> None:
         self._given = given
         self._prebuilt = prebuilt
+        self._is_confirmed = False
         self._removes_orphans = remove_orphans or orphans.is_variable_on("COMPOSE_REMOVE_ORPHANS")
         with ThreadPoolExecutor(1) as executor:
             engine_socket = executor.submit(connection.find_engine_socket)  # `docker info` is slow.
@@ -138,8 +139,9 @@ class ComposeDeployment:
         Raises:
             CommandError: A step has failed. A web service that has served keeps its version.
         """
+        self._is_confirmed = yes
         with transaction.interrupt_on_signals():
-            self._recover(yes=yes)
+            self._recover()
             self._make_plan(())  # A refusal should not have to wait for the build.
             check_networks(self._project)
             self._prepare_images(pull=pull)
@@ -220,12 +222,12 @@ class ComposeDeployment:
         yield from restarts.list_changed_files(plan, observed)
         for orphan in found:
             yield from orphans.list_notes(orphan, plan, observed, removes=self._removes_orphans)
-        replaced = [container for name in self._deployed for container in observed.list_plain(name)]
+        for name in self._deployed:
+            yield from _list_discarded_files(name, observed.list_plain(name))
         for web in plan.webs:
-            replaced += observed.list_superseded_replicas(web)
-        for container in replaced:
-            diff = run_docker("diff", container["Id"]).splitlines()
-            yield from comparison.list_discarded_files(get_service(container), container, diff)
+            yield from _list_discarded_files(web.web.service, observed.list_superseded_replicas(web))
+        for name in plan.after:
+            yield from _list_discarded_files(name, observed.list_workers(name))
 
     def _find_orphans(self, plan: Plan) -> list[orphans.Orphan]:
         names = orphans.list_orphaned_services(self._project, self._observed)
@@ -271,9 +273,9 @@ class ComposeDeployment:
 
     # Changing
 
-    def _recover(self, *, yes: bool) -> None:
+    def _recover(self) -> None:
         for pending in self._observed.list_pending():
-            if not yes:
+            if not self._is_confirmed:
                 transaction.check_abandoned(pending)
             outcome = "completed" if Transaction.recover(self._project, self._observed, pending) else "undone"
             print(f"{get_service(pending)}: an earlier `up` did not end, and is now {outcome}", flush=True)
@@ -365,7 +367,7 @@ class ComposeDeployment:
                     self._restart_proxies(plan, update=False)
                 elif own["State"].get("Health", {}).get("Status") != "healthy":  # It may have just started.
                     connection.wait_until_ready(connection.build_container_url(get_name(own)))
-                self._send(get_name(own), table)
+                self._send(web, get_name(own), table)
             self._register(plan, web)
         elif own is not None or plain:
             self._replace(plan, web, table, own, plain)
@@ -431,7 +433,7 @@ class ComposeDeployment:
                     self._send_first_version(plan, web, table, change.container)
             else:
                 self._restart_proxies(plan, update=False)
-                self._send(change.container, table)
+                self._send(web, change.container, table)
             self._register_successor(plan, web, own)
 
     def _register(self, plan: Plan, web: WebPlan) -> None:
@@ -455,8 +457,8 @@ class ComposeDeployment:
     def _send_first_version(self, plan: Plan, web: WebPlan, table: ServiceTable, container: str) -> None:
         self._restart_proxies(plan, update=True)
         if waiting := self._without_dependent_workers(web, table):
-            self._send(container, waiting)
-        self._send(container, table)
+            self._send(web, container, waiting)
+        self._send(web, container, table)
 
     def _create_templates(self, plan: Plan, web: WebPlan) -> dict[str, Container]:
         services = [process.service for process in web.processes]
@@ -525,11 +527,36 @@ class ComposeDeployment:
             waiting.options["process"][worker.name]["replicas"] = 0
         return waiting if dependent and web.fleet not in self._observed.saved else None
 
-    def _send(self, container: str, table: ServiceTable) -> None:
+    def _send(self, web: WebPlan, container: str, table: ServiceTable) -> None:
         with AdminClient(connection.build_container_url(container)) as client:
             deployment = ProjectDeployment(self._project.name[:63], [table], [table.name], client)
             deployment.print_plan(builds=True)
+            if deployment.creates_version:
+                self._confirm_unchanged_services(web, table)
             deployment.run()
+
+    def _confirm_unchanged_services(self, web: WebPlan, table: ServiceTable) -> None:
+        """Report the files of the containers that plain Compose would keep, but a new version replaces.
+
+        This comes after the plan, because only the templates tell exactly which services are unchanged.
+        """
+        templates = tables.get_templates(table, web)
+        if unchanged := comparison.list_unchanged_processes(self._observed.saved.get(web.fleet), templates):
+            observed = self._observe()
+            notes = [
+                note
+                for process in web.processes
+                if (kind := web.get_process_type(process)) in unchanged
+                for note in _list_discarded_files(process.service, observed.list_replicas(web.fleet, kind))
+            ]
+            print_notes(notes)
+            confirm_notes(notes, yes=self._is_confirmed, outcome=_UNCHANGED)
+
+
+def _list_discarded_files(service: str, containers: Iterable[Container]) -> Iterator[PlanNote]:
+    for container in containers:
+        diff = run_docker("diff", container["Id"]).splitlines()
+        yield from comparison.list_discarded_files(service, container, diff)
 
 
 @contextmanager

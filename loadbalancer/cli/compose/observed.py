@@ -75,6 +75,11 @@ class ObservedProject:
             and process in (None, get_labels(replica).get(LABEL_PROCESS, WEB))
         ]
 
+    def list_workers(self, service: str) -> list[Container]:
+        """Return the replicas that Compose takes for containers of a service."""
+        wanted = {compose_labels.LABEL_SERVICE: service, compose_labels.LABEL_ONE_OFF: "False"}
+        return [replica for replica in self.replicas if wanted.items() <= get_labels(replica).items()]
+
     def list_superseded_replicas(self, web: WebPlan) -> list[Container]:
         """Return the web replicas whose place a container of plain Compose has taken. They remain if the
         load balancer was stopped at that time, or could not pass their data on.
@@ -86,7 +91,7 @@ class ObservedProject:
     def list_containers(self, plan: Plan, service: str) -> list[Container]:
         """Return the containers with a service's program, whether Compose or a load balancer runs them."""
         if (plain := self.list_plain(service)) or (found := plan.find_process(service)) is None:
-            return plain
+            return plain or self.list_workers(service)
         web, process = found
         return self.list_replicas(web.fleet, process)
 

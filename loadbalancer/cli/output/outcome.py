@@ -88,3 +88,8 @@ def _find_published_address(container: str, port: int) -> tuple[str | None, int]
         return host, int(published)
     engine = run_docker("context", "inspect", "--format={{.Endpoints.docker.Host}}")
     return urlsplit(engine).hostname, int(published)
+
+
+def lacks_workers(row: ServiceSummary) -> bool:
+    """Return whether one of a service's process types should run, but has no replica that is up."""
+    return any(worker["desired"] and not worker["up"] for worker in row["workers"])

@@ -20,13 +20,13 @@ def print_notes(notes: Iterable[PlanNote]) -> None:
         print(f"{label}: {make_printable(add_destination(format_note(note)))}", file=sys.stderr)
 
 
-def confirm_notes(notes: Iterable[PlanNote], *, yes: bool) -> None:
+def confirm_notes(notes: Iterable[PlanNote], *, yes: bool, outcome: str = "nothing changed") -> None:
     """Raise `CommandError` unless the user accepts the printed notes that need a confirmation."""
     if yes or not any(note.get("needs_confirmation") for note in notes):
         return
     is_terminal = sys.stdin is not None and sys.stdin.isatty()
     if not (is_terminal and click.confirm("This detaches or shares data. Continue?", err=True)):
         raise CommandError(
-            "the plan would detach or share data, so nothing changed; to accept the plan, pass --yes",
+            f"the plan would detach or share data, so {outcome}; to accept the plan, pass --yes",
             code=ErrorCode.CONFIRMATION_REQUIRED,
         )

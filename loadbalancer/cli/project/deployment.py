@@ -20,7 +20,7 @@ from loadbalancer.cli.output.change_progress import (
     print_finished,
 )
 from loadbalancer.cli.output.hints import add_destination
-from loadbalancer.cli.output.outcome import print_serving, shorten_commit
+from loadbalancer.cli.output.outcome import lacks_workers, print_serving, shorten_commit
 from loadbalancer.cli.output.plan_notes import print_notes
 from loadbalancer.cli.project.code import Code, ImageCode
 from loadbalancer.cli.project.file import ServiceTable
@@ -57,6 +57,8 @@ class ProjectDeployment:
         self._client = client
         self._lacks_code = False
         self._printed_notes: list[PlanNote] = []
+        self.creates_version = False
+        """Whether the plan that `print_plan` has printed deploys a new version."""
 
     def print_plan(self, *, builds: bool) -> list[PlanNote]:
         """Have the server check the file, and print what would change. Only a build tells whether an image
@@ -76,6 +78,7 @@ class ProjectDeployment:
             result = self._send(check=True)
         self._lacks_code = bool(result["uploads"])
         changes = read_plan(result)["changes"]
+        self.creates_version = any(change["creates_version"] for change in changes)
         code = {service.name: service.code for service in self._services}
         for change in changes:
             keys = [
@@ -163,11 +166,10 @@ class ProjectDeployment:
             problems = [
                 problem["trouble"] for problem in status["problems"] if service.name in problem["services"]
             ]
-            lacks_workers = any(worker["desired"] and not worker["up"] for worker in row["workers"])
-            is_starting = row["state"] == "starting" or (lacks_workers and not problems)
+            is_starting = row["state"] == "starting" or (lacks_workers(row) and not problems)
             if not is_starting:
                 break
-        if lacks_workers or _is_outage(row, is_changed=is_changed):
+        if lacks_workers(row) or _is_outage(row, is_changed=is_changed):
             return problems[0] if problems else "it is still starting"
         for problem in problems:
             print(f"warning: {service.name}: {add_destination(problem)}", file=sys.stderr)

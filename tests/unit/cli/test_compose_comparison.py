@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 import loadbalancer
-from loadbalancer.backends.docker.container_config import LABEL_NUMBER
+from loadbalancer.backends.docker.compose_labels import LABEL_ONE_OFF
+from loadbalancer.backends.docker.container_config import LABEL_NUMBER, LABEL_PROCESS
 from loadbalancer.cli.compose import (
     comparison,
     description,
@@ -148,6 +149,18 @@ def test_the_data_of_a_stopped_replica_is_reported() -> None:
     assert compare(plan, ObservedProject([], replicas)) == [("notice", False)]
     assert compare(plan, ObservedProject([make_web("1")], replicas)) == []
     assert compare(plan, ObservedProject([make_web("3")], replicas)) == [("detaches_data", True)]
+
+
+@pytest.mark.parametrize(("volume", "confirmations"), [("shop_data", []), ("a" * 64, [True])])
+def test_a_former_worker_needs_a_confirmation_for_an_anonymous_volume(
+    volume: str, confirmations: list[bool]
+) -> None:
+    labels = {"loadbalancer.fleet": "shop-web.web", LABEL_PROCESS: "jobs", LABEL_ONE_OFF: "False"}
+    worker = make_container("jobs", f"{volume}:/data", labels=labels)
+    worker["Mounts"][0]["Name"] = volume
+    model = make_plan(jobs={"volumes": [ANONYMOUS if confirmations else DATA]}).model
+    plan = build_plan(model, {"web": ()}, {"web": ("jobs",)}, {})
+    assert [needed for _, needed in compare(plan, ObservedProject([], [worker]))] == [False, *confirmations]
 
 
 def test_a_network_that_was_connected_by_hand_is_reported() -> None:
