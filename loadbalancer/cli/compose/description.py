@@ -12,6 +12,7 @@ from loadbalancer.cli.compose.model import Service
 from loadbalancer.cli.compose.plan import Plan, ProcessPlan, WebPlan
 from loadbalancer.cli.compose.selection import suggest_workers
 from loadbalancer.cli.compose.settings import EXTENSION
+from loadbalancer.config.global_options import GlobalOptions
 
 _SOURCE_DIRECTORIES = ("app", "lib", "src")
 
@@ -68,6 +69,9 @@ def _describe_web(plan: Plan, web: WebPlan, change: ContainerChange) -> Iterator
         f"a response may stall for {float(options['response_timeout']):g} s (response-timeout), and a "
         f"deployment gives a request {float(options['drain_timeout']):g} s to finish (drain-timeout)"
     )
+    if "idle_timeout" not in web.settings.own:
+        idle = GlobalOptions.model_fields["idle_timeout"].default
+        yield f"a client may pause a download for {idle:g} s (idle-timeout)"
     for proxy in plan.proxies:
         yield f"{proxy} stays in front, and is restarted to look {name} up again"
     yield "the Docker socket is mounted into the load balancer, which gives it root access to the machine"

@@ -165,7 +165,8 @@ def load_project(given: ComposeOptions) -> ComposeProject:
     candidates = [name for name, choices in known.items() if choices.applies_to(given)]
     if len(candidates) > 1:
         raise ProjectRefusedError(
-            f"several projects run from this directory: {', '.join(candidates)}; pass --project-name"
+            f"several projects were deployed from this directory: {', '.join(candidates)}; pass "
+            "--project-name, or remove one for good with: loadbalancer down WEB_SERVICE --project-name NAME"
         )
     stored = known[candidates[0]] if candidates else Choices()
     options = given.with_defaults(stored.options)

@@ -184,7 +184,7 @@ def test_files_outside_volumes_are_reported(diff: list[str], confirmations: list
 
 def test_the_plan_states_the_limits_of_a_request_and_the_forwarding_headers() -> None:
     text = describe(make_plan(web={"stop_grace_period": "2m"}))
-    for value in ("3600 s", "120 s", "trusted-proxies"):
+    for value in ("3600 s", "120 s", "75 s", "trusted-proxies"):
         assert value in text
 
 
