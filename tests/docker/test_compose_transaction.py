@@ -10,8 +10,10 @@ from pathlib import Path
 import pytest
 
 from analysis.harness.docker_cli import docker
+from loadbalancer.cli.compose.connection import PENDING_SUFFIX
 from loadbalancer.cli.compose.image import ensure_image
-from tests.support.docker.user_project import UserProject
+from loadbalancer.cli.compose.transaction import UNDO_LABEL
+from tests.support.docker.user_project import BASE_IMAGE, UserProject
 from tests.support.harness import eventually, request
 from tests.support.releases import WITH_PROJECTS, Installation
 
@@ -124,6 +126,17 @@ def test_the_old_site_outlasts_a_fault_in_the_first_up(project: UserProject, ste
     for name in ("notes", "api", f"{project.name}-notes-1"):
         docker("exec", replica, "bash", "-c", f": </dev/tcp/{name}/8000")
     project.check_rows()
+
+
+@pytest.mark.long
+def test_up_leaves_the_container_of_a_concurrent_up_alone(project: UserProject) -> None:
+    project.write("compose.yaml", NOTES)
+    project.compose("up", "--detach")
+    pending = f"{project.name}-notes-1{PENDING_SUFFIX}"
+    create = f"docker create --name {pending} --label {UNDO_LABEL}=other {BASE_IMAGE} >/dev/null"
+    run_with_fault(project, "system dial-stdio", f'{create}; docker "$@"', 1)
+    assert docker("ps", "--all", "--quiet", f"--filter=name={pending}")
+    check_serving(project, "one")
 
 
 def test_a_project_of_release_1_1_keeps_its_history_data_and_options(

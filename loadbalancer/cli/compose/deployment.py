@@ -355,6 +355,8 @@ class ComposeDeployment:
         tables.set_templates(table, web, self._create_templates(plan, web))
         if self._find_change(plan, web) is not ContainerChange.KEEP:
             self._observed = self._observe()  # The build and the migrations may have taken minutes.
+            if self._observed.list_pending():
+                raise transaction.ConcurrentUpError
         own = self._observed.find_load_balancer(web.fleet)
         plain = [
             container for process in web.processes for container in self._observed.list_plain(process.service)

@@ -39,6 +39,16 @@ class UpInterruptedError(CommandError):
     exit_code = 130
 
 
+class ConcurrentUpError(CommandError):
+    """Another `up` has begun a transaction since this one has looked."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "another `up` is deploying this project; wait for it, and then run `up` again",
+            code=ErrorCode.DEPLOYMENT_IN_PROGRESS,
+        )
+
+
 class ClientProcess(BaseModel):
     """The `up` that runs a transaction."""
 
@@ -124,6 +134,8 @@ class Transaction:
         if error is None:
             self.commit()
             return
+        if not self._is_switching and self._is_name_taken():
+            raise ConcurrentUpError from None  # A rollback would undo the other transaction.
         try:
             self.roll_back()
             state = "running" if self._record.running else "stopped"
@@ -134,6 +146,16 @@ class Transaction:
             raise UpInterruptedError(f"interrupted; {outcome}") from None
         if isinstance(error, CommandError):
             raise CommandError(f"{error}\n{outcome}", code=error.code) from None
+
+    def _is_name_taken(self) -> bool:
+        """Return whether the container with the pending name belongs to another transaction."""
+        template = f'--format={{{{index .Config.Labels "{UNDO_LABEL}"}}}}'
+        try:
+            return (
+                run_docker("container", "inspect", template, self.container) != self._record.model_dump_json()
+            )
+        except CommandError:
+            return False
 
     def switch(self) -> None:
         """Stop the old containers, and start the new one."""
