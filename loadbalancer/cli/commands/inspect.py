@@ -22,6 +22,7 @@ from loadbalancer.cli.output.hints import add_destination
 from loadbalancer.cli.output.stdout import write_output
 
 if TYPE_CHECKING:
+    from loadbalancer.api.replicas import ReplicaState
     from loadbalancer.api.status import ServiceState, StatusReport
     from loadbalancer.cli.output.status_render import StatusSnapshot
 
@@ -64,6 +65,8 @@ def status(once: bool, as_json: bool, client: AdminClient) -> None:
         if as_json or (sys.stdout.isatty() and not is_overview):  # The other outputs do not show it.
             with suppress(EndpointNotFoundError):
                 state["usage"] = client.get_usage()["replicas"]
+        if report and names and is_overview and not as_json and not sys.stdout.isatty():
+            state["other_replicas"] = _fetch_other_replicas(client, report)
         return state
 
     if once or as_json or not sys.stdout.isatty():
@@ -86,6 +89,18 @@ def _fetch_project_status(client: AdminClient, names: list[str]) -> StatusReport
     used = [row["certificate"] for row in combined["services"]]
     combined["certificates"] = [one for one in combined["certificates"] if one in used]
     return combined
+
+
+def _fetch_other_replicas(client: AdminClient, report: StatusReport) -> list[ReplicaState]:
+    """Return the replicas and workers of the services in `report`, except those of the client's service."""
+    replicas: list[ReplicaState] = []
+    for service in report["services"]:
+        if service["service"] == client.service:
+            continue
+        replicas += client.for_service(service["service"]).get_fleet()["replicas"]
+        for process in service.get("workers", ()):
+            replicas += process["replicas"]
+    return replicas
 
 
 def _fetch_status(client: AdminClient) -> StatusReport | None:

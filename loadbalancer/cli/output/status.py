@@ -99,9 +99,9 @@ def show_once(poll: StatusPoller, *, as_json: bool, is_service_named: bool = Fal
         if status:
             for line in list_drift(list_selected(status) if is_service_named else status["services"]):
                 print(line, file=sys.stderr)
-        terminal.print_tsv(
-            build_replica_rows([*state["fleet"]["replicas"], *(list_workers(status) if status else ())], {})
-        )
+        workers = list_workers(status) if status else []
+        replicas = [*state["fleet"]["replicas"], *workers, *state.get("other_replicas", ())]
+        terminal.print_tsv(build_replica_rows(replicas, {}))
 
 
 def show_live(

@@ -3,14 +3,18 @@
 import re
 from collections.abc import Iterator
 from typing import Any
+from unittest import mock
 
 import pytest
 from rich.live import Live
 
+from loadbalancer.cli.client.admin_client import AdminClient
+from loadbalancer.cli.commands import inspect
 from loadbalancer.cli.output import status
 from loadbalancer.cli.output.status import RateMeter, build_replica_rows
 from loadbalancer.cli.output.status_render import describe_scaling
 from tests.support.cli.responses import make_row
+from tests.support.harness import loadbalancer
 
 
 def test_rates_need_two_samples_of_same_instance() -> None:
@@ -27,6 +31,27 @@ def test_rates_need_two_samples_of_same_instance() -> None:
 def test_cells_show_the_load_and_the_rate() -> None:
     (cells,) = build_replica_rows([make_row("one", 7) | {"load": "overloaded"}], {"one": 2.5})
     assert cells == ("one", "up (overloaded)", "2", "shop:2", "3", "7", "2.5", "1", "0", "")
+
+
+def test_piped_status_lists_every_service_of_the_project(monkeypatch: pytest.MonkeyPatch) -> None:
+    names = ["db", "shop"]
+    scope = mock.Mock(services=names, project=mock.Mock(services=names), is_server_empty=False)
+    scope.list_default_services.return_value = ["shop"]
+    services = [
+        {"service": name, "certificate": None, "workers": [{"replicas": [make_row(f"{name}-worker-1", 0)]}]}
+        for name in (*names, "foreign")
+    ]
+    report = {"level": "good", "verdict": "", "problems": [], "certificates": [], "services": services}
+
+    def respond(client: AdminClient, method: str, path: str, **_: Any) -> Any:
+        if path == "/lb/status":
+            return {**report, "service": client.service}
+        return {"replicas": [make_row(f"{client.service}-1", 0)]}
+
+    monkeypatch.setattr(inspect, "get_scope", lambda: scope)
+    monkeypatch.setattr(AdminClient, "call", respond)
+    rows = loadbalancer("status", "--once").stdout.splitlines()
+    assert [row.split()[0] for row in rows] == ["shop-1", "shop-worker-1", "db-1", "db-worker-1"]
 
 
 def test_live_table_survives_connection_error(monkeypatch: pytest.MonkeyPatch) -> None:
