@@ -106,6 +106,18 @@ def _check_commands(
                 yield from _check_commands(table, location.describe, type(table).model_fields)
 
 
+def _check_autoscaling(origins: Mapping[str, str]) -> Iterator[ConfigWarning]:
+    """Yield a warning for each autoscaling option that is set without `target-concurrency`.
+
+    An explicit `target-concurrency = 0` is accepted, because a destination cannot remove inherited keys.
+    """
+    for name in ("min_replicas", "sleep_after"):
+        if name in origins and "target_concurrency" not in origins:
+            yield ConfigWarning(
+                f"{origins[name]}: has no effect without autoscaling; set target-concurrency, or remove it"
+            )
+
+
 def check_service(
     service: ServiceSettings, sources: Sequence[OptionSource], *, is_alone: bool
 ) -> Iterator[ConfigWarning]:
@@ -126,6 +138,7 @@ def check_service(
         if name in origins and rule.protects_content and name not in DEPENDENT_OPTIONS
     ]
     yield from _check_commands(settings, origin, origins)
+    yield from _check_autoscaling(origins)
     # With --admin-listen, /add, /rm and /rep are off this port, and `private` may mean paths below them.
     is_lb_only = settings.admin_paths == "lb" or not settings.serves_admin_publicly
     for path in settings.private if settings.admin_paths != "none" else ():

@@ -22,6 +22,8 @@ MANY = {f"s{number}": {"host": f"s{number}"} for number in range(MAX_SERVICES + 
         ({"private": "/lb/metrics", "admin-listen": "127.0.0.1:5001"}, {}, "/lb/metrics", False),
         ({"image": "shop:1"}, {}, "image", False),
         ({"service": {"shop": {"image": "shop:1"}}}, {}, "image", False),
+        ({"service": {"shop": SHOP | {"min-replicas": 0}}}, {}, "min-replicas", False),
+        ({}, {"LB_SLEEP_AFTER": "300"}, "LB_SLEEP_AFTER", False),
         ({"service": MANY}, {}, "1001", False),
         ({"service": {"a": {"path": ["/a", "/a/*"], "allow": "192.0.2.1"}}}, {}, "/a/*", False),
         ({"service": {"a": {"path": "/a/*", "allow": "192.0.2.1"}}}, {}, "/a/*", True),
@@ -44,6 +46,9 @@ def test_the_warning_names_the_value(
         ({"service": {"shop": SHOP}}, {"LB_SERVICE_SHOP_ALLOW": "192.0.2.1"}),
         ({"image": "shop:1", "command": "shop"}, {}),
         ({"private": "/add", "admin-paths": "lb"}, {}),
+        ({"min-replicas": 0, "sleep-after": 60}, {"LB_TARGET_CONCURRENCY": "5"}),
+        ({"min-replicas": 2, "target-concurrency": 0}, {}),
+        ({}, {"LB_MIN_REPLICAS": ""}),
         ({"private": "/lbx"}, {"LB_IMAGE": "shop:1"}),
     ],
 )
