@@ -182,12 +182,15 @@ def test_services_are_renamed_and_restarted(project: UserProject) -> None:
     check_serving(project, "one")
     own = project.get_start("web")
     replicas = project.list_replicas("web")
+    start_time = ("inspect", "--format={{.State.StartedAt}}", *replicas)
+    started_at = docker(*start_time)
 
     project.write("db/release", "upgraded")
     with project.setting(LB_OWN_IMAGE=""):
         project.loadbalancer("up")
     assert project.get_start("web") == own
-    assert project.list_replicas("web") != replicas
+    assert project.list_replicas("web") == replicas
+    assert docker(*start_time) != started_at
     assert count_versions(project) == 1
 
     project.loadbalancer("scale", "2")

@@ -272,7 +272,11 @@ def _plan_convergence(
     for instance in candidates:
         if instance is not matching and instance.phase is not InstancePhase.SERVING:
             yield ReconcileAction(ActionKind.STOP, replica, instance, "the target revision has changed")
-    if matching is None and replica.instances and orders.stops_first(replica):
+    if (
+        matching is None
+        and replica.instances
+        and (orders.stops_first(replica) or _restarts_in_place(replica))
+    ):
         if (serving := replica.serving_instance) is not None:
             yield ReconcileAction(ActionKind.STOP_FIRST, replica, serving, "the target revision has changed")
     elif any(map(replica.will_resume, replica.instances)):
@@ -285,6 +289,14 @@ def _plan_convergence(
     elif matching.phase is InstancePhase.READY and replica.is_member:
         # The replicas of one `/add` become members, and are promoted, together.
         yield ReconcileAction(ActionKind.PROMOTE, replica, matching, "it is ready")
+
+
+def _restarts_in_place(replica: Replica) -> bool:
+    """Return whether a restart was requested for an instance whose container must be kept."""
+    serving = replica.serving_instance
+    if serving is None or not serving.is_resumable:
+        return False
+    return serving.version.number == replica.target.number and serving.generation != replica.generation
 
 
 def _describe_start_reason(replica: Replica) -> str:

@@ -10,6 +10,7 @@ import pytest
 from loadbalancer.config.container_template import COMPOSE_SERVICE_KEY
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.exit_reasons import describe_stop_signal
 from loadbalancer.fleet.model.instance import Instance
 from tests.support.container_templates import SECRET, image_id, make_inspect_data
@@ -142,6 +143,39 @@ async def test_a_container_is_kept_until_its_version_or_its_replica_goes(world: 
         await world.restart("stop", backend="docker")
         assert [call.args[1].identity.hostname for call in suspend.call_args_list[2:]] == ["web-1"]
         assert [call.args[0].hostname for call in discard.call_args_list] == ["web-celery-1"]
+
+
+@scenario
+async def test_a_restart_keeps_the_container_of_a_start_first_replica(world: ControlPlaneRig) -> None:
+    await world.start("", backend="docker")
+    await up(world, build_options() | {"update-order": "start-first"})
+    with patch.object(ServiceBackend, "suspend", autospec=True, side_effect=ServiceBackend.stop) as suspend:
+        await world.controllers["web"].fleet.restart("web-1")
+        await world.settle()
+    assert [call.args[1].identity.hostname for call in suspend.call_args_list] == ["web-1"]
+    assert "web-1" in get_running(world)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("how", ["stop", "kill", "reboot"])
+@scenario
+async def test_only_up_retries_a_failed_deployment(world: ControlPlaneRig, how: str) -> None:
+    await world.start("", backend="docker")
+    await up(world, build_options())
+    start = ServiceBackend.start
+
+    async def start_first_version(backend: ServiceBackend, instance: Instance) -> None:
+        if instance.version.number > 1:
+            raise BackendError("it is broken")
+        await start(backend, instance)
+
+    with patch.object(ServiceBackend, "start", start_first_version):
+        await up(world, build_options(3, 4))
+    await world.restart(how, backend="docker")
+    await world.settle()
+    assert get_images(world) == {"web-1": image_id(1), "web-celery-1": image_id(2)}
+    await up(world, build_options(3, 4))
+    assert get_images(world) == {"web-1": image_id(3), "web-celery-1": image_id(4)}
 
 
 @pytest.mark.slow
