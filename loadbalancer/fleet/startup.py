@@ -188,6 +188,9 @@ def explain_missing_version(error: LoadBalancerError, spec: ServiceSpec, service
     """
     if error.code not in _FIXABLE_BY_DEPLOY_CODES:
         return None
+    if spec.container_template is not None:  # A Compose project uploads nothing.
+        reason = Reason.from_source(error).wrap("waiting for its first version (", ")")
+        return BackendError(reason, code=error.code)
     deploy = cli_hint(f"deploy {'--build' if spec.image else '--folder'} FOLDER", service)
     command = "loadbalancer up" if spec.code else deploy
     if service and not spec.code:

@@ -175,6 +175,10 @@ def _compare_replicas(process: ProcessPlan, containers: list[Container]) -> Iter
     if targets and process.count > existing:
         message = f"an added replica does not see the data at {targets}; to share it, use a named volume"
         yield make_data_note(process.service, "detaches_data", message, is_edited=True)
+    running = sum(map(is_running, containers))
+    if process.count < running and LABEL_NUMBER not in get_labels(containers[0]):
+        message = f"goes from {running} containers to {process.count}; to keep them, set `deploy.replicas`"
+        yield PlanNote(service=process.service, code="notice", message=message)
     written = mounts.collect_written_sources(current)
     if written and process.reason and process.scaled_to and process.count > 1:
         message = (

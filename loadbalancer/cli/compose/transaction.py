@@ -142,6 +142,8 @@ class Transaction:
             outcome = f"`up` has kept the previous containers, which are {state} as before"
         except CommandError as failure:
             outcome = f"`up` cannot restore the previous containers ({failure}); run `loadbalancer up` again"
+        if isinstance(error, DetachedError) and not self._record.is_takeover:
+            outcome += "; the previous load balancer continues the deployment, as `status` shows"
         if isinstance(error, KeyboardInterrupt | DetachedError):
             raise UpInterruptedError(f"interrupted; {outcome}") from None
         if isinstance(error, CommandError):

@@ -37,7 +37,11 @@ def follow_changes(
     client: AdminClient,
     printers: Mapping[str, DeploymentPrinter],
 ) -> list[str]:
-    """Follow each change that the response `applied` leaves running, and return all failures."""
+    """Follow each change that the response `applied` leaves running, and return all failures.
+
+    Raises:
+        DetachedError: The user has interrupted the command.
+    """
     failures = [_report_early_failure(failure, printers) for failure in applied["failures"]]
     running = applied.get("running", {})
     for service in dict.fromkeys((*applied["deploying"], *running)):
@@ -52,7 +56,7 @@ def follow_changes(
             names_service = error is follower.deployment_error and service != DEFAULT_SERVICE
             failures.append(str(error) if names_service else f"{service}: {error}")
             if isinstance(error, DetachedError):
-                break
+                raise DetachedError("\n".join(failures)) from None
     return failures
 
 

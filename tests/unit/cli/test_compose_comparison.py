@@ -123,6 +123,11 @@ def test_several_replicas_pass_their_anonymous_volumes_on() -> None:
     assert compare(plan, ObservedProject([make_container("web", INHERITED)])) == [("detaches_data", False)]
 
 
+def test_a_takeover_reports_that_it_undoes_scaling() -> None:
+    containers = [make_container("web") | {"Id": id} for id in "ab"]
+    assert compare(make_plan(), ObservedProject(containers)) == [("notice", False)]
+
+
 def test_a_scaled_count_stays_until_the_file_changes_it() -> None:
     members = tuple(MemberEntry(hostname=f"web-{n}", number=n, version=1) for n in (1, 2))
     observed = ObservedProject(
