@@ -22,6 +22,8 @@ BASE_IMAGE = os.environ.get("BASE_IMAGE", "python:3.13-slim")
 
 DOCKERFILE = f"""\
 FROM {BASE_IMAGE}
+# The base image has no bytecode, so each container would compile these modules again.
+RUN python -c 'import http.server, json, pathlib, sqlite3, urllib.request'
 COPY app.py release /
 ENTRYPOINT ["python", "/app.py"]
 """
