@@ -17,6 +17,8 @@ from loadbalancer.cli.compose.connection import (
     COMPOSE_FILES,
     STATE_DIRECTORY,
     list_load_balancers,
+    read_remembered_options,
+    read_remembered_projects,
     run_docker,
 )
 from loadbalancer.cli.errors import CommandError
@@ -122,6 +124,18 @@ def read_choices(project: str) -> Choices:
             "with the web service, the workers and the options",
             code=ErrorCode.STATE_CORRUPTED,
         ) from None
+
+
+def read_local_options() -> dict[str, ComposeOptions]:
+    """Return the options with which this client has deployed each project of the current directory.
+
+    They outlast a prune, but may be meant for another engine, so they are never applied.
+    """
+    options = {}
+    for project in read_remembered_projects():
+        with suppress(ValidationError):
+            options[project] = ComposeOptions.model_validate_json(read_remembered_options(project))
+    return options
 
 
 def write_choices(project: str, choices: Choices) -> None:

@@ -100,7 +100,7 @@ def _run_docker(args: Sequence[str], timeout: float | None, stderr: int) -> str:
         ) from None
     except subprocess.TimeoutExpired:
         raise CommandError(
-            f"docker {args[0]} did not answer within {timeout:g} s", code=ErrorCode.DOCKER_ERROR
+            f"docker {args[0]} did not respond within {timeout:g} s", code=ErrorCode.DOCKER_ERROR
         ) from None
     if result.returncode:
         reason = " ".join((result.stderr or result.stdout).split())
@@ -148,10 +148,10 @@ def list_load_balancers(project: str | None = None) -> list[LoadBalancerContaine
 
 
 def wait_until_ready(url: str, timeout: float = READY_TIMEOUT_SECONDS) -> None:
-    """Wait until the admin API of a container that was just started answers.
+    """Wait until the admin API of a container that was just started responds.
 
     Raises:
-        CommandError: The container has exited, or did not answer in time. The message ends with its log.
+        CommandError: The container has exited, or did not respond in time. The message ends with its log.
     """
     with AdminClient(url) as client:
         for _ in waiting.poll(timeout, READY_INTERVAL_SECONDS):
@@ -166,7 +166,7 @@ def wait_until_ready(url: str, timeout: float = READY_TIMEOUT_SECONDS) -> None:
                 break
     container = url.removeprefix(CONTAINER_SCHEME)
     log = _run_docker(("logs", "--tail=20", container), LOOKUP_TIMEOUT_SECONDS, subprocess.STDOUT)
-    problem = f"did not answer within {timeout:g} s" if is_starting else "did not start"
+    problem = f"did not respond within {timeout:g} s" if is_starting else "did not start"
     raise CommandError(
         f"the load balancer in the container {container} {problem}:\n{log or failure}",
         code=ErrorCode.NOT_RUNNING,
@@ -177,16 +177,20 @@ def wait_until_ready(url: str, timeout: float = READY_TIMEOUT_SECONDS) -> None:
 
 
 def _get_record_folder() -> Path:
-    """Return the directory that has an empty file for each project started from the current directory."""
+    """Return the directory that has a file for each project started from the current directory."""
     return get_state_folder() / "compose" / hashlib.sha256(os.fsencode(os.getcwd())).hexdigest()[:32]
 
 
-def remember_project(project: str) -> None:
-    """Let commands in the current directory find `project`, whichever options of `up` selected it."""
+def remember_project(project: str, options: str = "") -> None:
+    """Let commands in the current directory find `project`, whichever options of `up` selected it.
+
+    Args:
+        options: Those options as JSON, in case the engine loses them.
+    """
     try:
         folder = _get_record_folder()
         make_folder(folder)
-        (folder / project).touch()
+        (folder / project).write_text(options, "utf-8")
     except OSError as error:
         click.echo(
             f"warning: cannot write to {get_state_folder()} ({error.strerror}), so other commands may need "
@@ -199,6 +203,14 @@ def forget_project(project: str) -> None:
     """Undo `remember_project`."""
     if project in read_remembered_projects():
         (_get_record_folder() / project).unlink(missing_ok=True)
+
+
+def read_remembered_options(project: str) -> str:
+    """Return the options that `remember_project` was given. Release 1.1.0 stored none."""
+    try:
+        return (_get_record_folder() / project).read_text("utf-8", "replace")
+    except OSError:
+        return ""
 
 
 def read_remembered_projects() -> list[str]:

@@ -38,6 +38,7 @@ from loadbalancer.cli.compose.choices import (
     ComposeOptions,
     list_selected_files,
     read_choices,
+    read_local_options,
     write_choices,
     write_copy,
 )
@@ -100,6 +101,7 @@ class ComposeDeployment:
             self._model = self._project.model
             self._observed = self._observe()
         identity.check_options(self._project, given, self._observed)
+        identity.check_local_options(self._project, given, read_local_options())
         self._stored = self._follow_rename(names)
         self._webs = selection.select_webs(self._model, self._stored.webs, names, workers)
         self._choices = Choices(
@@ -311,7 +313,7 @@ class ComposeDeployment:
         before = self._observed
         # These outlast a failure, or a bare `up` after the fix would deploy with other variables.
         write_choices(self._project.name, self._choices)
-        connection.remember_project(self._project.name)
+        connection.remember_project(self._project.name, self._project.options.model_dump_json())
         # The old version may need an orphan, so it runs until another service needs its port or volume.
         early = [orphan for orphan in removed if orphan.successors - {*plan.after}]
         with self._removing_orphans(early):
@@ -532,7 +534,7 @@ class ComposeDeployment:
     def _send(self, web: WebPlan, container: str, table: ServiceTable) -> None:
         with AdminClient(connection.build_container_url(container)) as client:
             deployment = ProjectDeployment(self._project.name[:63], [table], [table.name], client)
-            deployment.print_plan(builds=True)
+            deployment.print_plan(builds=True, unchanged=f"{web.web.service}: needs no new version")
             if deployment.creates_version:
                 self._confirm_unchanged_services(web, table)
             deployment.run()

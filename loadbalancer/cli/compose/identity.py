@@ -20,6 +20,33 @@ LABEL_ENV_FILES = "com.docker.compose.project.environment_file"
 def check_options(project: ComposeProject, given: ComposeOptions, observed: ObservedProject) -> None:
     """Raise `ProjectRefusedError` if the project runs with an option that is neither given nor remembered."""
     previous = project.stored.options if project.stored.webs else _read_options(project, observed.containers)
+    _check_previous_options(project, given, previous)
+
+
+def check_local_options(
+    project: ComposeProject, given: ComposeOptions, local: Mapping[str, ComposeOptions]
+) -> None:
+    """Like `check_options`, for a project that only this client remembers, as after `down` and a prune.
+
+    Args:
+        local: The result of `read_local_options`.
+    """
+    if project.stored.webs:
+        return
+    is_selected = given.project_name or os.environ.get("COMPOSE_PROJECT_NAME") or list_selected_files(given)
+    if project.name in local:
+        _check_previous_options(project, given, local[project.name])
+    elif not is_selected and project.options == ComposeOptions():
+        for name, options in local.items():
+            if arguments := options.to_arguments():
+                raise ProjectRefusedError(
+                    f"this directory was deployed as {name}, with {' '.join(arguments)}; pass that again, or "
+                    f"pass --project-name {project.name} for another project",
+                    code=ErrorCode.MISSING_PARAMETER,
+                )
+
+
+def _check_previous_options(project: ComposeProject, given: ComposeOptions, previous: ComposeOptions) -> None:
     for option, key, variable in (
         ("--file", "files", "COMPOSE_FILE"),
         ("--env-file", "env_files", "COMPOSE_ENV_FILES"),

@@ -60,9 +60,12 @@ class ProjectDeployment:
         self.creates_version = False
         """Whether the plan that `print_plan` has printed deploys a new version."""
 
-    def print_plan(self, *, builds: bool) -> list[PlanNote]:
+    def print_plan(self, *, builds: bool, unchanged: str = "nothing changes") -> list[PlanNote]:
         """Have the server check the file, and print what would change. Only a build tells whether an image
         has changed. Return the notes of the plan, which the caller passes to `confirm_notes`.
+
+        Args:
+            unchanged: What to print for an empty plan.
         """
         result = self._send(check=True)
         images = {
@@ -87,7 +90,7 @@ class ProjectDeployment:
             ]
             print(describe_change(change, keys), flush=True)
         if not changes:
-            print("nothing changes", flush=True)
+            print(unchanged, flush=True)
         notes = read_plan(result)["notes"]
         if "plan" not in result:
             notes = [{"service": None, "code": "notice", "message": text} for text in result["notes"]]

@@ -20,7 +20,8 @@ from loadbalancer.cli.compose import (
     upgrades,
 )
 from loadbalancer.cli.compose import project as projects
-from loadbalancer.cli.compose.choices import Choices, ComposeOptions
+from loadbalancer.cli.compose.choices import Choices, ComposeOptions, read_local_options
+from loadbalancer.cli.compose.connection import remember_project
 from loadbalancer.cli.compose.definitions import DIGEST_LABEL
 from loadbalancer.cli.compose.model import Model, ProjectRefusedError, Service
 from loadbalancer.cli.compose.observed import LABEL_DIRECTORY, ObservedProject
@@ -252,6 +253,25 @@ def test_remembered_options_apply_only_to_their_files(monkeypatch: pytest.Monkey
         identity.check_options(projects.load_project(named), named, ObservedProject())
     monkeypatch.setenv("COMPOSE_FILE", "test.yaml")
     assert projects.load_project(ComposeOptions()).name == "test"
+
+
+@pytest.mark.parametrize(
+    ("name", "before", "remedy"),
+    [
+        ("shop", ComposeOptions(env_files=("prod.env",)), ComposeOptions(env_files=("",))),
+        ("prod", ComposeOptions(project_name="prod"), ComposeOptions(project_name="shop")),
+    ],
+)
+def test_options_that_the_engine_has_lost_must_be_given_again(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, name: str, before: ComposeOptions, remedy: ComposeOptions
+) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    remember_project("of-an-earlier-release")
+    remember_project(name, before.model_dump_json())
+    project = ComposeProject(ComposeOptions(), make_model(), Choices())
+    with pytest.raises(ProjectRefusedError, match="prod"):
+        identity.check_local_options(project, ComposeOptions(), read_local_options())
+    identity.check_local_options(project, remedy, read_local_options())
 
 
 def test_the_first_up_needs_the_env_file_of_the_running_containers() -> None:
