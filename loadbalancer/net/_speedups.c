@@ -12,6 +12,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 #include <string.h>
+#include <sys/ioctl.h>
 #include <sys/socket.h>
 
 typedef unsigned char byte;
@@ -47,12 +48,33 @@ static PyObject *make_tuple(int count, PyObject **items) {
     return tuple;
 }
 
+/* A result of unknown size is built in a buffer and then copied. For a short one, that is cheaper than allocating
+ * the maximum size and shrinking it. The GIL protects `scratch`, so no Python code may run while it is in use. */
+static byte scratch[256 * 1024];
+
+/* Return a buffer of at least `size` bytes, or NULL with an exception set. `finish_buffer` must follow. */
+static byte *start_buffer(Py_ssize_t size) {
+    byte *buffer = size <= (Py_ssize_t)sizeof scratch ? scratch : PyMem_Malloc(size);
+    if (!buffer) PyErr_NoMemory();
+    return buffer;
+}
+
+/* Release a buffer, and return its content up to `end`. */
+static PyObject *finish_buffer(byte *buffer, const byte *end) {
+    PyObject *content = make_bytes(buffer, end);
+    if (buffer != scratch) PyMem_Free(buffer);
+    return content;
+}
+
 /* Return the position of the first control character other than a tab, or `end`. */
 static const byte *skip_text(const byte *at, const byte *end) {
     const uint64_t ones = 0x0101010101010101;
     for (uint64_t word; end - at >= 8; at += 8) { /* Skip eight bytes if none is below 0x20 or is 0x7f. */
         memcpy(&word, at, 8);
-        if (((word - 0x20 * ones) | ((word ^ (0x7f * ones)) - ones)) & ~word & (0x80 * ones)) break;
+        uint64_t marks = ((word - 0x20 * ones) | ((word ^ (0x7f * ones)) - ones)) & ~word & (0x80 * ones);
+        if (!marks) continue;
+        if (PY_LITTLE_ENDIAN) at += __builtin_ctzll(marks) / 8; /* The lowest mark is the first such byte. */
+        break;
     }
     while (at < end && (*at >= 0x20 ? *at != 0x7f : *at == '\t')) at++;
     return at;
@@ -317,7 +339,7 @@ static PyObject *filter_lines(PyObject *const *args, Py_ssize_t count, bool keep
     if (count != 3 || !PyTuple_Check(args[1]) || !PyBytes_Check(args[2]) || PyBytes_GET_SIZE(args[2]) != 256) {
         return PyErr_Format(PyExc_TypeError, "expected a head, a tuple of names and a translation table");
     }
-    PyObject *head = args[0], *names = args[1], *result = NULL;
+    PyObject *head = args[0], *names = args[1];
     if (!require_bytes(head)) return NULL;
     const byte *table = BEGIN(args[2]);
     uint64_t initials = 0; /* A bit for the first letter of each name rules out most lines at once. */
@@ -327,7 +349,7 @@ static PyObject *filter_lines(PyObject *const *args, Py_ssize_t count, bool keep
         initials |= (uint64_t)1 << (table[PyBytes_GET_SIZE(name) ? *BEGIN(name) : ':'] % 64);
     }
     const byte *end = END(head), *rest = BEGIN(head); /* `rest` follows the last named line. */
-    byte *out = NULL; /* It gets disjoint parts of the head, so the size of the head is enough. */
+    byte *buffer = NULL, *out = NULL; /* It gets disjoint parts of the head, so the size of the head is enough. */
     for (const byte *at = rest; (at = find_byte(at, end, '\n')) < end;) {
         const byte *line = at++;
         if (at == end || !((initials >> (table[*at] % 64)) & 1)) continue;
@@ -337,22 +359,19 @@ static PyObject *filter_lines(PyObject *const *args, Py_ssize_t count, bool keep
         }
         if (!is_named) continue;
         if ((at = find_byte(at, end, '\r')) == end) break;
-        if (!result) {
-            if (!(result = PyBytes_FromStringAndSize(NULL, PyBytes_GET_SIZE(head)))) return NULL;
-            out = (byte *)PyBytes_AS_STRING(result);
-        }
+        if (!buffer && !(out = buffer = start_buffer(PyBytes_GET_SIZE(head)))) return NULL;
         at++;
         Py_ssize_t size = keeps_named ? at - line : line - rest;
         memcpy(out, keeps_named ? line : rest, size);
         out += size;
         rest = at;
     }
-    if (!result) return keeps_named ? make_bytes(end, end) : Py_NewRef(head);
+    if (!buffer) return keeps_named ? make_bytes(end, end) : Py_NewRef(head);
     if (!keeps_named) {
         memcpy(out, rest, end - rest);
         out += end - rest;
     }
-    return _PyBytes_Resize(&result, out - BEGIN(result)) ? NULL : result;
+    return finish_buffer(buffer, out);
 }
 
 static PyObject *select_lines(PyObject *module, PyObject *const *args, Py_ssize_t count) {
@@ -361,6 +380,25 @@ static PyObject *select_lines(PyObject *module, PyObject *const *args, Py_ssize_
 
 static PyObject *remove_lines(PyObject *module, PyObject *const *args, Py_ssize_t count) {
     return filter_lines(args, count, false);
+}
+
+/* Given (head, old, new), replace the first occurrence of `old`. */
+static PyObject *replace_first(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    if (count != 3) return PyErr_Format(PyExc_TypeError, "expected a head, the old text and the new text");
+    PyObject *head = args[0], *old = args[1], *new = args[2];
+    if (!require_bytes(head) || !require_bytes(old) || !require_bytes(new)) return NULL;
+    Py_ssize_t size = PyBytes_GET_SIZE(head), old_size = PyBytes_GET_SIZE(old), new_size = PyBytes_GET_SIZE(new);
+    const byte *found = old_size ? memmem(BEGIN(head), size, BEGIN(old), old_size) : BEGIN(head);
+    if (!found) return Py_NewRef(head);
+    if (new_size > PY_SSIZE_T_MAX - size) return PyErr_NoMemory();
+    PyObject *result = PyBytes_FromStringAndSize(NULL, size - old_size + new_size);
+    if (!result) return NULL;
+    char *out = PyBytes_AS_STRING(result);
+    Py_ssize_t offset = found - BEGIN(head);
+    memcpy(out, BEGIN(head), offset);
+    memcpy(out + offset, BEGIN(new), new_size);
+    memcpy(out + offset + new_size, found + old_size, size - offset - old_size);
+    return result;
 }
 
 /* -- HPACK (RFC 7541) ------------------------------------------------------------------------------------ */
@@ -376,6 +414,7 @@ enum { MIN_CODE_BITS = 5, MAX_CODE_BITS = 30, EOS = 256 };
 static PyObject *static_table, *malformed_error, *too_large_error; /* NULL until `init_hpack` succeeds */
 static byte first_with_size[MAX_STATIC_NAME + 1]; /* the lowest static index with a name of this size, or 0 */
 static byte next_with_size[FIRST_DYNAMIC_INDEX];  /* the next higher index with a name of the same size, or 0 */
+static byte last_letter[FIRST_DYNAMIC_INDEX];     /* rules out most names without reading their objects */
 
 /* The Huffman code is canonical: codes of one length are consecutive, and are ordered by symbol. */
 static uint16_t symbols[EOS + 1];              /* in the order of their codes */
@@ -390,7 +429,8 @@ static bool load_static_table(PyObject *table) {
         if (!PyTuple_Check(field) || PyTuple_GET_SIZE(field) != 2) return false;
         if (!PyBytes_Check(NAME(field)) || !PyBytes_Check(VALUE(field))) return false;
         Py_ssize_t size = PyBytes_GET_SIZE(NAME(field));
-        if (size > MAX_STATIC_NAME) return false;
+        if (size < 1 || size > MAX_STATIC_NAME) return false;
+        last_letter[index] = END(NAME(field))[-1];
         next_with_size[index] = first_with_size[size];
         first_with_size[size] = (byte)index;
     }
@@ -602,9 +642,10 @@ static byte *encode_field(byte *out, const byte *name, Py_ssize_t name_size, con
     int name_index = 0;
     for (int index = name_size <= MAX_STATIC_NAME ? first_with_size[name_size] : 0; index;
          index = next_with_size[index]) {
+        if (last_letter[index] != lowercase[name[name_size - 1]]) continue;
         PyObject *field = PyTuple_GET_ITEM(static_table, index);
         Py_ssize_t same = 0;
-        while (same < name_size && BEGIN(NAME(field))[same] == Py_TOLOWER(name[same])) same++;
+        while (same < name_size && BEGIN(NAME(field))[same] == lowercase[name[same]]) same++;
         if (same < name_size) continue;
         if (value < end && has_content(VALUE(field), value, end)) {
             *out = (byte)(0x80 | index);
@@ -615,7 +656,7 @@ static byte *encode_field(byte *out, const byte *name, Py_ssize_t name_size, con
     out = encode_integer(out, name_index, 0x0f);
     if (!name_index) {
         out = encode_integer(out, name_size, 0x7f);
-        for (Py_ssize_t i = 0; i < name_size; i++) *out++ = Py_TOLOWER(name[i]);
+        for (Py_ssize_t i = 0; i < name_size; i++) *out++ = lowercase[name[i]];
     }
     out = encode_integer(out, end - value, 0x7f);
     memcpy(out, value, end - value);
@@ -627,9 +668,8 @@ static PyObject *encode_response_head(PyObject *module, PyObject *head) {
     if (PyBytes_GET_SIZE(head) >= PY_SSIZE_T_MAX / 3) return PyErr_NoMemory();
     /* A line of n bytes becomes at most n bytes of text and three integers. These take one byte each, plus at most
      * one for each byte of text, so the line needs at most 3 (n + 1). All lines but the last have a terminator. */
-    PyObject *block = PyBytes_FromStringAndSize(NULL, 3 * (PyBytes_GET_SIZE(head) + 1));
-    if (!block) return NULL;
-    byte *out = (byte *)PyBytes_AS_STRING(block);
+    byte *buffer = start_buffer(3 * (PyBytes_GET_SIZE(head) + 1)), *out = buffer;
+    if (!buffer) return NULL;
     for (const byte *line = BEGIN(head), *end = END(head); line < end;) {
         const byte *at = skip_text(line, end);
         while (at < end && *at != '\r' && *at != '\n') at++;
@@ -642,15 +682,13 @@ static PyObject *encode_response_head(PyObject *module, PyObject *head) {
         }
         line = at + (STARTS_WITH(at, end, "\r\n") ? 2 : at < end ? 1 : 0);
     }
-    return _PyBytes_Resize(&block, out - BEGIN(block)) ? NULL : block;
+    return finish_buffer(buffer, out);
 }
 
 /* -- Sockets --------------------------------------------------------------------------------------------- */
 
 /* These calls never wait, so they keep the GIL, and a signal cannot interrupt them. Releasing the GIL and
  * allocating a result of the maximum size would add about a third to the cost of each call. */
-
-static char read_buffer[256 * 1024]; /* The GIL protects it. */
 
 /* After a long read, the next one is probably long too. Copying it would then cost more than the allocation. */
 enum { LONG_READ = 64 * 1024 };
@@ -662,17 +700,17 @@ static PyObject *read_socket(PyObject *module, PyObject *const *args, Py_ssize_t
     if (fd < 0) return NULL;
     size_t max_size = PyLong_AsSize_t(args[1]);
     if (max_size == (size_t)-1 && PyErr_Occurred()) return NULL;
-    max_size = Py_MIN(max_size, sizeof(read_buffer));
+    max_size = Py_MIN(max_size, sizeof scratch);
     PyObject *data = NULL;
     if (was_long_read && !(data = PyBytes_FromStringAndSize(NULL, max_size))) return NULL;
-    ssize_t size = recv(fd, data ? PyBytes_AS_STRING(data) : read_buffer, max_size, MSG_DONTWAIT);
+    ssize_t size = recv(fd, data ? PyBytes_AS_STRING(data) : (char *)scratch, max_size, MSG_DONTWAIT);
     was_long_read = size >= LONG_READ;
     if (size < 0) {
         PyErr_SetFromErrno(PyExc_OSError);
         Py_XDECREF(data);
         return NULL;
     }
-    if (!data) return PyBytes_FromStringAndSize(read_buffer, size);
+    if (!data) return make_bytes(scratch, scratch + size);
     return _PyBytes_Resize(&data, size) ? NULL : data;
 }
 
@@ -687,6 +725,12 @@ static PyObject *write_socket(PyObject *module, PyObject *const *args, Py_ssize_
     return result;
 }
 
+static PyObject *get_send_queue_size(PyObject *module, PyObject *descriptor) {
+    int size, fd = PyObject_AsFileDescriptor(descriptor);
+    if (fd < 0) return NULL;
+    return ioctl(fd, TIOCOUTQ, &size) ? PyErr_SetFromErrno(PyExc_OSError) : PyLong_FromLong(size);
+}
+
 static PyModuleDef module_definition = {
     PyModuleDef_HEAD_INIT, .m_name = "_speedups", .m_size = -1,
     .m_methods = (PyMethodDef[]){
@@ -695,6 +739,8 @@ static PyModuleDef module_definition = {
         {"get_header_values", (PyCFunction)get_header_values, METH_FASTCALL},
         {"select_lines", (PyCFunction)select_lines, METH_FASTCALL},
         {"remove_lines", (PyCFunction)remove_lines, METH_FASTCALL},
+        {"replace_first", (PyCFunction)replace_first, METH_FASTCALL},
+        {"get_send_queue_size", get_send_queue_size, METH_O},
         {"read_socket", (PyCFunction)read_socket, METH_FASTCALL},
         {"write_socket", (PyCFunction)write_socket, METH_FASTCALL},
         {"encode_response_head", encode_response_head, METH_O}, {NULL}},

@@ -12,7 +12,11 @@ from typing import Any, Final
 
 READABLE: Final = 1
 WRITABLE: Final = 4
-"""The values of `EPOLLIN` and `EPOLLOUT`."""
+HUNG_UP: Final = 16
+"""The values of `EPOLLIN`, `EPOLLOUT` and `EPOLLHUP`."""
+
+TICK_SECONDS: Final = 0.1
+"""How often a watcher can check a state for which the kernel has no event, such as an empty send queue."""
 
 
 class Watcher:
@@ -24,6 +28,10 @@ class Watcher:
         """Handle a mask of events without raising. Any bit besides `READABLE` and `WRITABLE` is an error or a
         hang-up. The socket may no longer be ready.
         """
+        raise NotImplementedError
+
+    def on_tick(self, now: float) -> None:
+        """Handle a tick that `Poller.start_ticks` has asked for. `now` is the time of the event loop."""
         raise NotImplementedError
 
 
@@ -38,6 +46,8 @@ class Poller:
         self._watchers: dict[int, Watcher] = {}
         self._is_dispatching = False
         self._deferred: list[Callable[[], None]] = []
+        self._ticking: set[Watcher] = set()
+        self._is_tick_scheduled = False
 
     def watch(self, fd: int, watcher: Watcher, events: int) -> None:
         """Set the events that a socket waits for. They must be set to 0 before the socket is closed, because
@@ -65,9 +75,34 @@ class Poller:
         else:
             self.loop.call_soon(callback)
 
+    def start_ticks(self, watcher: Watcher) -> None:
+        """Call a watcher's `on_tick` every `TICK_SECONDS`. All watchers share one timer, because most of them
+        stop before their first tick.
+        """
+        self._ticking.add(watcher)
+        self._schedule_tick()
+
+    def stop_ticks(self, watcher: Watcher) -> None:
+        self._ticking.discard(watcher)
+
     def report_error(self, error: Exception) -> None:
         """Pass an unexpected exception to the event loop's exception handler."""
         self.loop.call_exception_handler({"message": "a connection's callback failed", "exception": error})
+
+    def _schedule_tick(self) -> None:
+        if not self._is_tick_scheduled and self._ticking:
+            self._is_tick_scheduled = True
+            self.loop.call_later(TICK_SECONDS, self._tick, context=Context())
+
+    def _tick(self) -> None:
+        now = self.loop.time()
+        for watcher in list(self._ticking):
+            try:
+                watcher.on_tick(now)
+            except Exception as error:
+                self.report_error(error)
+        self._is_tick_scheduled = False
+        self._schedule_tick()
 
     def _dispatch(self) -> None:
         watchers = self._watchers

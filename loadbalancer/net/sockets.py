@@ -14,6 +14,8 @@ import termios
 from contextlib import suppress
 from typing import Any, Final, Literal
 
+from loadbalancer.net.speedups import SPEEDUPS
+
 TcpOption = Literal["TCP_KEEPIDLE", "TCP_KEEPINTVL", "TCP_KEEPCNT", "TCP_NOTSENT_LOWAT"]
 
 _OPTION_NUMBERS: dict[TcpOption, int] = (
@@ -29,7 +31,9 @@ _SOCKET_TYPE: Final[Any] = socket.SocketType
 
 _UNIX: Final = int(socket.AF_UNIX)
 _STREAM: Final = int(socket.SOCK_STREAM)
+_NONBLOCK: Final = int(getattr(socket, "SOCK_NONBLOCK", 0))
 _IS_LINUX: Final = sys.platform == "linux"
+_get_send_queue_size: Final[Any] = SPEEDUPS.get_send_queue_size if SPEEDUPS else None
 
 
 def set_tcp_option(sock: socket.SocketType, name: TcpOption, value: int) -> None:
@@ -48,9 +52,11 @@ def make_stream_socket(family: int, fd: int | None = None, *, has_nodelay: bool 
 
     `has_nodelay` says that `fd` has inherited `TCP_NODELAY` from its listener.
     """
-    sock: socket.SocketType = _SOCKET_TYPE(family, _STREAM, 0, fd)
+    flags = _NONBLOCK if fd is None else 0  # The flag saves a system call, but applies only to a new socket.
+    sock: socket.SocketType = _SOCKET_TYPE(family, _STREAM | flags, 0, fd)
     try:
-        sock.setblocking(False)
+        if not flags:
+            sock.setblocking(False)
         if family != _UNIX and not has_nodelay:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     except OSError:
@@ -84,6 +90,9 @@ def set_reset_on_close(sock: socket.SocketType, is_enabled: bool) -> None:
 def get_send_queue_size(fd: int) -> int:
     """Return the number of written bytes that the peer has not acknowledged (tcp(7), SIOCOUTQ)."""
     try:
-        return int.from_bytes(fcntl.ioctl(fd, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+        if _get_send_queue_size is None:
+            return int.from_bytes(fcntl.ioctl(fd, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+        size: int = _get_send_queue_size(fd)
+        return size
     except (OSError, ValueError):  # The socket has just closed, or the system lacks this ioctl.
         return 0

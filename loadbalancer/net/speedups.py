@@ -7,13 +7,15 @@ The Python code is its specification and its fallback, and `tests/speedups` comp
   llhttp accepts too, with the same result.
   - `scan_request(packet)` returns a `ScannedRequest`, and stands in for `RequestReader.read`.
   - `scan_response(packet)` returns a `ScannedResponse`, and stands in for `parse_response_head`.
-- `get_header` and `get_header_values` stand in for the functions of those names in `proxy.message.raw_head`.
+- `get_header`, `get_header_values` and `replace_first` stand in for the functions of those names in
+  `proxy.message.raw_head`.
 - `select_lines(head, names, table)` and `remove_lines(head, names, table)` stand in for the methods of
   `raw_head.HeaderFilter`.
 - `HpackDecoder` stands in for the class of that name in `proxy.http2.hpack`, which first calls `init_hpack`.
 - `encode_response_head` stands in for `ResponseHeadEncoder.encode_lines`.
 - `is_simple_path` stands in for `request_decoder.SIMPLE_PATH`.
 - `read_socket` and `write_socket` stand in for `os.read` and `os.write` on a non-blocking socket.
+- `get_send_queue_size` stands in for the ioctl in the function of that name in `sockets`.
 
 The scanner does not know which headers the proxy inspects. It calls `classify_name` with each lowercase
 header name that it has not cached, and gets one of the four actions below. The lines that it keeps form the

@@ -10,12 +10,11 @@ A connection ends in one of two ways:
 - `abort` *fails* it with a reset, which the peer cannot mistake for the end of the data.
 """
 
-import asyncio
 import os
 import socket
 from typing import Any, Final
 
-from loadbalancer.net.poller import READABLE, WRITABLE, Poller, Watcher
+from loadbalancer.net.poller import HUNG_UP, READABLE, WRITABLE, Poller, Watcher
 from loadbalancer.net.sockets import get_send_queue_size, set_reset_on_close
 from loadbalancer.net.speedups import SPEEDUPS
 
@@ -34,10 +33,8 @@ FINISH_TIMEOUT_SECONDS: Final = 75.0
 LINGER_SECONDS: Final = 2.0
 """How long a peer must be silent before it is assumed to have stopped sending."""
 
-FINISH_POLL_SECONDS: Final = 0.1
-"""How often a finishing connection checks its send queue. The kernel has no event for an empty queue."""
-
 _MSG_MORE: Final = int(getattr(socket, "MSG_MORE", 0))
+_SHUT_WR: Final = int(socket.SHUT_WR)
 _read: Final[Any] = SPEEDUPS.read_socket if SPEEDUPS else os.read
 _write: Final[Any] = SPEEDUPS.write_socket if SPEEDUPS else os.write
 
@@ -59,7 +56,6 @@ class TcpTransport(Watcher):
         "_error",
         "_events",
         "_fd",
-        "_finish_timer",
         "_has_received_eof",
         "_has_written_eof",
         "_input_at",
@@ -68,8 +64,10 @@ class TcpTransport(Watcher):
         "_is_reset_armed",
         "_is_write_paused",
         "_poller",
+        "_progress_at",
         "_protocol",
         "_socket",
+        "_undelivered",
         "_unsent",
         "connected_immediately",
         "finish_timeout",
@@ -105,7 +103,10 @@ class TcpTransport(Watcher):
         """Whether `close` also waits until the peer closes or falls silent. A TLS or HTTP/2 client sends
         while it reads, and would meet a reset before it has read everything.
         """
-        self._finish_timer: asyncio.TimerHandle | None = None
+        self._undelivered = 0
+        """The undelivered bytes of a finishing connection at its last check."""
+        self._progress_at = 0.0
+        """The time at which that number last fell."""
         self._input_at = 0.0
         """The time at which a finishing connection last discarded input."""
         self._is_reset_armed = False
@@ -121,7 +122,9 @@ class TcpTransport(Watcher):
     def on_events(self, events: int) -> None:
         # An error or a hang-up shows in the result of either a read or a write.
         try:
-            if events != WRITABLE and self._events & READABLE:
+            if self.has_begun_closing and events == READABLE | HUNG_UP and not self.get_undelivered_size():
+                self._force_close(None)  # Both sides have finished, so a read would tell nothing more.
+            elif events != WRITABLE and self._events & READABLE:
                 try:
                     data: bytes = _read(self._fd, self.max_read_bytes)
                 except OSError as read_error:
@@ -138,6 +141,20 @@ class TcpTransport(Watcher):
                 self._send_unsent()
         except Exception as error:
             self._fail(error)
+
+    def on_tick(self, now: float) -> None:
+        """Close a finishing connection if its data has been delivered, or fail it if the peer has stalled."""
+        undelivered = self.get_undelivered_size()
+        if undelivered < self._undelivered:
+            self._progress_at = now
+        self._undelivered = undelivered
+        is_silent = self._has_received_eof or now - max(self._input_at, self._progress_at) >= LINGER_SECONDS
+        is_finished = not undelivered and (is_silent or not self.lingers)
+        # After EOF, the poller no longer reports a reset.
+        is_reset = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) != 0
+        if is_finished or is_reset or now - self._progress_at >= self.finish_timeout:
+            self._set_reset_armed(undelivered > 0)
+            self._force_close(None)
 
     # asyncio.Transport
 
@@ -177,6 +194,8 @@ class TcpTransport(Watcher):
             self.write(data[sent:])
         else:
             self.write_eof()  # If input arrived meanwhile, closing alone would drop the packet.
+            if sent and not self._has_received_eof and self._error is None:
+                self._start_finishing(sent)  # It is too early to ask the kernel for an acknowledgment.
         self.close()
 
     def write_eof(self) -> None:
@@ -197,12 +216,9 @@ class TcpTransport(Watcher):
         if not undelivered and (self._has_received_eof or not self.lingers):
             self._set_reset_armed(False)
             self._force_close(None)
-            return
-        self.write_eof()
-        self.has_begun_closing = True
-        self._input_at = self._poller.loop.time()
-        self._schedule_finish_check(undelivered, self._input_at)
-        self._update_events()
+        else:
+            self.write_eof()
+            self._start_finishing(undelivered)
 
     def abort(self) -> None:
         """Fail the connection with a reset.
@@ -284,26 +300,13 @@ class TcpTransport(Watcher):
             self.close()
         self._update_events()
 
-    def _schedule_finish_check(self, undelivered: int, progress_at: float) -> None:
-        self._finish_timer = self._poller.loop.call_later(
-            FINISH_POLL_SECONDS, self._check_finish, undelivered, progress_at
-        )
-
-    def _check_finish(self, previously_undelivered: int, progress_at: float) -> None:
-        """Close a finishing connection if its data has been delivered, or fail it if the peer has stalled."""
-        now = self._poller.loop.time()
-        undelivered = self.get_undelivered_size()
-        if undelivered < previously_undelivered:
-            progress_at = now
-        is_silent = self._has_received_eof or now - max(self._input_at, progress_at) >= LINGER_SECONDS
-        is_finished = not undelivered and (is_silent or not self.lingers)
-        # After EOF, the poller no longer reports a reset.
-        is_reset = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) != 0
-        if is_finished or is_reset or now - progress_at >= self.finish_timeout:
-            self._set_reset_armed(undelivered > 0)
-            self._force_close(None)
-        else:
-            self._schedule_finish_check(undelivered, progress_at)
+    def _start_finishing(self, undelivered: int) -> None:
+        self.has_begun_closing = True
+        self._input_at = self._poller.loop.time()
+        self._progress_at = self._input_at
+        self._undelivered = undelivered
+        self._poller.start_ticks(self)
+        self._update_events()
 
     def _set_reset_armed(self, is_armed: bool) -> None:
         if is_armed != self._is_reset_armed and not self._is_lost:
@@ -330,7 +333,7 @@ class TcpTransport(Watcher):
     def _shut_down(self) -> None:
         self._set_reset_armed(False)
         try:
-            self._socket.shutdown(socket.SHUT_WR)
+            self._socket.shutdown(_SHUT_WR)
         except OSError as error:
             self._handle_write_error(error)
 
@@ -361,9 +364,7 @@ class TcpTransport(Watcher):
         self.has_begun_closing = True
         self._unsent = None
         self._error = self._error or error
-        if self._finish_timer is not None:
-            self._finish_timer.cancel()
-            self._finish_timer = None
+        self._poller.stop_ticks(self)
         self._update_events()
         self._poller.defer(self._release)
 

@@ -11,7 +11,7 @@ import ssl
 import threading
 from typing import Any, Final
 
-from loadbalancer.net.tcp_transport import get_tcp_transport
+from loadbalancer.net.tcp_transport import TcpTransport, get_tcp_transport
 
 RECORD_BYTES: Final = 16 * 1024
 """The maximum plaintext size of a TLS record (RFC 8446, section 5.1)."""
@@ -30,12 +30,21 @@ class _SharedBuffers:
     writes records must be between `acquire` and `release`, and no protocol or transport may be called there.
     """
 
-    __slots__ = ("_is_acquired", "_read_outgoing", "incoming", "outgoing")
+    __slots__ = (
+        "_is_acquired",
+        "_may_have_input",
+        "_read_outgoing",
+        "_write_incoming",
+        "incoming",
+        "outgoing",
+    )
 
     def __init__(self) -> None:
         self.incoming = ssl.MemoryBIO()
         self.outgoing = ssl.MemoryBIO()
         self._read_outgoing: Any = self.outgoing.read
+        self._write_incoming: Any = self.incoming.write
+        self._may_have_input = False
         self._is_acquired = False
 
     def acquire(self) -> None:
@@ -43,10 +52,20 @@ class _SharedBuffers:
             raise RuntimeError("a TLS connection was used from within a callback of OpenSSL")
         self._is_acquired = True
 
+    def add_input(self, data: bytes) -> None:
+        self._may_have_input = True
+        self._write_incoming(data)
+
+    def has_input(self) -> bool:
+        """Return whether OpenSSL has yet to read some of the input."""
+        if self._may_have_input:  # Asking the BIO is slow.
+            self._may_have_input = self.incoming.pending > 0
+        return self._may_have_input
+
     def release(self) -> bytes:
         """Empty both buffers, and return the ciphertext to send."""
         self._is_acquired = False
-        if self.incoming.pending:  # This data follows an error or close_notify.
+        if self.has_input():  # This data follows an error or close_notify.
             self.incoming.read()
         output: bytes = self._read_outgoing()
         return output
@@ -211,10 +230,15 @@ class TlsTransport:
     def write(self, data: Any) -> None:
         """Encrypt a bytes-like object and write it. On a closing connection, the data is dropped."""
         size = len(data)
-        if self._is_closing or not size or self._tcp.is_closing():
+        if self._is_closing or not size:
             return
+        tcp = self._tcp
         try:
-            self._tcp.write(self._encrypt_records(data, size))
+            # With the type, the calls of the compiled code are direct.
+            if isinstance(tcp, TcpTransport) and not tcp.has_begun_closing:  # noqa: SIM114
+                tcp.write(self._encrypt_records(data, size))
+            elif not tcp.is_closing():
+                tcp.write(self._encrypt_records(data, size))
         except ssl.SSLError as error:
             self._fail(error, b"")
 
@@ -306,7 +330,7 @@ class TlsTransport:
         self._buffers.acquire()
         try:
             if not self._has_close_notify:
-                self._buffers.incoming.write(data)
+                self._buffers.add_input(data)
                 self._read_records(parts)
         except ssl.SSLError as error:
             failure = error.with_traceback(None)
@@ -322,7 +346,7 @@ class TlsTransport:
                 self._is_established = True
             # A read returns a whole record, so no plaintext stays behind. Reading until OpenSSL reports the
             # lack of data would cost an exception for each packet.
-            while self._buffers.incoming.pending:
+            while self._buffers.has_input():
                 part: bytes = self._decrypt(RECORD_BYTES)
                 if not part:
                     self._has_close_notify = True

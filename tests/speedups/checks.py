@@ -1,8 +1,10 @@
 """Comparisons of the C extension with the Python code. The extension must be importable."""
 
+import fcntl
 import os
 import socket
 import sys
+import termios
 import tracemalloc
 from collections import Counter
 from collections.abc import Callable
@@ -144,6 +146,15 @@ def check_header_lookup(data: bytes) -> None:
     for names, table, pattern in FILTERS:
         assert SPEEDUPS.select_lines(data, names, table) == b"".join(pattern.findall(data)), data
         assert SPEEDUPS.remove_lines(data, names, table) == pattern.sub(b"", data), data
+    for old, new in product((b"", b"\r\n", data[-3:], data, data + b"x"), (b"", b"longer")):
+        assert SPEEDUPS.replace_first(data, old, new) == data.replace(old, new, 1), data
+
+
+def check_long_head() -> None:
+    """Check results that do not fit into the extension's own buffer."""
+    head = b"HTTP/1.1 200 OK\r\n" + b"Host: %b\r\nOther: %b\r\n" % (b"a" * 1000, b"b" * 1000) * 300
+    check_header_lookup(head)
+    assert SPEEDUPS.encode_response_head(head) == ResponseHeadEncoder().encode_lines(head)
 
 
 def check_lookup_arguments() -> None:
@@ -157,6 +168,7 @@ def check_lookup_arguments() -> None:
         (lookups, [(), (head,), (head, "a"), (bytearray(head), b"a"), (head, b"a", b"a")]),
         (filters, [(), (head, ()), ("", (), table), (head, [b"a"], table), (head, ("a",), table)]),
         (filters, [(head, (b"a",), table[:255]), (head, (b"a",), None)]),
+        ([SPEEDUPS.replace_first], [(head, b"a"), ("", b"a", b"b"), (head, "a", b"b"), (head, b"a", None)]),
     ]
     for functions, wrong_arguments in calls:
         for function, arguments in product(functions, wrong_arguments):
@@ -205,6 +217,20 @@ def check_socket_arguments() -> None:
                 raise AssertionError(f"{function.__name__} accepted {arguments}")
         sender.close()
         assert receiver.recv(1) == b""
+
+
+def check_send_queue_size() -> None:
+    sender, receiver = socket.socketpair()
+    with sender, receiver:
+        for data in (b"", b"unread"):
+            sender.send(data)
+            expected = int.from_bytes(fcntl.ioctl(sender, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+            assert SPEEDUPS.get_send_queue_size(sender.fileno()) == expected
+        closed = sender.fileno()
+    for fd in (-1, closed):
+        with suppress(OSError, ValueError):
+            SPEEDUPS.get_send_queue_size(fd)
+            raise AssertionError(f"get_send_queue_size accepted {fd}")
 
 
 def check_long_reads() -> None:
@@ -275,6 +301,7 @@ def check_leaks(inputs: list[bytes]) -> None:
             SPEEDUPS.get_header_values(data, b"host")
             SPEEDUPS.select_lines(data, LOOKUP_NAMES, CANONICAL_TABLE)
             SPEEDUPS.remove_lines(data, LOOKUP_NAMES, CANONICAL_TABLE)
+            SPEEDUPS.replace_first(data, b"Host", b"")
             exchange(SPEEDUPS.read_socket, SPEEDUPS.write_socket, data)
             decoder = SPEEDUPS.HpackDecoder(400)
             for block in data.split(BLOCK_SEPARATOR):

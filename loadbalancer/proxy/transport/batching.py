@@ -19,6 +19,7 @@ from mypy_extensions import trait
 
 from loadbalancer.net.poller import get_poller
 from loadbalancer.net.tcp_transport import TcpTransport
+from loadbalancer.net.tls_transport import TlsTransport
 
 BATCHING_THRESHOLD: Final = 8
 """Reads and writes are batched only above this number of in-flight requests, or when an HTTP/2 flush has
@@ -152,6 +153,8 @@ class IoBatch:
             try:
                 if isinstance(transport, TcpTransport):  # noqa: SIM114 (with the type, a compiled call is direct)
                     transport.write(message)
+                elif isinstance(transport, TlsTransport):  # noqa: SIM114
+                    transport.write(message)
                 elif not transport.is_closing():  # The connection may have closed in the meantime.
                     transport.write(message)
             except Exception as error:
@@ -171,16 +174,21 @@ class IoBatch:
 
     def _process_packets(self) -> None:
         packets, self._packets = self._packets, {}
-        results: list[tuple[BatchReceiver, Any]] = []
+        receivers: list[BatchReceiver] = []
+        results: list[Any] = []
         for receiver, data in packets.items():
             try:
                 if (parsed := receiver.read(data)) is not None:
-                    results.append((receiver, parsed))
+                    receivers.append(receiver)
+                    results.append(parsed)
             except Exception as error:
                 self._report_error(receiver, error)
-        for receiver, parsed in results:
+        # Each message is freed as soon as possible, so that the next one reuses memory in the CPU's cache.
+        packets.clear()
+        results.reverse()
+        for receiver in receivers:
             try:
-                receiver.deliver(parsed)
+                receiver.deliver(results.pop())
             except Exception as delivery_error:
                 self._report_error(receiver, delivery_error)
 
@@ -240,6 +248,8 @@ class BatchedTransport:
         batch = self._batch
         if batch.is_scheduled or batch.in_flight > BATCHING_THRESHOLD:
             batch.queue_write(self._transport, message)
+        elif self._tcp is not None:
+            self._tcp.write(message)
         elif not self._transport.is_closing():
             self._transport.write(message)
 

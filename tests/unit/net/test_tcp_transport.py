@@ -121,6 +121,18 @@ async def test_close_fails_if_the_peer_stalls(rig: TransportRig, is_half_closed:
         await read_all(peer)
 
 
+async def test_finishing_connections_time_out_independently(rig: TransportRig) -> None:
+    for _ in range(2):  # The shared timer must also start again after it has stopped.
+        patient, patient_protocol, patient_peer = rig.open()
+        hasty, hasty_protocol, _ = rig.open()
+        hasty.finish_timeout = 0.01
+        patient.close_with(LARGE)
+        hasty.close_with(LARGE)
+        await hasty_protocol.lost
+        assert await read_all(patient_peer) == LARGE
+        assert await patient_protocol.lost is None
+
+
 async def test_lingering_close_accepts_input_until_the_peer_closes(rig: TransportRig) -> None:
     transport, protocol, peer = rig.open()
     transport.lingers = True
