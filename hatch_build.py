@@ -13,6 +13,9 @@ This file must load on older Python versions, because pip checks `requires-pytho
 Compiled modules follow these rules, so that they are fast and behave like their sources:
 
 - Objects created per request are plain classes. A compiled dataclass is slower than an interpreted one.
+- Such a class is marked `acyclic` if it can never be part of a reference cycle. The garbage collector then
+  does not track its objects.
+- `b"%b%b" % (a, b)` is faster than `join`.
 - Constants are `Final`, which avoids a lookup on each use. Tests must not patch functions or constants.
 - A name bound by `except … as` has one type per function, because mypyc infers it from the first use.
 - A class has no second base from a library, and needs `mypyc_attr` if interpreted classes extend it.

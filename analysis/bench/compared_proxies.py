@@ -22,7 +22,7 @@ from pathlib import Path
 
 from analysis.bench.nginx_replicas import PROBE_PATH, make_site_bodies, run_replicas
 from loadbalancer.proxy.middleware.compression import MIN_COMPRESS_BYTES
-from loadbalancer.proxy.middleware.encoders import ENCODERS
+from loadbalancer.proxy.middleware.encoders import compress_body
 
 PEER_CORE, LOAD_CORE = 0, 1
 
@@ -412,7 +412,7 @@ def find_nearest_gzip_level(coding: bytes) -> int:
     project's output in `coding`.
     """
     bodies = make_site_bodies("page")[::10] + make_site_bodies("data")[::3]
-    ours = sum(len(ENCODERS[coding](len(body))(body, True)) for body in bodies)
+    ours = sum(len(compress_body(coding, body)) for body in bodies)
     sizes = {
         level: sum(len(zlib.compress(body, level, wbits=31)) for body in bodies) for level in range(1, 10)
     }

@@ -41,7 +41,7 @@ class AccessLog:
         self.file = file
         self._wall_clock = wall_clock
         self._add_lines = file.add
-        self._format_line = self._format_combined if combined else self._format_json
+        self._is_combined = combined
         self._escape_header = self._escape_combined if combined else _escape_json
         self._header_cache: dict[bytes, str] = {}
         """Maps raw header values to their escaped form."""
@@ -64,9 +64,11 @@ class AccessLog:
         """Format all queued requests and pass the lines to the file."""
         pending, self._pending = self._pending, []
         if pending:
-            self._add_lines(
-                "".join([self._format_line(record, self._update_time(now)) for record, now in pending])
-            )
+            self._add_lines("".join([self._format_line(record, now) for record, now in pending]))
+
+    def _format_line(self, record: RequestRecord, now: float) -> str:
+        microseconds = self._update_time(now)
+        return self._format_combined(record) if self._is_combined else self._format_json(record, microseconds)
 
     def _update_time(self, now: float) -> int:
         """Update the cached timestamp text to the Unix time `now`. Return the fractional part of `now` in
@@ -91,7 +93,7 @@ class AccessLog:
         seconds = _format_seconds(record.seconds)
         timeline = record.timeline if record.replica else record.timeline or RequestTimeline(float)
         return (
-            f'{{"timestamp": "{self._timestamp}.{str(microseconds).zfill(6)}Z", "event": "request", '
+            f'{{"timestamp": "{self._timestamp}.{_format_fraction(microseconds)}Z", "event": "request", '
             f'"level": "info", "method": "{record.method}", '
             f'"target": {quoted(record.target)}, '
             f'"protocol": "HTTP/{record.version}", "host": {self._format_header(record.host)}, '
@@ -106,8 +108,7 @@ class AccessLog:
             f'"trace_id": "{record.traceparent[3:35].decode()}"}}\n'
         )
 
-    def _format_combined(self, record: RequestRecord, microseconds: int) -> str:
-        del microseconds
+    def _format_combined(self, record: RequestRecord) -> str:
         return (
             f"{record.client or '-'} - - [{self._timestamp}] "
             f'"{record.method} {_escape_text(record.target)} HTTP/{record.version}" '
@@ -120,10 +121,15 @@ class AccessLog:
         return _escape_text(value.decode("latin-1")) or "-"
 
 
+def _format_fraction(microseconds: int) -> str:
+    """Return the six digits that follow the decimal point."""
+    return str(1_000_000 + microseconds)[1:]
+
+
 def _format_seconds(seconds: float) -> str:
     """Format a duration with six decimals. Compiled, this is several times as fast as the format `.6f`."""
     if 0.0 <= seconds < 0.99:
-        return "0." + str(int(seconds * 1e6 + 1_000_000.5))[1:]
+        return "0." + _format_fraction(int(seconds * 1e6 + 0.5))
     return f"{seconds:.6f}"
 
 

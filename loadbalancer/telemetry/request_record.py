@@ -70,7 +70,7 @@ class RequestTimeline:
         self.waits.append((since, self.clock()))
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, init=False)
 class RequestRecord:
     """A completed request.
 
@@ -115,3 +115,48 @@ class RequestRecord:
     bytes_sent: int
     timeline: RequestTimeline | None = None
     service: str = ""
+
+    # mypyc cannot compile a generated constructor.
+    def __init__(
+        self,
+        method: str,
+        target: str,
+        version: str,
+        host: bytes,
+        user_agent: bytes,
+        referer: bytes,
+        client: str,
+        scheme: str,
+        request_id: str,
+        traceparent: bytes,
+        client_traceparent: bytes,
+        status: int,
+        is_complete: bool,
+        replica: str,
+        started_at: float,
+        seconds: float,
+        bytes_received: int,
+        bytes_sent: int,
+        timeline: RequestTimeline | None = None,
+        service: str = "",
+    ) -> None:
+        self.method = method
+        self.target = target
+        self.version = version
+        self.host = host
+        self.user_agent = user_agent
+        self.referer = referer
+        self.client = client
+        self.scheme = scheme
+        self.request_id = request_id
+        self.traceparent = traceparent
+        self.client_traceparent = client_traceparent
+        self.status = status
+        self.is_complete = is_complete
+        self.replica = replica
+        self.started_at = started_at
+        self.seconds = seconds
+        self.bytes_received = bytes_received
+        self.bytes_sent = bytes_sent
+        self.timeline = timeline
+        self.service = service

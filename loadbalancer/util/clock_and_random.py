@@ -15,11 +15,8 @@ from datetime import UTC, datetime
 WallClock = Callable[[], float]
 """A function that returns the Unix time in seconds."""
 
-
-def wall_time() -> float:
-    """Return the system's Unix time in seconds."""
-    return time.time()
-
+wall_time = time.time
+"""Returns the system's Unix time in seconds."""
 
 precise_time = time.perf_counter
 """Returns seconds since an arbitrary origin, precisely enough for durations below a millisecond. It is an

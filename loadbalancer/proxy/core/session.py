@@ -252,7 +252,8 @@ class DownstreamSession(HandlerRunner):
 
     def stop_buffering(self) -> None:
         """Cancel the wakeup that `start_buffering` scheduled."""
-        self.context.buffering.pop(self, None)
+        if self in self.context.buffering:
+            del self.context.buffering[self]
 
     def spool_request(self, body: RequestBody) -> None:
         """Move the request body to a spool, through which the rest of it passes too."""

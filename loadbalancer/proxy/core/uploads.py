@@ -45,9 +45,9 @@ def buffers_for_rotation(session: DownstreamSession) -> bool:
     all, because they differ only during a deployment. The request handler checks the chosen one again.
     """
     snapshot = session.dispatcher.source.snapshot
-    if snapshot.maintenance or not snapshot.upstreams:
-        return False  # The request may be about to be rejected.
-    return buffers_for(session, snapshot.upstreams[0])
+    upstreams = snapshot.upstreams
+    # Without a replica, or during maintenance, the request may be about to be rejected.
+    return len(upstreams) > 0 and buffers_for(session, upstreams[0]) and not snapshot.maintenance
 
 
 def collect_body(session: DownstreamSession, request: ProxyRequest, body: RequestBody) -> HandlerSteps[None]:

@@ -34,7 +34,7 @@ class ResponseWriter:
             return encode_chunk(response.body, response.trailers) if self._chunked else response.body
         if head.info.is_simple and request.info.is_simple and self.keep_alive:
             self._chunked = False
-            return b"\r\n".join((head.outgoing, response.body))
+            return b"%b\r\n%b" % (head.outgoing, response.body)
         encoded_head = head.outgoing + self._choose_framing(request, head) + b"\r\n"
         return encoded_head + (
             encode_chunk(response.body, response.trailers) if self._chunked else response.body

@@ -2,6 +2,8 @@
 
 from typing import Final
 
+from mypy_extensions import mypyc_attr
+
 from loadbalancer.proxy.http2.frames import (
     END_HEADERS,
     END_STREAM,
@@ -20,6 +22,7 @@ MAX_CONTINUATIONS: Final = 32
 """Maximum number of CONTINUATION frames per block (CVE-2024-27316). Most clients send none."""
 
 
+@mypyc_attr(acyclic=True)
 class HeaderBlock:
     """A decoded header block.
 

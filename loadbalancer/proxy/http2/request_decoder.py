@@ -117,7 +117,7 @@ class Http2RequestDecoder:
         ):
             name, path = template.fields[template.path_index] = fields[template.path_index]
             if name == b":path" and fields == template.fields and _match_simple_path(path):
-                head = b"".join((template.head_prefix, path, template.head_suffix))
+                head = b"%b%b%b" % (template.head_prefix, path, template.head_suffix)
                 if len(head) <= reader.limits.max_head and len(path) <= reader.limits.max_target:
                     return ProxyRequest(head, template.method, path, template.info, reader, template.length)
         self._template = None

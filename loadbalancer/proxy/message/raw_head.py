@@ -22,6 +22,7 @@ _get_header: Final[Any] = SPEEDUPS.get_header if SPEEDUPS else None
 _get_header_values: Final[Any] = SPEEDUPS.get_header_values if SPEEDUPS else None
 _select_lines: Final[Any] = SPEEDUPS.select_lines if SPEEDUPS else None
 _remove_lines: Final[Any] = SPEEDUPS.remove_lines if SPEEDUPS else None
+_replace_first: Final[Any] = SPEEDUPS.replace_first if SPEEDUPS else None
 
 _find_content_length: Final = re.compile(rb"\n[Cc](?i:ontent-length):[ \t]*+0*(\d+)").search
 
@@ -47,6 +48,11 @@ def get_header(head: bytes, name: bytes) -> bytes:
         return b"" if match is None else match[1]
     value: bytes = _get_header(head, name)
     return value
+
+
+def replace_first(head: bytes, old: bytes, new: bytes) -> bytes:
+    """Return `head` with the first occurrence of `old` replaced."""
+    return head.replace(old, new, 1) if _replace_first is None else _replace_first(head, old, new)
 
 
 class HeaderFilter:
@@ -206,7 +212,7 @@ def remove_lines(head: bytes, prefixes: list[bytes]) -> bytes:
     """
     for prefix in prefixes:
         if prefix[-1] == 0x0D:  # The prefix is the whole line.
-            head = head.replace(prefix, b"", 1)
+            head = replace_first(head, prefix, b"")
         else:
             before, _, after = head.partition(prefix)
             head = before + after[after.find(b"\n") :]

@@ -14,6 +14,7 @@ import re
 from typing import Any, Final
 
 import httptools
+from mypy_extensions import mypyc_attr
 
 from loadbalancer.config.admin_paths import ADMIN_PATH_INITIALS, is_admin_target
 from loadbalancer.error_codes import ErrorCode
@@ -192,6 +193,7 @@ class RequestInfo:
             self.added_lines += CHUNKED_LINE
 
 
+@mypyc_attr(acyclic=True)
 class ProxyRequest:
     """A client request, in any HTTP version.
 
@@ -277,7 +279,7 @@ class ProxyRequest:
         self.request_id: str = request_id
         """The value of `X-Request-Id`, or a random ID."""
         forwarded_for = b"" if info.is_forwarded else reader.peer.forwarded_for_line
-        self.outgoing = b"".join((head, forwarded_for, info.added_lines, suffix))
+        self.outgoing = b"%b%b%b%b" % (head, forwarded_for, info.added_lines, suffix)
         """The request line and headers to send to the replica, including the terminating empty line."""
 
     def has_client_id(self) -> bool:

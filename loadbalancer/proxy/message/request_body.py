@@ -3,6 +3,8 @@
 from collections.abc import Container
 from typing import Final
 
+from mypy_extensions import mypyc_attr
+
 from loadbalancer.errors import InternalError
 from loadbalancer.proxy.message.raw_head import Header
 from loadbalancer.proxy.message.trusted_proxies import canonicalize_name
@@ -11,6 +13,7 @@ MAX_REPLAY_BYTES: Final = 64 * 1024
 """Maximum body size that is retained for a retry."""
 
 
+@mypyc_attr(acyclic=True)
 class RequestBody:
     """Buffers a request body as it arrives. A body of up to `MAX_REPLAY_BYTES` is kept after sending, so that
     the request can be retried.

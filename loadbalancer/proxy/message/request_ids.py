@@ -24,6 +24,9 @@ TRACEPARENT: Final = re.compile(
 )
 """A valid `traceparent`. Later versions may have more fields."""
 
+_TRACEPARENT_BYTES: Final = 55
+"""The length of a `traceparent` without such fields."""
+
 _REPLACED_ID_LINES: Final = HeaderFilter((b"x-request-id", b"traceparent"))
 _ALL_ID_LINES: Final = HeaderFilter(ID_HEADERS)
 """Matches the `X-Request-Id`, `traceparent` and `tracestate` lines. All three are removed from a request that
@@ -102,7 +105,10 @@ def get_incoming_traceparent(head: bytes) -> bytes:
 
 def get_outgoing_traceparent(head: bytes) -> bytes:
     """Return the `traceparent` from the last line of an upstream head."""
-    return head[head.rfind(b" ") + 1 : -4]
+    start = len(head) - _TRACEPARENT_BYTES - 4
+    if start < 1 or head[start - 1] != ord(" "):
+        start = head.rfind(b" ") + 1
+    return head[start:-4]
 
 
 def _generate_batches(rng: random.Random, sample: float) -> Iterator[Iterator[tuple[str, bytes]]]:

@@ -15,6 +15,7 @@ from http import HTTPStatus
 from typing import Any, Final
 
 import httptools
+from mypy_extensions import mypyc_attr
 
 from loadbalancer.errors import UpstreamError
 from loadbalancer.local_response import LocalResponse, encode_response_headers
@@ -175,6 +176,7 @@ def _cached_date_line(seconds: int) -> bytes:
     return b"date: %b\r\n" % formatdate(seconds, usegmt=True).encode()
 
 
+@mypyc_attr(acyclic=True)
 class ResponseHead:
     """The status line and headers of a response, in any HTTP version.
 

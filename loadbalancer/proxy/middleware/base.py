@@ -89,7 +89,7 @@ class MiddlewareContext:
     ) -> None:
         self.request = request
         self.auth_client = auth_client
-        self._response_middleware = response_middleware
+        self._response_middleware = tuple(response_middleware)
         self._original_head = request.outgoing
         self._stripped: list[HeaderNameSet] = []
         self.pages = pages

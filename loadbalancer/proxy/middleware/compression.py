@@ -5,8 +5,8 @@
 import mimetypes
 import posixpath
 import re
-from functools import lru_cache
-from typing import ClassVar, Final
+from collections.abc import Callable
+from typing import Any, ClassVar, Final
 from weakref import WeakSet
 
 from loadbalancer.proxy.message.header_forwarding import UPGRADE_REQUIRED
@@ -31,7 +31,13 @@ from loadbalancer.proxy.middleware.base import (
     RequestMiddleware,
     ResponseMiddleware,
 )
-from loadbalancer.proxy.middleware.encoders import ENCODERS, STATIC_ENCODERS, Encoder, negotiate_encoding
+from loadbalancer.proxy.middleware.encoders import (
+    ENCODERS,
+    STATIC_ENCODERS,
+    Encoder,
+    compress_body,
+    negotiate_encoding,
+)
 from loadbalancer.proxy.middleware.etags import (
     CONDITION_HEADERS,
     add_etag_suffix,
@@ -51,6 +57,8 @@ _live_encoders: WeakSet[Encoder] = WeakSet()
 """The encoders of the streaming responses that are being compressed. An entry disappears when its
 `MiddlewareContext` is released.
 """
+
+MAX_CACHED_DECISIONS: Final = 256
 
 MAX_CACHED_LINE_BYTES: Final = 512
 """A decision is cached only if the header lines on which it depends have at most this many bytes."""
@@ -74,21 +82,38 @@ _FORBIDDING_NAMES = (
 _request_forbids = re.compile(rb"\n(?i:%b)" % _NO_TRANSFORM).search
 _response_forbids = re.compile(rb"\n(?i:(?:%b):|%b)" % (b"|".join(_FORBIDDING_NAMES), _NO_TRANSFORM)).search
 
-_DECIDING_REQUEST_HEADERS: Final = HeaderFilter((b"accept-encoding", b"cache-control"))
-_DECIDING_RESPONSE_HEADERS: Final = HeaderFilter((b"content-type", b"cache-control", *_FORBIDDING_NAMES))
+_DECIDING_RESPONSE_NAMES: Final = (b"content-type", b"cache-control", *_FORBIDDING_NAMES)
 _CONTENT_TYPE: Final = HeaderFilter((b"content-type",))
-_CONTENT_LENGTH: Final = HeaderFilter((b"content-length",))
-_VARY: Final = HeaderFilter((b"vary",))
 _IDENTITY_ONLY_HEADERS: Final = HeaderNameSet((b"content-length", b"accept-ranges"))
 _find_complete_length = re.compile(rb"/0*(\d{1,18})\Z").search
+
+
+class _CachedDecision:
+    """A function of a few header lines. Most messages repeat those lines of an earlier one."""
+
+    def __init__(self, headers: HeaderFilter, function: Callable[[bytes], Any]) -> None:
+        self._headers = headers
+        self._function = function
+        self._results: dict[bytes, Any] = {}
+
+    def decide(self, head: bytes) -> Any:
+        lines = self._headers.select(head)
+        result = self._results.get(lines)
+        if result is None:
+            result = self._function(lines)
+            if len(self._results) >= MAX_CACHED_DECISIONS:
+                self._results.clear()
+            if len(lines) <= MAX_CACHED_LINE_BYTES:
+                self._results[lines] = result
+        return result
 
 
 def _select_encoding(request: ProxyRequest) -> bytes:
     """Return the compression format (`zstd`, `br` or `gzip`) for the response to this request, or empty bytes
     if the client does not allow compression.
     """
-    lines = _DECIDING_REQUEST_HEADERS.select(request.head)
-    return _cached_encoding(lines) if len(lines) <= MAX_CACHED_LINE_BYTES else _negotiate(lines)
+    coding: bytes = _ENCODING.decide(request.head)
+    return coding
 
 
 def _negotiate(lines: bytes) -> bytes:
@@ -105,10 +130,9 @@ def _varies_by_coding(lines: bytes) -> bool:
     return b"accept-encoding" in listed or b"*" in listed
 
 
-# Most messages repeat the deciding lines of an earlier one.
-_cached_encoding: Final = lru_cache(maxsize=256)(_negotiate)
-_cached_allows_compression: Final = lru_cache(maxsize=256)(_allows_compression)
-_cached_varies_by_coding: Final = lru_cache(maxsize=256)(_varies_by_coding)
+_ENCODING: Final = _CachedDecision(HeaderFilter((b"accept-encoding", b"cache-control")), _negotiate)
+_ALLOWS_COMPRESSION: Final = _CachedDecision(HeaderFilter(_DECIDING_RESPONSE_NAMES), _allows_compression)
+_VARIES_BY_CODING: Final = _CachedDecision(HeaderFilter((b"vary",)), _varies_by_coding)
 
 
 class ETagSuffixRemover(RequestMiddleware):
@@ -152,14 +176,14 @@ class ResponseCompression(ResponseMiddleware):
         if not coding:
             return
         headers = _IDENTITY_ONLY_HEADERS.remove_from(head.outgoing) + b"content-encoding: %b\r\n" % coding
-        if head.info.has_body:
+        if head.info.has_body and not chunk.is_complete:
             encoders = STATIC_ENCODERS if context.is_static else ENCODERS
-            encode = encoders[coding](max(0, head.length))
-            chunk.body = encode(chunk.body, chunk.is_complete)
-            if not chunk.is_complete:
-                context.encode = encode
-                _live_encoders.add(encode)
-            elif not chunk.trailers:
+            context.encode = encoders[coding](max(0, head.length))
+            _live_encoders.add(context.encode)
+            chunk.body = context.encode(chunk.body, False)
+        elif head.info.has_body:
+            chunk.body = compress_body(coding, chunk.body, context.is_static)
+            if not chunk.trailers:
                 headers += b"content-length: %d\r\n" % len(chunk.body)
                 if head.info.has_length:  # The framing is unchanged, so the head need not be parsed again.
                     head.outgoing = headers
@@ -182,17 +206,12 @@ def _should_compress(head: ResponseHead, chunk: ResponseChunk) -> bool:
             return False
     elif head.length == UNKNOWN_LENGTH and chunk.is_complete and len(chunk.body) < MIN_COMPRESS_BYTES:
         return False
-    lines = _DECIDING_RESPONSE_HEADERS.select(head.outgoing)
-    is_short = len(lines) <= MAX_CACHED_LINE_BYTES
-    return _cached_allows_compression(lines) if is_short else _allows_compression(lines)
+    return bool(_ALLOWS_COMPRESSION.decide(head.outgoing))
 
 
 def _add_vary(head: bytes) -> bytes:
     """Add `Vary: Accept-Encoding` to a head unless `Vary` already covers it."""
-    lines = _VARY.select(head)
-    is_short = len(lines) <= MAX_CACHED_LINE_BYTES
-    is_covered = _cached_varies_by_coding(lines) if is_short else _varies_by_coding(lines)
-    return head if is_covered else head + b"vary: Accept-Encoding\r\n"
+    return head if _VARIES_BY_CODING.decide(head) else head + b"vary: Accept-Encoding\r\n"
 
 
 def _may_be_compressible(head: bytes, length: int) -> bool:
@@ -203,7 +222,13 @@ def _may_be_compressible(head: bytes, length: int) -> bool:
     return not (has_other_type or 0 < length < MIN_COMPRESS_BYTES or _response_forbids(head))
 
 
-_cached_may_be_compressible: Final = lru_cache(maxsize=256)(_may_be_compressible)
+def _may_confirm_compressible(lines: bytes) -> bool:
+    return _may_be_compressible(lines, get_content_length(lines))
+
+
+_MAY_CONFIRM_COMPRESSIBLE: Final = _CachedDecision(
+    HeaderFilter((b"content-length", *_DECIDING_RESPONSE_NAMES)), _may_confirm_compressible
+)
 
 
 def _is_range_of_compressible(head: bytes) -> bool:
@@ -215,8 +240,10 @@ def _is_range_of_compressible(head: bytes) -> bool:
     return _may_be_compressible(remove_headers(head, range_headers), int(length[1]) if length else 0)
 
 
-def _guess_media_type(path: bytes) -> bytes:
-    extension = posixpath.splitext(path)[1] if ord(".") in path else b""
+def _guess_media_type(target: bytes) -> bytes:
+    if ord(".") not in target:
+        return b""
+    extension = posixpath.splitext(target.partition(b"?")[0])[1]
     return mimetypes.types_map.get(extension.decode("latin-1").lower(), "").encode()
 
 
@@ -228,14 +255,9 @@ def _adapt_not_modified(head: bytes, request: ProxyRequest) -> bytes:
     be compressed. If in doubt, it counts as compressed. An unnecessary ETag suffix only causes one extra
     download, whereas a missing suffix could make a client combine compressed and uncompressed data.
     """
-    media_type = get_header(head, b"content-type") or _guess_media_type(request.target.partition(b"?")[0])
-    lines = _DECIDING_RESPONSE_HEADERS.select(_CONTENT_TYPE.remove_from(head))
-    typed_head = lines + b"\ncontent-type: %b\r\n" % media_type
-    length = get_content_length(_CONTENT_LENGTH.select(head))
-    if len(typed_head) <= MAX_CACHED_LINE_BYTES:
-        is_compressible = _cached_may_be_compressible(typed_head, length)
-    else:
-        is_compressible = _may_be_compressible(typed_head, length)
+    media_type = get_header(head, b"content-type") or _guess_media_type(request.target)
+    typed_head = b"%bcontent-type: %b\r\n" % (_CONTENT_TYPE.remove_from(head), media_type)
+    is_compressible: bool = _MAY_CONFIRM_COMPRESSIBLE.decide(typed_head)
     accepted = _select_encoding(request)
     coding = find_cached_coding(request.head, head, accepted)
     if coding is None:

@@ -51,19 +51,10 @@ MAX_ACCEPT_ENCODING_BYTES = 200
 
 
 def _make_gzip_encoder(_size: int) -> Encoder:
-    stream: Any = None
-
-    def encode(data: bytes, is_last: bool) -> bytes:
-        nonlocal stream
-        if stream is None:
-            if is_last:
-                whole: bytes = _fast_zlib.compress(data, GZIP_LEVEL, _GZIP_FORMAT + 15)
-                return whole
-            stream = _fast_zlib.compressobj(GZIP_LEVEL, wbits=_GZIP_FORMAT + 15)
-        mode = _fast_zlib.Z_FINISH if is_last else _fast_zlib.Z_SYNC_FLUSH
-        return bytes(stream.compress(data) + stream.flush(mode))
-
-    return encode
+    stream = _fast_zlib.compressobj(GZIP_LEVEL, wbits=_GZIP_FORMAT + 15)
+    return lambda data, is_last: bytes(
+        stream.compress(data) + stream.flush(_fast_zlib.Z_FINISH if is_last else _fast_zlib.Z_SYNC_FLUSH)
+    )
 
 
 def _make_static_gzip_encoder(size: int) -> Encoder:
@@ -83,7 +74,7 @@ def _make_brotli_encoder(size: int, level: int = BROTLI_LEVEL) -> Encoder:
     )
 
 
-def _make_zstd_stream(size: int) -> zstd.ZstdCompressor:
+def _make_zstd_encoder(size: int) -> Encoder:
     bits = min(WINDOW_BITS, max(10, size.bit_length())) if size else WINDOW_BITS
     parameter = zstd.CompressionParameter
     options: dict[int, int] = {
@@ -92,7 +83,8 @@ def _make_zstd_stream(size: int) -> zstd.ZstdCompressor:
         parameter.hash_log: bits - 2,
         parameter.chain_log: bits - 2,
     }
-    return zstd.ZstdCompressor(options=options)
+    stream = zstd.ZstdCompressor(options=options)
+    return lambda data, is_last: stream.compress(data, stream.FLUSH_FRAME if is_last else stream.FLUSH_BLOCK)
 
 
 @cache
@@ -101,18 +93,6 @@ def _get_shared_zstd_stream() -> zstd.ZstdCompressor:
     free again as soon as it has ended the frame. The gzip and br compressors cannot be reset.
     """
     return zstd.ZstdCompressor(ZSTD_LEVEL)
-
-
-def _make_zstd_encoder(size: int) -> Encoder:
-    stream: zstd.ZstdCompressor | None = None
-
-    def encode(data: bytes, is_last: bool) -> bytes:
-        nonlocal stream
-        if stream is None:
-            stream = _get_shared_zstd_stream() if is_last else _make_zstd_stream(size)
-        return stream.compress(data, stream.FLUSH_FRAME if is_last else stream.FLUSH_BLOCK)
-
-    return encode
 
 
 ENCODERS: dict[bytes, Callable[[int], Encoder]] = {
@@ -130,6 +110,16 @@ STATIC_ENCODERS: dict[bytes, Callable[[int], Encoder]] = {
     b"gzip": _make_static_gzip_encoder,
 }
 """Like `ENCODERS`, for static files that have no precompressed copy."""
+
+
+def compress_body(coding: bytes, body: bytes, is_static: bool = False) -> bytes:
+    """Compress a body that has arrived in one piece. Where a library allows it, no encoder is created."""
+    if coding == b"zstd":
+        return _get_shared_zstd_stream().compress(body, zstd.ZstdCompressor.FLUSH_FRAME)
+    if coding == b"gzip" and not is_static:
+        compressed: bytes = _fast_zlib.compress(body, GZIP_LEVEL, _GZIP_FORMAT + 15)
+        return compressed
+    return (STATIC_ENCODERS if is_static else ENCODERS)[coding](len(body))(body, True)
 
 
 def negotiate_encoding(accept: bytes) -> bytes:

@@ -8,13 +8,14 @@ A compressed response is a different representation, so it needs a different str
 import re
 from typing import Final
 
-from loadbalancer.proxy.message.raw_head import HeaderFilter, get_header, get_header_values
+from loadbalancer.proxy.message.raw_head import HeaderFilter, get_header, get_header_values, replace_first
 from loadbalancer.proxy.middleware.encoders import ENCODERS
 
 IDENTITY: Final = b"identity"
 
 # The coding is optional because some WebDAV clients strip Apache's suffix, `-gzip`, from every tag.
 _SUFFIX: Final = re.compile(rb'-lb(?:-(%b))?"' % b"|".join((*ENCODERS, IDENTITY)))
+_SUFFIXES: Final = (b'-lb"', *[b'-lb-%b"' % coding for coding in (*ENCODERS, IDENTITY)])
 _STRONG_ETAG: Final = re.compile(rb'(\n(?i:etag):[ \t]*+"[^"\r]*+)"')
 _ETAG: Final = re.compile(rb'(\n(?i:etag):[ \t]*+(?:W/)?"[^"\r]*+)"')
 _OPAQUE_TAG: Final = re.compile(rb'"[^"]*+"')
@@ -33,22 +34,27 @@ def add_etag_suffix(head: bytes, coding: bytes) -> bytes:
     If the application's own ETag already ends in such a suffix, another suffix is always added.
     `remove_etag_suffixes` then restores the original value correctly.
     """
-    tags = get_header_values(head, b"etag")
-    if not tags:
+    lines = _ETAG_HEADER.select(head)
+    if not lines:
         return head
-    tag = tags[0]
+    tag = get_header(lines, b"etag")
+    # The regexes below are slow, and a single ordinary tag does not need them.
+    if len(lines) == len(b"\netag: \r") + len(tag) and lines.endswith(b'"\r') and _is_ordinary(tag):
+        if not coding or tag.startswith(b"W/"):
+            return head
+        return replace_first(head, lines, b'%b-lb-%b"\r' % (lines[:-2], coding))
     has_suffix = _SUFFIX.search(tag) is not None
     if not (coding or has_suffix):
         return head
-    if not has_suffix and len(tags) == 1 and tag.startswith(b"W/"):
-        return head
     suffix = b'-lb-%b"' % (coding or IDENTITY)
-    # The regex visits every byte of the head, which a single ordinary tag does not need.
-    if len(tags) == 1 and _OPAQUE_TAG.fullmatch(tag):
-        parts = head.split(tag)
-        if len(parts) == 2:
-            return b"".join((parts[0], tag[:-1], suffix, parts[1]))
     return (_ETAG if has_suffix else _STRONG_ETAG).sub(rb"\1" + suffix, head)
+
+
+def _is_ordinary(tag: bytes) -> bool:
+    """Return whether a strong or weak ETag is well-formed and has none of our suffixes."""
+    opaque = tag[2:] if tag.startswith(b"W/") else tag
+    is_quoted = len(opaque) > 1 and opaque.startswith(b'"') and opaque.endswith(b'"')
+    return is_quoted and ord('"') not in opaque[1:-1] and not any(tag.endswith(end) for end in _SUFFIXES)
 
 
 def remove_etag_suffixes(head: bytes, coding: bytes) -> bytes:

@@ -207,7 +207,8 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
         if request.info.has_connection_auth:
             self.is_authenticated = True
         head = request.outgoing if self._origin is None else _adapt_head(request.outgoing, self._origin)
-        data = head + (encode_chunk(body, trailers) if request.chunked else body)
+        framed_body = encode_chunk(body, trailers) if request.chunked else body
+        data = head + framed_body if framed_body else head  # Compiled, `+` always copies.
         if trailers is None or len(body) > MAX_REPLAY_BYTES:
             fail_unless_finished(self.transport)
             self._upload_socket = self.transport.get_extra_info("socket")

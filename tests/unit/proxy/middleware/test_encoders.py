@@ -54,6 +54,22 @@ def test_output_is_no_larger_than_with_zlib_level_1(table: Encoders, coding: byt
     assert sum(map(len, outputs)) <= sum(len(zlib.compress(body, 1, 31)) for body in bodies)
 
 
+@pytest.mark.parametrize("coding", ENCODERS)
+@pytest.mark.parametrize("has_isal", [True, False])
+def test_whole_body_is_no_larger_than_with_zlib_level_1(
+    coding: bytes, has_isal: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if not has_isal:
+        monkeypatch.setitem(sys.modules, "isal", None)
+    compress = runpy.run_path(encoders.__file__)["compress_body"]
+    for size in (2_000, 20_000):
+        bodies = [TEXT[start : start + size] for start in range(0, 80_000, size)]
+        outputs = [compress(coding, body) for body in bodies]
+        assert [DECODERS[coding]()(output) for output in outputs] == bodies
+        assert sum(map(len, outputs)) <= sum(len(zlib.compress(body, 1, 31)) for body in bodies)
+
+
 @pytest.mark.parametrize("coding", [b"gzip", b"br"])
 def test_static_files_are_compressed_more_strongly(coding: bytes) -> None:
     assert len(STATIC_ENCODERS[coding](0)(TEXT, True)) < len(ENCODERS[coding](0)(TEXT, True))
+    assert len(encoders.compress_body(coding, TEXT, True)) < len(encoders.compress_body(coding, TEXT))

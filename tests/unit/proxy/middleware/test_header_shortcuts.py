@@ -19,7 +19,7 @@ from loadbalancer.proxy.message.response import ResponseChunk, ResponseHead
 from loadbalancer.proxy.message.trusted_proxies import canonicalize_name
 from loadbalancer.proxy.middleware import compression
 from loadbalancer.proxy.middleware.base import HeaderNameSet
-from loadbalancer.proxy.middleware.encoders import ENCODERS, negotiate_encoding
+from loadbalancer.proxy.middleware.encoders import ENCODERS, compress_body, negotiate_encoding
 from loadbalancer.proxy.middleware.etags import add_etag_suffix
 from loadbalancer.routing.keys import KeyRule, key_finder
 from loadbalancer.routing.upstream import Upstream
@@ -40,6 +40,7 @@ LINES = [
     *[b"Content-Type: text/html", b"content-type:application/ld+json ", b"Content-Type: image/png"] * 3,
     *(b"Content-Encoding: br", b"Digest: a", b"Repr-Digest: a", b"Content-MD5: a", b"X-Digest: -lb"),
     *(b'ETag: "a"', b'etag:W/"a"', b'ETag: "a-lb-gzip"', b'ETag: W/"a-lb"', b"ETag: a", b'X-ETag: "a-lb"'),
+    *(b'etag:"a" ', b'ETag: "a"b"', b'ETag: "', b'ETag: ""', b'ETag: W/"a"', b'ETag:\t"a-lb"'),
     *(b"Cookie: home=0123456789abcdef", b'cookie: a=b;home = "0123456789abcde0" ; home=0123456789abcde1'),
     *(b"Cookie: xhome=0123456789abcdef; home=1", b"Cookie:"),
     *(b"Session: a~0123456789abcdef ", b"session:b", b"Session: ", b"X-Session: a~0123456789abcdef"),
@@ -125,10 +126,10 @@ def test_etag_suffix_matches_template() -> None:
 
 
 def test_whole_zstd_bodies_do_not_disturb_a_stream() -> None:
-    rng, make_encoder = Random(3), ENCODERS[b"zstd"]
+    rng = Random(3)
     pieces = [b"".join(rng.choices(LINES, k=20))[:600].ljust(600) for _ in range(3)]
-    encode, stream = make_encoder(1800), b""
+    encode, stream = ENCODERS[b"zstd"](1800), b""
     for piece in pieces:
         stream += encode(piece, piece is pieces[-1])
-        assert zstd.decompress(make_encoder(1800)(piece * 3, True)) == piece * 3
+        assert zstd.decompress(compress_body(b"zstd", piece * 3)) == piece * 3
     assert zstd.decompress(stream) == b"".join(pieces)

@@ -1,6 +1,6 @@
 """Request records cover every attempt and do not depend on packet boundaries."""
 
-from dataclasses import replace
+from dataclasses import fields, replace
 from typing import Any, cast
 
 import pytest
@@ -38,7 +38,7 @@ def capture_records(fast: ProxyRig) -> RecordSink:
 
 def stable_fields(record: RequestRecord) -> dict[str, object]:
     """Return the fields that do not depend on time."""
-    names = set(RequestRecord.__slots__) - {"started_at", "seconds", "timeline"}
+    names = {field.name for field in fields(record)} - {"started_at", "seconds", "timeline"}
     return {name: getattr(record, name) for name in names}
 
 
