@@ -27,7 +27,7 @@ import structlog
 import uvloop
 
 from loadbalancer.admin.auth.exposure_warning import ADMIN_TOKEN_HINT, describe_admin_exposure
-from loadbalancer.backends.docker.own_container import find_published_hosts
+from loadbalancer.backends.docker.own_container import find_published_hosts, wait_until_engine_hangs
 from loadbalancer.config.global_options import GlobalOptions
 from loadbalancer.config.option_types import format_listen_url, parse_listen
 from loadbalancer.config.services import Configuration
@@ -64,6 +64,7 @@ from loadbalancer.util.clock_and_random import new_rng
 from loadbalancer.util.gc_tuning import schedule_gc
 from loadbalancer.util.libc import tune_malloc
 from loadbalancer.util.shutdown import ShutdownController
+from loadbalancer.util.tasks import run_supervised
 from loadbalancer.util.time_slicing import enable_time_slicing
 
 log = structlog.get_logger(__name__)
@@ -174,6 +175,10 @@ async def _run(
         # Files and ports come first, so that a mistake in them stops the start before any replica changes.
         context = await stack.enter_async_context(_open_context(configuration, settings, shutdown))
         await stack.enter_async_context(protect_shutdown(context))
+        if _is_in_docker_container(settings):
+            await stack.enter_async_context(
+                run_supervised(partial(_exit_with_engine, shutdown), "engine watchdog")
+            )
         plain_listeners = await stack.enter_async_context(_serve_plain_port(settings, shutdown))
         admin_listener = stack.enter_context(_open_admin_port(settings))
         relayed = [stack.enter_context(opened).listeners[0] for opened in _open_relayed_ports(settings)]
@@ -201,6 +206,26 @@ async def _run(
             await _serve_clients(context, lifecycle, role, port, admin_listener, udp)
     if shutdown.reason:
         raise BackendError(shutdown.reason)
+
+
+def _is_in_docker_container(settings: Settings) -> bool:
+    return os.environ.get(IN_IMAGE_VARIABLE) == "1" and settings.effective_backend() == "docker"
+
+
+async def _exit_with_engine(shutdown: ShutdownController) -> None:
+    """End the process if the Docker Engine is shutting down too.
+
+    The engine then waits for this container, while systemd still accepts connections on its socket. Each
+    step of a graceful shutdown would run into its timeout, which delays a reboot by minutes. The engine
+    stops the replicas itself, and the next start recovers as it does after a crash.
+    """
+    await shutdown.requested.wait()
+    if shutdown.is_replaced:
+        return
+    await wait_until_engine_hangs()
+    status = _fail("the Docker Engine has stopped responding, so the replicas stay for the next start")
+    get_stderr_stream().close()
+    os._exit(status)
 
 
 @contextmanager
@@ -355,8 +380,7 @@ async def _serve_clients(
 
 async def _find_published_hosts(settings: Settings) -> dict[int, list[str]]:
     """Ask the Docker Engine where the ports are published, if that could make a warning unnecessary."""
-    in_container = os.environ.get(IN_IMAGE_VARIABLE) == "1"
-    if in_container and settings.effective_backend() == "docker" and describe_admin_exposure(settings):
+    if _is_in_docker_container(settings) and describe_admin_exposure(settings):
         return await find_published_hosts()
     return {}
 

@@ -2,7 +2,9 @@
 mounted into it has been deleted on the host. Also finds out where that container's ports are published.
 """
 
+import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +32,11 @@ STALE_SOCKET_MESSAGE = (
 PORT_LOOKUP_SECONDS = 3.0
 """The lookup of the published ports only decides about a warning, so it must not hold up the start."""
 
+HUNG_ENGINE_SECONDS = 15.0
+"""Even an overloaded engine responds to a ping within this time."""
+
+PING_INTERVAL_SECONDS = 1.0
+
 log = structlog.get_logger(__name__)
 
 
@@ -47,6 +54,21 @@ async def find_published_hosts() -> dict[int, list[str]]:
         port = int(name.partition("/")[0])
         hosts.setdefault(port, []).extend(binding["HostIp"] for binding in bindings or ())
     return hosts
+
+
+async def wait_until_engine_hangs(timeout: float = HUNG_ENGINE_SECONDS) -> None:
+    """Return once the Docker Engine accepts a connection but does not respond. A refusal does not count."""
+    with suppress(TimeoutError):
+        while True:
+            await asyncio.sleep(PING_INTERVAL_SECONDS)
+            with suppress(BackendError):
+                async with (
+                    asyncio.timeout(timeout),
+                    connect() as docker,
+                    engine_call("ping the Docker Engine", timeout=None),
+                    docker._query("_ping", versioned_api=False),
+                ):
+                    pass
 
 
 class OwnContainer:

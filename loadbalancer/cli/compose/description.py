@@ -74,6 +74,8 @@ def _describe_web(plan: Plan, web: WebPlan, change: ContainerChange) -> Iterator
         yield f"a client may pause a download for {idle:g} s (idle-timeout)"
     for proxy in plan.proxies:
         yield f"{proxy} stays in front, and is restarted to look {name} up again"
+    if stopped := ", ".join(_list_stopped_after_reboot(plan)):
+        yield f"it starts again after a reboot, but these services need a `restart` policy: {stopped}"
     yield "the Docker socket is mounted into the load balancer, which gives it root access to the machine"
     yield f"`docker compose exec {name}` will enter the load balancer; use `loadbalancer exec` instead"
     yield (
@@ -83,6 +85,15 @@ def _describe_web(plan: Plan, web: WebPlan, change: ContainerChange) -> Iterator
     yield "`docker compose down` will need --remove-orphans to remove the replicas and to free their volumes"
     if change is not ContainerChange.RECREATE:
         yield "this and every later version gets new containers, without the files written outside volumes"
+
+
+def _list_stopped_after_reboot(plan: Plan) -> Iterator[str]:
+    one_shots = queries.list_one_shot_services(plan.model)
+    for name in (*plan.before, *plan.after):
+        service = plan.model["services"][name]
+        has_policy = "restart" in service or "restart_policy" in (service.get("deploy") or {})
+        if not has_policy and name not in one_shots:
+            yield name
 
 
 def _describe_process(process: ProcessPlan, title: str) -> str:

@@ -194,6 +194,10 @@ def test_the_plan_states_the_limits_of_a_request_and_the_forwarding_headers() ->
         assert value in text
 
 
+def test_the_plan_names_the_services_that_a_reboot_leaves_stopped() -> None:
+    assert "policy: db\n" in describe(make_plan(db={}, cache={"restart": "always"}))
+
+
 # Orphans and ports
 
 
