@@ -1,7 +1,7 @@
 """The same commands on a plain Compose project and on one with a load balancer.
 
 After each step, ours must respond at every address and have every file that the plain project has. The one
-exception is the web container's own file system when `up` takes it over, and the plan must then say so.
+exception is a container's own file system when `up` takes it over, and the plan must then say so.
 
 With `TEST_RESTART_ENGINE=1`, a reboot really restarts the engine. Set it only for an engine that you have
 started for this test.
@@ -10,8 +10,10 @@ started for this test.
 import json
 import os
 import random
+import re
 import signal
 import subprocess
+import threading
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -39,6 +41,9 @@ STEPS = (
 """Each step is a list of commands, after which the whole project runs."""
 
 STEPS_PER_SEQUENCE = 5
+
+PRUNE_LOCK = threading.Lock()
+"""The engine refuses a prune while another one runs."""
 
 UP = ("up", "web", "--worker", "jobs")
 
@@ -70,12 +75,9 @@ def run_step(project: ProbeProject, step: str, up: Callable[[], object]) -> None
                 for service in ("web", "jobs"):
                     project.call(f"{service}:5679", "POST", "/exit")
             case "prune":
-                docker(
-                    "container",
-                    "prune",
-                    "--force",
-                    f"--filter=label=com.docker.compose.project={project.name}",
-                )
+                label = f"com.docker.compose.project={project.name}"
+                with PRUNE_LOCK:
+                    docker("container", "prune", "--force", f"--filter=label={label}")
                 project.prune_volumes()
             case "prune volumes":
                 project.prune_volumes()
@@ -124,13 +126,15 @@ def compare(plain: ProbeProject, ours: ProbeProject, steps: Sequence[str]) -> No
         else:
             with ThreadPoolExecutor(1) as executor:
                 reference = executor.submit(run_step, plain, step, lambda: plain.compose("up", "--detach"))
-                run_step(ours, step, lambda: output.extend(ours.loadbalancer(*UP).splitlines()))
+                run_step(ours, step, lambda: output.append(ours.loadbalancer(*UP)))
                 reference.result()
         if has_load_balancer(ours) != had_load_balancer:
             assert step in ("run --rm -T cli", "up -d web") or step.endswith("up")
-        if any("discarded: /files/container/" in line for line in output if "web: " in line):
+        for service in re.findall(r"(web|jobs): .* discarded: /files/container/", "".join(output)):
             assert not had_load_balancer
-            excused |= {file for file in expected if file.startswith("web/container/")}
+            # A worker stays, unless a prune has deleted the record of its version.
+            assert service == "web" or any("prune" in earlier for earlier in steps[:number])
+            excused |= {file for file in expected if file.startswith(f"{service}/container/")}
         for project in (plain, ours):
             project.wait_for_addresses(project.release)
             assert project.get_release() == project.release

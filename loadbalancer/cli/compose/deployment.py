@@ -228,6 +228,10 @@ class ComposeDeployment:
             yield from _list_discarded_files(name, observed.list_plain(name))
         for web in plan.webs:
             yield from _list_discarded_files(web.web.service, observed.list_superseded_replicas(web))
+            stale = replicas.list_stale_replicas(web, observed) or ()
+            for worker in web.workers:
+                removed = (replica for replica in observed.list_workers(worker.service) if replica in stale)
+                yield from _list_discarded_files(worker.service, removed)
         for name in plan.after:
             yield from _list_discarded_files(name, observed.list_workers(name))
 
