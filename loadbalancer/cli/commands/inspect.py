@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from contextlib import suppress
 from datetime import datetime
+from functools import partial
 from typing import TYPE_CHECKING
 
 import click
@@ -65,12 +66,13 @@ def status(once: bool, as_json: bool, client: AdminClient) -> None:
         if as_json or (sys.stdout.isatty() and not is_overview):  # The other outputs do not show it.
             with suppress(EndpointNotFoundError):
                 state["usage"] = client.get_usage()["replicas"]
-        if report and names and is_overview and not as_json and not sys.stdout.isatty():
-            state["other_replicas"] = _fetch_other_replicas(client, report)
         return state
 
     if once or as_json or not sys.stdout.isatty():
-        live_status.show_once(poll, as_json=as_json, is_service_named=is_service_named)
+        fetch_others = partial(_fetch_other_replicas, client) if names else None
+        live_status.show_once(
+            poll, as_json=as_json, is_service_named=is_service_named, fetch_other_replicas=fetch_others
+        )
     else:
         live_status.show_live(poll, CommandError, is_service_named=is_service_named)
 

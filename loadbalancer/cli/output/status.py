@@ -25,6 +25,7 @@ from loadbalancer.cli.output.status_render import (
 
 if TYPE_CHECKING:
     from loadbalancer.api.replicas import ReplicaState
+    from loadbalancer.api.status import StatusReport
 
 POLL_INTERVAL_SECONDS = 1.0
 
@@ -86,8 +87,17 @@ def build_replica_rows(replicas: list[ReplicaState], rates: dict[str, float | No
     ]
 
 
-def show_once(poll: StatusPoller, *, as_json: bool, is_service_named: bool = False) -> None:
-    """Print the status once: as JSON, as a table on a terminal, or otherwise as tab-separated values."""
+def show_once(
+    poll: StatusPoller,
+    *,
+    as_json: bool,
+    is_service_named: bool = False,
+    fetch_other_replicas: Callable[[StatusReport], list[ReplicaState]] | None = None,
+) -> None:
+    """Print the status once: as JSON, as a table on a terminal, or otherwise as tab-separated values.
+
+    Those values have no row for a service, so `fetch_other_replicas` supplies the rest of a project.
+    """
     state = poll()
     if as_json:
         print(json.dumps(state))
@@ -100,7 +110,9 @@ def show_once(poll: StatusPoller, *, as_json: bool, is_service_named: bool = Fal
             for line in list_drift(list_selected(status) if is_service_named else status["services"]):
                 print(line, file=sys.stderr)
         workers = list_workers(status) if status else []
-        replicas = [*state["fleet"]["replicas"], *workers, *state.get("other_replicas", ())]
+        replicas = [*state["fleet"]["replicas"], *workers]
+        if status and fetch_other_replicas:
+            replicas += fetch_other_replicas(status)
         terminal.print_tsv(build_replica_rows(replicas, {}))
 
 

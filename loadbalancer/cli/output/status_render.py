@@ -62,8 +62,6 @@ class StatusSnapshot(TypedDict):
     status: StatusReport | None
     """None if the load balancer is too old to have `/lb/status`."""
     usage: NotRequired[dict[str, ResourceUsage]]
-    other_replicas: NotRequired[list[ReplicaState]]
-    """The replicas and workers of the project's other services. Only tab-separated output has them."""
 
 
 def render_status(
