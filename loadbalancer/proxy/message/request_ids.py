@@ -8,10 +8,8 @@ new one.
 
 import random
 import re
-import struct
 from binascii import hexlify
 from collections.abc import Iterator
-from itertools import chain, repeat
 from typing import Final
 
 from loadbalancer.proxy.message.header_forwarding import ID_HEADERS
@@ -42,20 +40,11 @@ The others are reserved and are cleared.
 """
 
 ID_BATCH_SIZE: Final = 256
-"""Number of IDs that are generated at once."""
+"""Number of IDs whose random digits are drawn at once."""
 
 
 _HEAD_SUFFIX: Final = b"x-request-id: %b\r\ntraceparent: %b\r\n\r\n"
 """Template for the last lines of every upstream head."""
-
-_FLAG_SUFFIXES: Final = (b"-00\r\n\r\n", b"-01\r\n\r\n")
-"""The trace flags and line breaks that end the upstream head when a new trace starts. Index 0 is for an
-unsampled trace, and index 1 for a sampled one.
-"""
-
-_split_trace_ids: Final = struct.Struct("32s" * ID_BATCH_SIZE).unpack
-_split_endings: Final = struct.Struct("24s" * ID_BATCH_SIZE).unpack
-"""Splits a batch of endings, which consist of a hyphen, a span ID and one of `_FLAG_SUFFIXES`."""
 
 
 class RequestIdGenerator:
@@ -70,7 +59,7 @@ class RequestIdGenerator:
     """
 
     def __init__(self, rng: random.Random, sample: float = 1.0, *, spans: bool = False) -> None:
-        self.generated: Iterator[tuple[str, bytes]] = chain.from_iterable(_generate_batches(rng, sample))
+        self.generated: Iterator[tuple[str, bytes]] = _generate_ids(rng, sample)
         """Yields a new request ID together with the header lines that end the upstream head. It is used for
         requests that arrive without ID headers.
         """
@@ -111,25 +100,18 @@ def get_outgoing_traceparent(head: bytes) -> bytes:
     return head[start:-4]
 
 
-def _generate_batches(rng: random.Random, sample: float) -> Iterator[Iterator[tuple[str, bytes]]]:
-    """Generate random IDs in batches to amortize the cost.
+def _generate_ids(rng: random.Random, sample: float) -> Iterator[tuple[str, bytes]]:
+    """Yield the items of `RequestIdGenerator.generated`.
 
     The trace ID determines the sampling decision, as in OpenTelemetry's `TraceIdRatioBased`.
     """
     limit = b"%016x" % round(sample * (1 << 64))
-    before, between = repeat(b"x-request-id: "), repeat(b"\r\ntraceparent: 00-")
-    unsampled, sampled = _FLAG_SUFFIXES
     while True:
-        traces = _split_trace_ids(hexlify(rng.randbytes(16 * ID_BATCH_SIZE)))
-        spans = hexlify(rng.randbytes(8 * ID_BATCH_SIZE), b"-", 8)
-        endings = _split_endings(b"-" + spans.replace(b"-", sampled + b"-") + sampled)
-        if sample < 1:
-            endings = tuple(
-                [
-                    ending if trace_id[16:] < limit else ending[:17] + unsampled
-                    for trace_id, ending in zip(traces, endings, strict=True)
-                ]
-            )
-        # The trace ID occurs twice, so it is the separator of the other three parts.
-        suffixes = map(bytes.join, traces, zip(before, between, endings, strict=False))
-        yield zip(list(map(bytes.decode, traces)), list(suffixes), strict=True)
+        traces = hexlify(rng.randbytes(16 * ID_BATCH_SIZE))
+        spans = hexlify(rng.randbytes(8 * ID_BATCH_SIZE))
+        for index in range(ID_BATCH_SIZE):
+            trace = traces[32 * index : 32 * index + 32]
+            span = spans[16 * index : 16 * index + 16]
+            flags = b"01" if sample >= 1 or trace[16:] < limit else b"00"
+            lines = b"x-request-id: %b\r\ntraceparent: 00-%b-%b-%b\r\n\r\n" % (trace, trace, span, flags)
+            yield trace.decode(), lines
