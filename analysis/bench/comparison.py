@@ -125,7 +125,10 @@ def compare_peers(
             for count in connections:
                 by_peer = {peer: ProxyMeasurements(peer.name, count) for peer in group}
                 for run in range(runs):
-                    _measure_run(by_peer, traffic, count, seconds, pause)
+                    # The first turn of a cycle follows idle time, so each run starts with another peer.
+                    first = run % len(group)
+                    ordered = {peer: by_peer[peer] for peer in (*group[first:], *group[:first])}
+                    _measure_run(ordered, traffic, count, seconds, pause)
                     for result in by_peer.values():
                         log(f"run {run + 1}: {result.name}, {count}: {result.cpu[-1]:.1f} µs per request")
                 reference_cpu = {
