@@ -475,6 +475,7 @@ class Replica:
         self.failure, self.failed_version, self.reason = failed.failure, failed.version, reason
         if self.is_compose_worker and failed.terminating.done():  # `docker compose stop` is no failure.
             self.reason = failed.terminating.result()
+            self.down_count = 0  # Otherwise, an earlier crash would make the next start look like a failure.
         else:
             self.down_count += 1
         self.is_in_gap &= self.down_count < MAX_FAILURES_IN_GAP

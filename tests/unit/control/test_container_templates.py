@@ -197,8 +197,10 @@ async def test_a_deployment_replaces_a_worker_that_compose_has_stopped(world: Co
 
     with patch.object(ServiceBackend, "start", start_unless_stopped):
         (worker,) = world.controllers["web"].fleet.workers
+        worker.down_count = 1
         worker.instances[0].terminating.set_result(reason)
         await asyncio.sleep(60)
         assert worker.is_waiting_for_user
+        assert not worker.is_recovering
         await up(world, build_options(3, 4))
     assert get_images(world) == {"web-1": image_id(3), "web-celery-1": image_id(4)}
