@@ -130,8 +130,8 @@ def compare(plain: ProbeProject, ours: ProbeProject, steps: Sequence[str]) -> No
                 reference.result()
         if has_load_balancer(ours) != had_load_balancer:
             assert step in ("run --rm -T cli", "up -d web") or step.endswith("up")
-        for service in re.findall(r"(web|jobs): .* discarded: /files/container/", "".join(output)):
-            assert not had_load_balancer
+        announced = re.findall(r"(web|jobs): .* discarded: /files/container/", "".join(output))
+        for service in () if had_load_balancer else announced:
             # A worker stays, unless a prune has deleted the record of its version.
             assert service == "web" or any("prune" in earlier for earlier in steps[:number])
             excused |= {file for file in expected if file.startswith(f"{service}/container/")}
@@ -183,6 +183,7 @@ def test_a_change_of_a_worker_loses_no_data_unannounced(ours: ProbeProject) -> N
     ours.loadbalancer(*UP)
     ours.wait_for_addresses("1")
     files = ours.add_files("rows.db")
+    ours.loadbalancer("up")
     ours.write("secrets.env", "SECRET=other\n")
     assert "discarded: /files/container/rows.db" in ours.loadbalancer("up", status=1)
 
@@ -207,7 +208,7 @@ def test_up_leads_back_to_the_data_of_a_stopped_replica(ours: ProbeProject) -> N
     remedy = f"rm --force {ours.name}-web-1"
     assert remedy in ours.loadbalancer("up", status=1)
     docker(*remedy.split())
-    ours.loadbalancer("up")
+    assert "discarded: /files/container/first" in ours.loadbalancer("up")
     assert "web/anonymous/first" in ours.add_files("last")
 
 

@@ -240,7 +240,7 @@ def _check_compose_workers(client: AdminClient) -> None:
     for row in filter(lacks_workers, status["services"]):
         for problem in status["problems"]:
             if row["service"] in problem["services"]:
-                message = f"the web service was rolled back, but {problem['trouble']}"
+                message = f"the web service was rolled back, but a worker is missing: {problem['trouble']}"
                 raise CommandError(message, code=ErrorCode.DEPLOYMENT_FAILED)
 
 

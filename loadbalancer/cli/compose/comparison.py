@@ -19,7 +19,6 @@ from loadbalancer.cli.compose.project import ComposeProject, Container
 from loadbalancer.config.container_template import ContainerTemplate
 from loadbalancer.config.mounts import Mount, list_data_mounts
 from loadbalancer.config.service_spec import WEB
-from loadbalancer.fleet.state.desired import DesiredFleet
 
 MAX_LISTED_FILES = 5
 
@@ -54,7 +53,7 @@ def list_notes(project: ComposeProject, plan: Plan, observed: ObservedProject) -
         yield from _compare_mounts(project, plan, observed, name)
         yield from _compare_networks(plan, observed, name)
     for name in plan.after:
-        yield from _compare_former_worker(name, observed.list_workers(name))
+        yield from _compare_former_worker(project, name, observed.list_workers(name))
     for web in plan.webs:
         own = observed.find_load_balancer(web.fleet)
         if own is not None and get_service(own) != web.web.service:
@@ -66,7 +65,9 @@ def list_notes(project: ComposeProject, plan: Plan, observed: ObservedProject) -
             yield from _compare_replicas(process, observed.list_containers(plan, process.service))
 
 
-def _compare_former_worker(service: str, replicas: Sequence[Container]) -> Iterator[PlanNote]:
+def _compare_former_worker(
+    project: ComposeProject, service: str, replicas: Sequence[Container]
+) -> Iterator[PlanNote]:
     if replicas:
         message = "is no longer a worker, so Compose runs it in a new container"
         yield PlanNote(service=service, code="notice", message=message)
@@ -74,7 +75,7 @@ def _compare_former_worker(service: str, replicas: Sequence[Container]) -> Itera
         for target, name in find_unnamed_mounts(replica).items():
             message = (
                 f"would start without its data at {target}, which is in the volume {name}; to keep it, first "
-                f"run: docker compose up --detach --no-deps --force-recreate {service}"
+                f"run: {project.format_command('up', '--detach', '--no-deps', '--force-recreate', service)}"
             )
             yield make_data_note(service, "detaches_data", message, is_edited=False)
 
@@ -83,12 +84,15 @@ def _list_abandoned_volumes(web: WebPlan, observed: ObservedProject) -> Iterator
     """Yield the replicas' volumes that Compose's container lacks. A stopped load balancer passes none on."""
     plain = observed.list_plain(web.web.service)
     used = {name for container in plain for name in find_unnamed_mounts(container).values()}
-    for replica in observed.list_superseded_replicas(web):
+    for replica in observed.list_replicas(web.fleet, WEB) if plain else ():
+        if int(get_labels(replica)[LABEL_NUMBER]) > len(plain):
+            continue  # The next replica with this number gets its volumes.
         for target, name in find_unnamed_mounts(replica).items():
             if name not in used:
                 message = (
                     f"keeps what Compose's container has at {target}, but earlier data is in the volume "
-                    f"{name}; to return to that data, first run: docker rm --force {get_name(plain[0])}"
+                    f"{name}; to return to that data, and to discard what the container has written, first "
+                    f"run: docker rm --force {get_name(plain[0])}"
                 )
                 yield make_data_note(web.web.service, "detaches_data", message, is_edited=False)
 
@@ -188,16 +192,25 @@ def _compare_replicas(process: ProcessPlan, containers: list[Container]) -> Iter
         yield make_data_note(process.service, "shares_data", message, is_edited=True)
 
 
-def list_unchanged_processes(
-    saved: DesiredFleet | None, templates: Mapping[str, ContainerTemplate]
-) -> list[str]:
-    """Return the process types that already run with their template."""
-    if saved is None or not saved.current:
+def list_unchanged_in_new_version(
+    web: WebPlan, observed: ObservedProject, templates: Mapping[str, Container]
+) -> list[ProcessPlan]:
+    """Return the processes that get new containers only because another one is changed, added or removed.
+
+    Args:
+        templates: The new template of each Compose service.
+    """
+    saved = observed.saved.get(web.fleet)
+    if saved is None:
         return []
-    spec = saved.get_version(saved.current).spec
-    return [
-        name for name, template in templates.items() if spec.for_process(name).container_template == template
+    spec = saved.current_version.spec
+    unchanged = [
+        process
+        for process in web.processes
+        if spec.for_process(web.get_process_type(process)).container_template
+        == ContainerTemplate.model_validate(templates[process.service])
     ]
+    return [] if len(unchanged) == len(web.processes) == len(spec.templates) else unchanged
 
 
 def list_discarded_files(service: str, container: Container, diff: Sequence[str]) -> Iterator[PlanNote]:

@@ -2,9 +2,8 @@
 
 import copy
 import json
-import shlex
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import replace
@@ -187,9 +186,6 @@ class ComposeDeployment:
         """The image of new load balancers, and of the containers that run only for a moment."""
         return next(iter(self._kept_images.values()), None) or choose_image(self._prebuilt)
 
-    def _format_command(self, *arguments: str) -> str:
-        return shlex.join(["docker", "compose", *self._project.options.to_arguments(), *arguments])
-
     def _make_plan(self, inspected: Sequence[str]) -> tuple[Plan, list[ServiceTable]]:
         """Return the plan and its validated tables, given the services whose images are to be looked at."""
         images = {}
@@ -227,11 +223,11 @@ class ComposeDeployment:
         for name in self._deployed:
             yield from _list_discarded_files(name, observed.list_plain(name))
         for web in plan.webs:
-            yield from _list_discarded_files(web.web.service, observed.list_superseded_replicas(web))
             stale = replicas.list_stale_replicas(web, observed) or ()
-            for worker in web.workers:
-                removed = (replica for replica in observed.list_workers(worker.service) if replica in stale)
-                yield from _list_discarded_files(worker.service, removed)
+            for process in web.processes:
+                existing = observed.list_replicas(web.fleet, web.get_process_type(process))
+                removed = (replica for replica in existing if replica in stale)
+                yield from _list_discarded_files(process.service, removed)
         for name in plan.after:
             yield from _list_discarded_files(name, observed.list_workers(name))
 
@@ -326,7 +322,7 @@ class ComposeDeployment:
                     definitions.build_gate_model(plan, self._image),
                     *("run", "--rm", "-T", definitions.GATE_SERVICE),
                     failure=f"a dependency or a migration has failed, and {_UNCHANGED}; for its output, run: "
-                    + self._format_command("logs", *plan.before),
+                    + self._project.format_command("logs", *plan.before),
                     step=("updating the dependencies", "updated the dependencies"),
                 )
             for web, table in zip(plan.webs, service_tables, strict=True):
@@ -358,7 +354,9 @@ class ComposeDeployment:
 
     def _deploy(self, plan: Plan, web: WebPlan, table: ServiceTable) -> None:
         name = web.web.service
-        tables.set_templates(table, web, self._create_templates(plan, web))
+        templates = self._create_templates(plan, web)
+        tables.set_templates(table, web, templates)
+        self._confirm_unchanged_services(web, templates)
         if self._find_change(plan, web) is not ContainerChange.KEEP:
             self._observed = self._observe()  # The build and the migrations may have taken minutes.
             if self._observed.list_pending():
@@ -375,7 +373,7 @@ class ComposeDeployment:
                     self._restart_proxies(plan, update=False)
                 elif own["State"].get("Health", {}).get("Status") != "healthy":  # It may have just started.
                     connection.wait_until_ready(connection.build_container_url(get_name(own)))
-                self._send(web, get_name(own), table)
+                self._send(get_name(own), table)
             self._register(plan, web)
         elif own is not None or plain:
             self._replace(plan, web, table, own, plain)
@@ -385,6 +383,24 @@ class ComposeDeployment:
             self._register(plan, web)
         if not any(own["NetworkSettings"]["Ports"].values()):  # Otherwise, the URL has been printed.
             print(f"{name}: {description.describe_address(plan, web, own)}", flush=True)
+
+    def _confirm_unchanged_services(self, web: WebPlan, templates: Mapping[str, Container]) -> None:
+        """Report the files of the containers that plain Compose would keep, but a new version replaces.
+
+        This comes after the plan, because only the templates tell exactly which services are unchanged.
+        """
+        unchanged = comparison.list_unchanged_in_new_version(web, self._observed, templates)
+        if not unchanged:
+            return
+        observed = self._observe()
+        stale = replicas.list_stale_replicas(web, observed) or ()  # The plan has covered these.
+        notes: list[PlanNote] = []
+        for process in unchanged:
+            existing = observed.list_replicas(web.fleet, web.get_process_type(process))
+            current = (replica for replica in existing if replica not in stale)
+            notes += _list_discarded_files(process.service, current)
+        print_notes(notes)
+        confirm_notes(notes, yes=self._is_confirmed, outcome=_UNCHANGED)
 
     def _prepare_fleet(self, web: WebPlan) -> None:
         """Keep a new load balancer from starting an old version, and pass the anonymous volumes of Compose's
@@ -404,7 +420,7 @@ class ComposeDeployment:
         except CommandError as error:
             raise CommandError(
                 f"{error}\n{web.web.service} has no version to fall back on; run `loadbalancer up` again "
-                f"after a fix, or return to Compose with: {self._format_command('up', '--detach')}",
+                "after a fix, or return to Compose with: " + self._project.format_command("up", "--detach"),
                 code=error.code,
             ) from None
         return own
@@ -441,7 +457,7 @@ class ComposeDeployment:
                     self._send_first_version(plan, web, table, change.container)
             else:
                 self._restart_proxies(plan, update=False)
-                self._send(web, change.container, table)
+                self._send(change.container, table)
             self._register_successor(plan, web, own)
 
     def _register(self, plan: Plan, web: WebPlan) -> None:
@@ -465,8 +481,8 @@ class ComposeDeployment:
     def _send_first_version(self, plan: Plan, web: WebPlan, table: ServiceTable, container: str) -> None:
         self._restart_proxies(plan, update=True)
         if waiting := self._without_dependent_workers(web, table):
-            self._send(web, container, waiting)
-        self._send(web, container, table)
+            self._send(container, waiting)
+        self._send(container, table)
 
     def _create_templates(self, plan: Plan, web: WebPlan) -> dict[str, Container]:
         services = [process.service for process in web.processes]
@@ -535,30 +551,11 @@ class ComposeDeployment:
             waiting.options["process"][worker.name]["replicas"] = 0
         return waiting if dependent and web.fleet not in self._observed.saved else None
 
-    def _send(self, web: WebPlan, container: str, table: ServiceTable) -> None:
+    def _send(self, container: str, table: ServiceTable) -> None:
         with AdminClient(connection.build_container_url(container)) as client:
             deployment = ProjectDeployment(self._project.name[:63], [table], [table.name], client)
-            deployment.print_plan(builds=True, unchanged=f"{web.web.service}: needs no new version")
-            if deployment.creates_version:
-                self._confirm_unchanged_services(web, table)
+            deployment.print_plan(builds=True, unchanged=f"{table.name}: needs no new version")
             deployment.run()
-
-    def _confirm_unchanged_services(self, web: WebPlan, table: ServiceTable) -> None:
-        """Report the files of the containers that plain Compose would keep, but a new version replaces.
-
-        This comes after the plan, because only the templates tell exactly which services are unchanged.
-        """
-        templates = tables.get_templates(table, web)
-        if unchanged := comparison.list_unchanged_processes(self._observed.saved.get(web.fleet), templates):
-            observed = self._observe()
-            notes = [
-                note
-                for process in web.processes
-                if (kind := web.get_process_type(process)) in unchanged
-                for note in _list_discarded_files(process.service, observed.list_replicas(web.fleet, kind))
-            ]
-            print_notes(notes)
-            confirm_notes(notes, yes=self._is_confirmed, outcome=_UNCHANGED)
 
 
 def _list_discarded_files(service: str, containers: Iterable[Container]) -> Iterator[PlanNote]:

@@ -20,7 +20,7 @@ LABEL_ENV_FILES = "com.docker.compose.project.environment_file"
 def check_options(project: ComposeProject, given: ComposeOptions, observed: ObservedProject) -> None:
     """Raise `ProjectRefusedError` if the project runs with an option that is neither given nor remembered."""
     previous = project.stored.options if project.stored.webs else _read_options(project, observed.containers)
-    _check_previous_options(project, given, previous)
+    _refuse_missing_options(project, given, previous)
 
 
 def check_local_options(
@@ -35,7 +35,7 @@ def check_local_options(
         return
     is_selected = given.project_name or os.environ.get("COMPOSE_PROJECT_NAME") or list_selected_files(given)
     if project.name in local:
-        _check_previous_options(project, given, local[project.name])
+        _refuse_missing_options(project, given, local[project.name])
     elif not is_selected and project.options == ComposeOptions():
         for name, options in local.items():
             if arguments := options.to_arguments():
@@ -46,7 +46,7 @@ def check_local_options(
                 )
 
 
-def _check_previous_options(project: ComposeProject, given: ComposeOptions, previous: ComposeOptions) -> None:
+def _refuse_missing_options(project: ComposeProject, given: ComposeOptions, previous: ComposeOptions) -> None:
     for option, key, variable in (
         ("--file", "files", "COMPOSE_FILE"),
         ("--env-file", "env_files", "COMPOSE_ENV_FILES"),

@@ -15,13 +15,12 @@ from pydantic import ValidationError
 from loadbalancer.backends.docker import compose_labels, state_store
 from loadbalancer.backends.docker.container_config import (
     LABEL_FLEET,
-    LABEL_NUMBER,
     LABEL_PROCESS,
     get_container_env,
     get_labels,
 )
 from loadbalancer.cli.compose.connection import PENDING_SUFFIX, SERVICE_LABEL, run_docker
-from loadbalancer.cli.compose.plan import Plan, WebPlan
+from loadbalancer.cli.compose.plan import Plan
 from loadbalancer.cli.compose.project import ComposeProject, Container
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.config.service_spec import WEB
@@ -79,14 +78,6 @@ class ObservedProject:
         """Return the replicas that Compose takes for containers of a service."""
         wanted = {compose_labels.LABEL_SERVICE: service, compose_labels.LABEL_ONE_OFF: "False"}
         return [replica for replica in self.replicas if wanted.items() <= get_labels(replica).items()]
-
-    def list_superseded_replicas(self, web: WebPlan) -> list[Container]:
-        """Return the web replicas whose place a container of plain Compose has taken. They remain if the
-        load balancer was stopped at that time, or could not pass their data on.
-        """
-        count = len(self.list_plain(web.web.service))
-        replicas = self.list_replicas(web.fleet, WEB) if count else []
-        return [replica for replica in replicas if int(get_labels(replica)[LABEL_NUMBER]) <= count]
 
     def list_containers(self, plan: Plan, service: str) -> list[Container]:
         """Return the containers with a service's program, whether Compose or a load balancer runs them."""

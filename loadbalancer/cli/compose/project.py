@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import subprocess
 from collections.abc import Collection, Sequence
 from contextlib import suppress
@@ -51,6 +52,10 @@ class ComposeProject:
         """The directory to which the paths in the project's files are relative."""
         files = self.options.files or os.environ.get("COMPOSE_FILE", "").split(os.pathsep)
         return os.path.abspath(os.path.dirname(files[0]))
+
+    def format_command(self, *arguments: str) -> str:
+        """Return a command of Compose that the user can run on this project."""
+        return shlex.join(["docker", "compose", *self.options.to_arguments(), *arguments])
 
     def run(self, *arguments: str, failure: str, step: StepTitles | None = None) -> None:
         """Run a command of Compose on the user's files. `failure` is the message if it fails."""

@@ -13,12 +13,10 @@ from loadbalancer.cli.compose.settings import EXTENSION, refusing
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.project import file as project_file
 from loadbalancer.cli.project.file import ServiceTable
-from loadbalancer.config.container_template import ContainerTemplate
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
 from loadbalancer.config.loader.service_tables import HOST_PATTERN
 from loadbalancer.config.loader.sources import load_settings
 from loadbalancer.config.option_types import split_lines
-from loadbalancer.config.service_spec import WEB
 from loadbalancer.util.time_slicing import run_in_steps
 
 _PLACEHOLDER: Container = {
@@ -73,11 +71,3 @@ def set_templates(table: ServiceTable, web: WebPlan, templates: Mapping[str, Con
     table.options["container_template"] = templates[web.web.service]
     for worker in web.workers:
         table.options["process"][worker.name]["container_template"] = templates[worker.service]
-
-
-def get_templates(table: ServiceTable, web: WebPlan) -> dict[str, ContainerTemplate]:
-    """Return what `set_templates` has set, by process type."""
-    options = {WEB: table.options} | {
-        worker.name: table.options["process"][worker.name] for worker in web.workers
-    }
-    return {name: ContainerTemplate.model_validate(options[name]["container_template"]) for name in options}

@@ -57,8 +57,6 @@ class ProjectDeployment:
         self._client = client
         self._lacks_code = False
         self._printed_notes: list[PlanNote] = []
-        self.creates_version = False
-        """Whether the plan that `print_plan` has printed deploys a new version."""
 
     def print_plan(self, *, builds: bool, unchanged: str = "nothing changes") -> list[PlanNote]:
         """Have the server check the file, and print what would change. Only a build tells whether an image
@@ -81,7 +79,6 @@ class ProjectDeployment:
             result = self._send(check=True)
         self._lacks_code = bool(result["uploads"])
         changes = read_plan(result)["changes"]
-        self.creates_version = any(change["creates_version"] for change in changes)
         code = {service.name: service.code for service in self._services}
         for change in changes:
             keys = [
