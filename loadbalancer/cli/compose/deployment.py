@@ -331,8 +331,8 @@ class ComposeDeployment:
             if plan.after:
                 self._project.run(
                     *("up", "--detach", "--no-deps", "--no-build", *plan.after),
-                    failure="the new version serves, but Compose could not start the other services; see its "
-                    "message above",
+                    failure="the new version runs, but Compose could not start the other services, so clients "
+                    "may not reach it; see its message above, and then run `up` again",
                     step=("updating the other services", "updated the other services"),
                 )
         if restarts.list_triggers(plan):

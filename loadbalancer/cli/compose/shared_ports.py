@@ -122,6 +122,8 @@ class SharedPorts:
             if web.fleet not in self._ports:
                 port = proxy_port or self._find_port(self._server, web.fleet)
                 self._check(self._server, web, port)
+                if proxy_port:
+                    self._check_proxy_port(self._server, proxy_port)
                 self._ports[web.fleet] = port
             plan = publish_on_loopback(plan, web, self._ports[web.fleet])
         return plan
@@ -187,6 +189,21 @@ class SharedPorts:
         reserved = _read_reserved_ports()
         taken = {*reserved.values(), *self._ports.values(), *server.facts.used_ports}
         return reserved.get(fleet) or choose_port(fleet, taken)
+
+    def _check_proxy_port(self, server: Server, port: int) -> None:
+        """Refuse the port of a stopped project, whose requests would otherwise reach this one."""
+        with server.connect(
+            f"the project's proxy cannot have port {port}, and nothing was deployed"
+        ) as client:
+            for service in client.list_services()["services"]:
+                if service["project"] == self._owner:
+                    continue
+                replicas = client.for_service(service["service"]).get_fleet()["replicas"]
+                if any(replica["address"] == f"127.0.0.1:{port}" for replica in replicas):
+                    raise CommandError(
+                        f"the server sends the requests of {service['service']} there; publish another port",
+                        code=ErrorCode.LISTEN_FAILED,
+                    )
 
     def _check(self, server: Server, web: WebPlan, port: int) -> None:
         name = _get_service_name(web.fleet)

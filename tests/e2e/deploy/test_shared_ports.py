@@ -12,7 +12,7 @@ from loadbalancer.cli.compose.plan import Plan, build_plan
 from loadbalancer.cli.compose.shared_ports import PORT_LABEL, Server, SharedPorts, choose_port
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.server.plan import ServerFacts
-from tests.support.harness import LoadBalancer, free_port, request
+from tests.support.harness import LoadBalancer, eventually, free_port, request
 
 HOST = "blog.example.com"
 
@@ -60,7 +60,15 @@ def test_a_host_belongs_to_one_project_at_a_time(lb: LoadBalancer, monkeypatch: 
         assert get_status() == 404
         register("wiki", host=HOST)
         assert get_status() == 200
-        SharedPorts("wiki").remove(["wiki-web"])
+
+    eventually(lambda: get_status() == 503, "the server has noticed that the project has stopped")
+    plan = make_plan("blog", "nginx", host="other.example.com")
+    plan.model["services"]["nginx"]["ports"] = [
+        {"host_ip": "127.0.0.1", "published": inner.port, "target": 80}
+    ]
+    with pytest.raises(CommandError, match="wiki-web"):
+        SharedPorts("blog").adapt(plan)
+    SharedPorts("wiki").remove(["wiki-web"])
     assert request(lb.port, "GET", "/lb/services").json["message"]["owners"] == {}
 
 
