@@ -217,7 +217,7 @@ class ComposeDeployment:
         others = {name: read_choices(name) for name in names}
         yield from identity.list_notes(self._project, self._given, observed, others)
         yield from comparison.list_notes(self._project, plan, observed)
-        yield from restarts.list_changed_files(plan, observed)
+        yield from restarts.list_changed_files(self._project, plan, observed)
         for orphan in found:
             yield from orphans.list_notes(orphan, plan, observed, removes=self._removes_orphans)
         for name in self._deployed:
@@ -331,8 +331,8 @@ class ComposeDeployment:
             if plan.after:
                 self._project.run(
                     *("up", "--detach", "--no-deps", "--no-build", *plan.after),
-                    failure="the new version runs, but Compose could not start the other services, so clients "
-                    "may not reach it; see its message above, and then run `up` again",
+                    failure="the new version runs, but Compose could not start the other services, so "
+                    "clients may not reach it; see its message above, and then run `up` again",
                     step=("updating the other services", "updated the other services"),
                 )
         if restarts.list_triggers(plan):

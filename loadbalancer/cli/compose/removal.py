@@ -29,7 +29,8 @@ def take_down(given: ComposeOptions, names: Sequence[str], prebuilt: str | None)
     for name in names:
         if name not in known:
             raise ProjectRefusedError(
-                f"{name} has no load balancer; to remove another service, run: docker compose down {name}",
+                f"{name} has no load balancer; to remove another service, run: "
+                + project.format_command("down", name),
                 code=ErrorCode.UNKNOWN_SERVICE,
             )
     # After `docker compose down` and a prune, only the server remembers which service had a host.

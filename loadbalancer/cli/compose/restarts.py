@@ -8,6 +8,7 @@ from loadbalancer.api.plan import PlanNote
 from loadbalancer.cli.compose import mounts
 from loadbalancer.cli.compose.observed import ObservedProject, is_running
 from loadbalancer.cli.compose.plan import Plan
+from loadbalancer.cli.compose.project import ComposeProject
 
 _CONFIGURATION_ENDINGS = (".cfg", ".conf", ".env", ".ini", ".py", ".toml", ".yaml", ".yml", "Caddyfile")
 """A writable file of another kind has probably been changed by the container itself."""
@@ -47,7 +48,7 @@ def find_due_restarts(plan: Plan, before: ObservedProject, after: ObservedProjec
     }
 
 
-def list_changed_files(plan: Plan, observed: ObservedProject) -> Iterator[PlanNote]:
+def list_changed_files(project: ComposeProject, plan: Plan, observed: ObservedProject) -> Iterator[PlanNote]:
     """Yield a note for each service whose mounted configuration is newer than its containers."""
     for name in plan.services:
         changed = {
@@ -58,7 +59,9 @@ def list_changed_files(plan: Plan, observed: ObservedProject) -> Iterator[PlanNo
             if _is_file_newer(mount.source, container["State"]["StartedAt"])
         }
         if changed:
-            command = "loadbalancer restart" if plan.find_process(name) else f"docker compose restart {name}"
+            command = (
+                "loadbalancer restart" if plan.find_process(name) else project.format_command("restart", name)
+            )
             message = (
                 f"{', '.join(sorted(changed))} has changed since the service started, but `up` does not "
                 f"restart it for that; to apply it, run: {command}"

@@ -360,4 +360,5 @@ def test_a_dependent_restarts_once_when_its_dependency_is_replaced() -> None:
 def test_a_changed_mounted_file_gets_a_hint(tmp_path: Path, name: str, count: int) -> None:
     (tmp_path / name).touch()
     observed = ObservedProject([make_container("web", f"{tmp_path / name}:/file")])
-    assert len([*restarts.list_changed_files(make_plan(), observed)]) == count
+    project = ComposeProject(OPTIONS, make_model(), STORED)
+    assert len([*restarts.list_changed_files(project, make_plan(), observed)]) == count
