@@ -201,7 +201,7 @@ def list_unchanged_in_new_version(
         templates: The new template of each Compose service.
     """
     saved = observed.saved.get(web.fleet)
-    if saved is None:
+    if saved is None or saved.current_version is None:
         return []
     spec = saved.current_version.spec
     unchanged = [
