@@ -59,6 +59,23 @@ def start_task(coroutine: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
     return asyncio.create_task(time_slice(coroutine), name=getattr(coroutine, "__name__", None))
 
 
+async def discard_tasks(*tasks: "asyncio.Task[Any]") -> None:
+    """Cancel tasks whose outcome is no longer needed, and wait for them to finish.
+
+    A task may have failed just before, with an error that its owner would have handled. That error is
+    discarded, so that asyncio does not log it as unhandled. An error during the cancellation is still logged.
+    """
+    running = []
+    for task in tasks:
+        if not task.done():
+            task.cancel()
+            running.append(task)
+        elif not task.cancelled():
+            task.exception()
+    if running:
+        await asyncio.wait(running)
+
+
 async def collect_gradually(items: Iterable[T]) -> list[T]:
     """Return the items of a slow iterable as a list, yielding to the event loop between items so that
     requests are not delayed (see `time_slicing`).
@@ -269,7 +286,8 @@ async def run_with_helpers(main: Coroutine[Any, Any, T], *helpers: Coroutine[Any
             coroutine.
     """
     main_task = start_task(main)
-    pending: list[asyncio.Task[Any]] = [main_task, *map(start_task, helpers)]
+    tasks: list[asyncio.Task[Any]] = [main_task, *map(start_task, helpers)]
+    pending = tasks
     try:
         while not main_task.done():
             await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
@@ -279,7 +297,4 @@ async def run_with_helpers(main: Coroutine[Any, Any, T], *helpers: Coroutine[Any
                 get_task_result(task)
         return get_task_result(main_task)
     finally:
-        for task in pending:
-            task.cancel()
-        if pending:
-            await asyncio.wait(pending)
+        await discard_tasks(*tasks)

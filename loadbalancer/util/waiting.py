@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Coroutine
 from typing import Any, TypeVar
 
-from loadbalancer.util.tasks import get_task_result, start_task
+from loadbalancer.util.tasks import discard_tasks, get_task_result, start_task
 
 T = TypeVar("T")
 
@@ -56,6 +56,4 @@ async def wait_for_first(
             return True
         return False
     finally:
-        if not task.done():
-            task.cancel()
-            await asyncio.wait({task})
+        await discard_tasks(task)

@@ -1,6 +1,7 @@
 """Owners of background tasks, on a virtual clock."""
 
 import asyncio
+import gc
 import itertools
 from collections.abc import Callable, Coroutine
 from typing import Any
@@ -179,6 +180,34 @@ def test_external_cancellation_raises_error() -> None:
             await waiting
 
     run(main())
+
+
+async def cancel_caller_as_work_fails() -> None:
+    async def work() -> None:
+        caller.cancel()
+        await fail()
+
+    caller = asyncio.create_task(wait_for_first(work=work()))
+    await asyncio.wait({caller})
+    assert caller.cancelled()
+
+
+async def fail_work_and_helper_together() -> None:
+    with pytest.raises(ValueError, match="a defect"):
+        await run_with_helpers(fail(), fail())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("scenario", [cancel_caller_as_work_fails, fail_work_and_helper_together])
+def test_an_error_that_comes_too_late_is_not_logged(
+    scenario: Callable[[], Coroutine[Any, Any, None]],
+) -> None:
+    reports: list[str] = []
+    with asyncio.Runner() as runner:
+        runner.get_loop().set_exception_handler(lambda _, context: reports.append(context["message"]))
+        runner.run(scenario())
+        gc.collect()  # asyncio reports an exception when it frees the task.
+    assert reports == []
 
 
 def test_attempts_back_off_until_stopped() -> None:
