@@ -102,6 +102,7 @@ class FolderManager:
         self.root = self._store.root
         self._in_use = in_use
         self._persistent = PersistentPaths(self._store)
+        self._held_folder = ""
         self._link_lock = asyncio.Lock()
         self._retained: Collection[str] | None = None
         """The folders that the desired state refers to, or None until the state is first saved."""
@@ -199,6 +200,15 @@ class FolderManager:
             async with self._locks[current], self._link_lock:
                 await run_disk_io(self.root, take_over)
 
+    def hold_paths(self, name: str) -> None:
+        """Keep the linked paths of the folder `name` persistent, whatever is configured. "" ends that."""
+        self._held_folder = name
+
+    async def add_held_paths(self, paths: Sequence[str]) -> list[str]:
+        """Return the configured `paths` together with those that `hold_paths` keeps."""
+        add = partial(self._persistent.add_linked_paths, self._held_folder, paths)
+        return await run_disk_io(self.root, add)
+
     async def mark_built(self, name: str) -> None:
         """Record that whatever a folder contains now is code or build output."""
         await run_disk_io(self.root, partial(self._store.mark_built, name))
@@ -268,7 +278,8 @@ class FolderManager:
             yield self.root / name
 
     def _link(self, name: str, *, is_used: bool) -> None:
-        self._persistent.link(name, self._persistent.read_paths(), may_replace=not is_used)
+        paths = self._persistent.add_linked_paths(self._held_folder, self._persistent.read_paths())
+        self._persistent.link(name, paths, may_replace=not is_used)
 
     def retain(self, names: Collection[str]) -> None:
         """Record which version folders the saved state refers to, and remove the others in the background. A

@@ -26,6 +26,8 @@ async def check_switch(
     """Return the warnings for `deploy` and `rollback`. These have no plan, so their switch has begun."""
     notes = [*data_notes.check_detached_volumes("", running, new, running)]
     try:
+        if running.files:
+            persistent = await fleet.folders().add_held_paths(persistent)
         data = await compare_folders(fleet, running, new.files, persistent)
     except LoadBalancerError as error:
         message = f"cannot check whether files are left behind: {error}"

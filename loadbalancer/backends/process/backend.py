@@ -317,6 +317,10 @@ class ProcessBackend(Backend):
         if self._folders is not None:
             await self._folders.persist(paths, current.files)
 
+    def hold_paths(self, folder: str) -> None:
+        if self._folders is not None:
+            self._folders.hold_paths(folder)
+
     async def free_space(self, retained: Collection[str]) -> bool:
         return await self.folders().remove_others(retained)
 

@@ -155,6 +155,10 @@ class Backend(Protocol):
         """Keep `paths` across version folders, starting with the data of the `current` version."""
         return
 
+    def hold_paths(self, folder: str) -> None:
+        """See `FolderManager.hold_paths`."""
+        return
+
     async def copy_from_image(self, version: ServiceVersion, path: str, archive: IO[bytes]) -> str | None:
         """Write a file or directory of a version's image to `archive` in tar format. The names in the archive
         start with the last segment of the path that was read.

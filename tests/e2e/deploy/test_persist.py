@@ -151,3 +151,25 @@ def test_up_replaces_a_lost_folder(tmp_path: Path) -> None:
         assert (find_folder(lb) / "bundle.js").exists()
         assert len([*find_folder(lb).glob("media/tmp.*")]) == 2
         assert get(lb, "/").json == [7]
+
+
+def test_failed_up_removes_no_path(tmp_path: Path) -> None:
+    with LoadBalancer(replicas=1) as lb:
+        assert_succeeds(up(lb, tmp_path, 0, ""))
+        assert_succeeds(up(lb, tmp_path, 1, ""))
+        assert_succeeds(up(lb, tmp_path, 1, PERSIST))
+        get(lb, "/7")
+        assert up(lb, tmp_path, 2, "", mode="invalid syntax").error_code is ErrorCode.DEPLOYMENT_FAILED
+        assert get(lb, "/").json == [7]
+        roll_back(lb)
+        assert get(lb, "/").json == [7]
+
+        write_files(tmp_path, {"app.py": APP.replace("MODE", "wal")})
+        target = ("--service", "shop", "--url", url_of(lb))
+        result = loadbalancer("deploy", "--folder", str(tmp_path), "--bake", "0", *target)
+        assert_succeeds(result)
+        assert "db.sqlite3" not in result.stderr
+        assert get(lb, "/").json == [7]
+
+        assert_succeeds(up(lb, tmp_path, 3, ""))
+        assert get(lb, "/").json == []

@@ -88,6 +88,9 @@ class FakeFolders:
     def has(self, name: str) -> bool:
         return name in self.contents
 
+    async def add_held_paths(self, paths: list[str]) -> list[str]:
+        return paths
+
     async def compare_data(self, running: str, new: str, persistent: object, ignored: object) -> FolderData:
         return FolderData()
 
