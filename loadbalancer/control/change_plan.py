@@ -92,7 +92,9 @@ def plan_change(
     notes: list[PlanNote] = []
     writers = data_notes.index_writers(wanted)
     owners = state.find_volume_owners()
-    dropped = projects.list_dropped(state, request.project, {*request.specs, *request.names})
+    names = {*request.specs, *request.names}
+    dropped = projects.list_dropped(state, request.project, names)
+    dropped_paths = projects.find_dropped_paths(state, request.project, names)
     for name, entry in (active | after).items():
         if name not in after:
             # A service that an earlier command has removed may still be stopping.
@@ -110,7 +112,7 @@ def plan_change(
             notes += data_notes.check_detached_paths(entry, previous.get(name), service.data)
             if service.desired is None:
                 if request.project:
-                    notes += data_notes.check_renamed_paths(entry, [previous[other] for other in dropped])
+                    notes += data_notes.check_renamed_paths(entry, dropped_paths)
                 changes.append(_make_change(name, "add", keys))
                 continue
             spec = request.specs[name]

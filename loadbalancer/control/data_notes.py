@@ -154,11 +154,9 @@ def check_removed_service(name: str, data: FolderData) -> Iterator[PlanNote]:
         yield PlanNote(service=name, code="leaves_files", message=message)
 
 
-def check_renamed_paths(entry: ServiceEntry, dropped: Sequence[ServiceEntry]) -> Iterator[PlanNote]:
+def check_renamed_paths(entry: ServiceEntry, dropped: Mapping[str, Sequence[str]]) -> Iterator[PlanNote]:
     """Yield a note if a new service seems to be a renamed one, whose persistent paths it does not get."""
-    for other in dropped:
-        if common := sorted({*entry.persistent_paths} & {*other.persistent_paths}):
-            message = (
-                f"starts without the data in {', '.join(common)}, which stays with the service {other.name}"
-            )
+    for other, paths in dropped.items():
+        if common := sorted({*entry.persistent_paths} & {*paths}):
+            message = f"starts without the data in {', '.join(common)}, which stays with the service {other}"
             yield make_data_note(entry.name, "detaches_data", message, is_edited=False)

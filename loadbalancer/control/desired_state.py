@@ -223,6 +223,7 @@ class DesiredServices(StoredState):
         retired_projects: The project of each retired service that had one. Its versions hold that project's
             secrets.
         retired_origins: The origin of each retired service that had one.
+        retired_paths: The persistent paths of each retired service that had any.
         volume_owners: The project that first wrote to each volume. See `find_volume_owners`.
     """
 
@@ -232,6 +233,7 @@ class DesiredServices(StoredState):
     retired: tuple[str, ...] = ()
     retired_projects: dict[str, str] = {}  # noqa: RUF012 (pydantic copies it)
     retired_origins: dict[str, ProjectOrigin] = {}  # noqa: RUF012
+    retired_paths: dict[str, list[str]] = {}  # noqa: RUF012
     volume_owners: dict[str, str] = {}  # noqa: RUF012
 
     @property
@@ -249,6 +251,14 @@ class DesiredServices(StoredState):
             name: ServiceOwner(project=project, origin=origins.get(name))
             for name, project in self.projects.items()
             if project
+        }
+
+    @property
+    def persistent_paths(self) -> dict[str, list[str]]:
+        """The persistent paths of each service that is wanted, is being removed or is retired, by name."""
+        entries = (*self.services, *self.wanted)
+        return self.retired_paths | {
+            entry.name: paths for entry in entries if (paths := entry.persistent_paths)
         }
 
     def find_volume_owners(self) -> dict[str, str]:
@@ -284,7 +294,14 @@ class DesiredServices(StoredState):
         owners = self.owners
         origins = {name: origin for name in projects if (origin := owners[name]["origin"])}
         return self.model_copy(
-            update={"retired": tuple(names), "retired_projects": projects, "retired_origins": origins}
+            update={
+                "retired": tuple(names),
+                "retired_projects": projects,
+                "retired_origins": origins,
+                "retired_paths": {
+                    name: paths for name, paths in self.persistent_paths.items() if name in names
+                },
+            }
         )
 
     def with_accepted(self, accepted: Mapping[str, ServiceEntry]) -> Self:

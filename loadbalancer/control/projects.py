@@ -94,6 +94,16 @@ def list_dropped(state: DesiredServices, project: str, names: Collection[str], f
     ]
 
 
+def find_dropped_paths(state: DesiredServices, project: str, names: Collection[str]) -> dict[str, list[str]]:
+    """Return the persistent paths of the project's services that are not among `names`, even after `down`."""
+    owners = state.projects
+    return {
+        name: paths
+        for name, paths in state.persistent_paths.items()
+        if owners.get(name) == project and name not in names
+    }
+
+
 def find_deployed_code(desired: DesiredFleet, digest: str) -> UploadedCode | None:
     """Return the code with this digest if the next version would build on it, or else None."""
     versions = [desired.baseline[1]]

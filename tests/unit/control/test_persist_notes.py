@@ -1,0 +1,29 @@
+"""What the plan of `up` says about the paths of `persist`."""
+
+from typing import Any
+
+from tests.support.control.rig import ControlPlaneRig, scenario
+
+
+async def up(world: ControlPlaneRig, project: str, name: str, paths: list[str], query: str = "") -> Any:
+    options = {"command": "serve", "host": name, "replicas": 1, "persist": paths}
+    body = {"services": {name: {"options": options}}, "names": [name]}
+    status, message = await world.admin_request("PUT", f"/lb/projects/{project}{query}", body)
+    assert status == 200, message
+    await world.settle()
+    return message["plan"]["notes"]
+
+
+@scenario
+async def test_rename_after_down_needs_a_confirmation(world: ControlPlaneRig) -> None:
+    await world.start("", backend="process")
+    await up(world, "shop", "old", ["app.db"])
+    await world.admin_request("DELETE", "/lb/projects/shop?services=old")
+    await world.restart("kill", backend="process")
+
+    (note,) = await up(world, "shop", "new", ["app.db"], "?check=true")
+    assert (note["code"], note["needs_confirmation"]) == ("detaches_data", True)
+    assert not await up(world, "shop", "old", ["app.db"], "?check=true")
+    assert not await up(world, "blog", "new", ["app.db"], "?check=true")
+    await world.admin_request("DELETE", "/lb/retired/old")
+    assert not await up(world, "shop", "new", ["app.db"], "?check=true")
