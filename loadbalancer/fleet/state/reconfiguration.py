@@ -71,8 +71,9 @@ def needs_attempt(desired: DesiredFleet, request: ConfigRequest) -> bool:
     if (change := find_change(desired, request)) is None:
         return True
     if change.stage is ChangeStage.FAILED:
-        if desired.current and request.spec.container_template is not None:
-            return False  # A restart must keep a Compose project's containers, so only `up` retries.
+        if desired.current and request.project:
+            # Only `up` retries. A start would run migrations unattended, and replace Compose's containers.
+            return False
         # A retry would build on the deployment in progress, and take it down if it failed again.
         return desired.in_progress is None
     return change.stage is ChangeStage.RUNNING and change.deployment is None

@@ -333,7 +333,7 @@ class ConfigChangeMachine:
         if not how:
             return
         before = self.seen
-        names = self.owners[-1] if how in ("apply", "sighup") else {*self.file}
+        names = self.owners[-1]  # Only `up` retries the change of a project.
         if how == "apply":
             self._run(self._send(self.file, names))
         elif how == "sighup":
@@ -345,7 +345,8 @@ class ConfigChangeMachine:
         is_retry = any(
             service.change.stage == "failed" and not service.candidate
             for balancer in self.models
-            for service in balancer.services.values()
+            for name, service in balancer.services.items()
+            if name in names
         )
         for balancer in self.models:
             balancer.apply(self.file, names)

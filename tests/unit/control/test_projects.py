@@ -191,3 +191,19 @@ async def test_each_service_gets_the_affinity_warning_once(world: ControlPlaneRi
     blog, shop = world.logged(LogCode.AFFINITY_NOT_GUARANTEED)
     assert "cookie:reader" in blog["reason"]
     assert "cookie:buyer" in shop["reason"]
+
+
+@pytest.mark.parametrize("how", ["stop", "reboot"])
+@scenario
+async def test_only_up_retries_a_failed_up(world: ControlPlaneRig, how: str) -> None:
+    await world.start("")
+    await up(world, "shop")
+    await up(world, "shop", image="bad:1")
+    world.is_bad_image_fixed = True
+    await world.restart(how)
+    await world.settle()
+    assert world.running_images() == {"web": ["shop:1"]}
+    assert "was not applied" in await world.get_config_errors()
+
+    await up(world, "shop", image="bad:1")
+    assert world.running_images() == {"web": ["bad:1"]}
