@@ -40,7 +40,7 @@ def follow_changes(
     """Follow each change that the response `applied` leaves running, and return all failures.
 
     Raises:
-        DetachedError: The user has interrupted the command.
+        DetachedError: The user has interrupted the command. The finished deployments have been printed.
     """
     failures = [_report_early_failure(failure, printers) for failure in applied["failures"]]
     running = applied.get("running", {})
@@ -56,6 +56,7 @@ def follow_changes(
             names_service = error is follower.deployment_error and service != DEFAULT_SERVICE
             failures.append(str(error) if names_service else f"{service}: {error}")
             if isinstance(error, DetachedError):
+                print_finished(client, printers)
                 raise DetachedError("\n".join(failures)) from None
     return failures
 

@@ -3,13 +3,15 @@
 import re
 from collections.abc import Iterator
 from typing import Any
+from unittest import mock
 
 import click
 import pytest
 
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.deploy import _parse_env_options
-from loadbalancer.cli.errors import CommandError, NotRunningError
+from loadbalancer.cli.errors import CommandError, DetachedError, NotRunningError
+from loadbalancer.cli.output.change_progress import follow_changes, make_printers
 from loadbalancer.cli.output.deploy_progress import (
     describe_deployment,
     describe_rollback,
@@ -133,3 +135,17 @@ def test_failure_is_printed_once(
 def test_rollback_names_the_restored_version(stage: str, ending: str) -> None:
     versions: Any = [{"version": 1, "commit": "0123456789"}, {"version": 2}]
     assert describe_rollback(make_deployment(stage), versions, "shop") == f"shop is back at {ending}"
+
+
+def test_interrupted_change_prints_the_finished_services(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    responses = [make_deployment("done", 3), make_deployment("replacing"), KeyboardInterrupt()]
+    monkeypatch.setattr("time.sleep", lambda seconds: None)
+    monkeypatch.setattr(AdminClient, "send", mock.Mock(side_effect=responses))
+    monkeypatch.setattr(AdminClient, "get_status", lambda _: {"services": []})
+    applied: Any = {"failures": [], "deploying": ["api", "blog"]}
+    with pytest.raises(DetachedError):
+        follow_changes(applied, AdminClient(""), make_printers(applied["deploying"]))
+    (line,) = capsys.readouterr().out.splitlines()
+    assert "api" in line
