@@ -138,9 +138,14 @@ class PersistentPaths:
                     own.rename(replaced)
                     _make_link(own, data)
         # A program can create a file through a dangling link, but not a directory.
-        if path.endswith("/") or not data.suffix:
+        if path.endswith("/") or is_assumed_directory(path):
             with suppress(FileExistsError):
                 data.mkdir(parents=True)
+
+
+def is_assumed_directory(path: str) -> bool:
+    """Return whether a missing path becomes a directory only because its name has no extension."""
+    return not (path.endswith("/") or Path(path).suffix)
 
 
 def choose_archive_path(root: Path) -> Path | None:

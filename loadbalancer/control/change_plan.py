@@ -110,6 +110,7 @@ def plan_change(
             keys = before.diff(entry) if before else []
             notes += data_notes.check_shared_volumes(entry, previous.get(name), writers, owners, dropped)
             notes += data_notes.check_detached_paths(entry, previous.get(name), service.data)
+            notes += data_notes.check_added_paths(entry, previous.get(name))
             if service.desired is None:
                 if request.project:
                     notes += data_notes.check_renamed_paths(entry, dropped_paths)

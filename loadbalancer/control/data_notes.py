@@ -12,7 +12,7 @@ from posixpath import normpath
 
 from loadbalancer.api.plan import PlanNote, make_data_note
 from loadbalancer.artifacts.folder_manager import FolderData
-from loadbalancer.artifacts.persistent_paths import REPLACED_DIRECTORY
+from loadbalancer.artifacts.persistent_paths import REPLACED_DIRECTORY, is_assumed_directory
 from loadbalancer.config.mounts import Mount, list_data_mounts
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.control.desired_state import ServiceEntry, describe_owner
@@ -107,6 +107,18 @@ def check_detached_paths(
     configured = previous.persistent_paths if previous else ()
     data = replace(data, unlinked=[*dict.fromkeys([*configured, *data.unlinked])])
     return check_folder_data(entry.name, entry.persistent_paths, data, is_edited=is_same_file)
+
+
+def check_added_paths(entry: ServiceEntry, previous: ServiceEntry | None) -> Iterator[PlanNote]:
+    """Yield a note for each new persistent path that may be meant as a file, but would become a directory."""
+    configured = previous.persistent_paths if previous else ()
+    for path in entry.persistent_paths:
+        if path not in configured and is_assumed_directory(path):
+            message = (
+                f"`{path}` in persist becomes a directory unless it already exists; "
+                "if your program creates it as a file, give its name an extension"
+            )
+            yield PlanNote(service=entry.name, code="notice", message=message)
 
 
 def check_folder_data(

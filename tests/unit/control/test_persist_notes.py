@@ -27,3 +27,12 @@ async def test_rename_after_down_needs_a_confirmation(world: ControlPlaneRig) ->
     assert not await up(world, "blog", "new", ["app.db"], "?check=true")
     await world.admin_request("DELETE", "/lb/retired/old")
     assert not await up(world, "shop", "new", ["app.db"], "?check=true")
+
+
+@scenario
+async def test_new_path_without_an_extension_gets_a_note_once(world: ControlPlaneRig) -> None:
+    await world.start("", backend="process")
+    paths = [".secret_key", "media/", "app.db"]
+    (note,) = await up(world, "shop", "web", paths)
+    assert ".secret_key" in note["message"]
+    assert not await up(world, "shop", "web", paths)
