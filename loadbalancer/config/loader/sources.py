@@ -359,6 +359,8 @@ def _build_settings(
         ) from None
     settings = resolve_upstream_options(settings, origin)
     _check_dependent_options(settings, origin, notices)
+    if "sleep_after" in provided and settings.target_concurrency and settings.min_replicas:
+        notices.append(f"{origin('sleep_after')}: has no effect unless --min-replicas is 0")
     _check_combinations(settings, origin)
     _check_backend(settings, origin, notices)
     _check_volumes(settings, origin)

@@ -207,3 +207,11 @@ async def test_only_up_retries_a_failed_up(world: ControlPlaneRig, how: str) -> 
 
     await up(world, "shop", image="bad:1")
     assert world.running_images() == {"web": ["bad:1"]}
+
+
+@scenario
+async def test_plan_says_that_a_minimum_prevents_sleep(world: ControlPlaneRig) -> None:
+    await world.start("")
+    for minimum in (1, 0):
+        result = await up(world, "shop", target_concurrency=5, sleep_after=300, min_replicas=minimum)
+        assert sum("sleep-after" in note for note in result["notes"]) == minimum
