@@ -24,7 +24,7 @@ from loadbalancer.cli.output.stdout import write_output
 
 if TYPE_CHECKING:
     from loadbalancer.api.replicas import ReplicaState
-    from loadbalancer.api.status import ServiceState, StatusReport
+    from loadbalancer.api.status import ServiceState, ServiceSummary, StatusReport
     from loadbalancer.cli.output.status_render import StatusSnapshot
 
 
@@ -121,6 +121,14 @@ def _format_hosts(service: ServiceState, *, has_route: bool) -> str:
     return ", ".join(service["host"]) or ("every host" if has_route else "no route")
 
 
+def _format_count(service: ServiceState, summary: ServiceSummary | None) -> str:
+    """Count the web replicas of a service, or its workers if it has only those."""
+    if summary is None or summary.get("has_web", True):
+        return f"{service['up']} of {service['N']}"
+    workers = summary["workers"]
+    return f"{sum(kind['up'] for kind in workers)} of {sum(kind['desired'] for kind in workers)}"
+
+
 @click.command(short_help="List the services and their routes.")
 @add_load_balancer_options
 def services(client: AdminClient) -> None:
@@ -137,14 +145,14 @@ def services(client: AdminClient) -> None:
     if report and sys.stdout.isatty():
         Console().print(status_render.render_services(report))
         return
-    summaries = report["services"] if report else []
-    unrouted = {summary["service"] for summary in summaries if not summary["addresses"]}
+    summaries = {summary["service"]: summary for summary in report["services"]} if report else {}
+    unrouted = {name for name, summary in summaries.items() if not summary["addresses"]}
     rows: list[tuple[str, ...]] = [
         (
             service["service"],
             _format_hosts(service, has_route=service["service"] not in unrouted),
             ", ".join(service["path"]) or "/",
-            f"{service['up']} of {service['N']}",
+            _format_count(service, summaries.get(service["service"])),
             service["trouble"] or "",
         )
         for service in message["services"]

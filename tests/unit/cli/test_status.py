@@ -14,6 +14,7 @@ from loadbalancer.cli.output import status
 from loadbalancer.cli.output.status import RateMeter, build_replica_rows
 from loadbalancer.cli.output.status_render import describe_scaling
 from tests.support.cli.responses import make_row
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 from tests.support.harness import loadbalancer
 
 
@@ -88,3 +89,15 @@ def test_formats_scaling_line() -> None:
     line = "scaling: panic, 40 in flight, 2 of 8 replicas for 5 each"
     assert describe_scaling(scaling) == line
     assert describe_scaling(scaling | {"reason": "so it is"}) == f"{line}; so it is"
+
+
+@scenario
+async def test_piped_services_count_the_workers_of_a_database(world: ControlPlaneRig) -> None:
+    database = '[service.db]\nimage = "db:1"\nweb = false\nprocess.main.command = "work"\n'
+    await world.start(service_table("shop", replicas=2) + database)
+    await world.settle()
+    _, report = await world.admin_request("GET", "/lb/status")
+    summaries = {summary["service"]: summary for summary in report["services"]}
+    listed = (await world.call("GET", ""))["services"]
+    counts = {one["service"]: inspect._format_count(one, summaries[one["service"]]) for one in listed}
+    assert counts == {"shop": "2 of 2", "db": "1 of 1"}
