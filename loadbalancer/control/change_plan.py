@@ -113,7 +113,14 @@ def plan_change(
             notes += data_notes.check_added_paths(entry, previous.get(name))
             if service.desired is None:
                 if request.project:
-                    notes += data_notes.check_renamed_paths(entry, dropped_paths)
+                    # A service that returns to its own data has not been renamed from a removed one.
+                    is_returning = name in state.retired_paths
+                    others = {
+                        other: paths
+                        for other, paths in dropped_paths.items()
+                        if other in dropped or not is_returning
+                    }
+                    notes += data_notes.check_renamed_paths(entry, others)
                 changes.append(_make_change(name, "add", keys))
                 continue
             spec = request.specs[name]

@@ -25,7 +25,12 @@ async def test_rename_after_down_needs_a_confirmation(world: ControlPlaneRig) ->
     assert (note["code"], note["needs_confirmation"]) == ("detaches_data", True)
     assert not await up(world, "shop", "old", ["app.db"], "?check=true")
     assert not await up(world, "blog", "new", ["app.db"], "?check=true")
-    await world.admin_request("DELETE", "/lb/retired/old")
+
+    await up(world, "shop", "new", ["app.db"])
+    await world.admin_request("DELETE", "/lb/projects/shop?services=new")
+    assert not await up(world, "shop", "new", ["app.db"], "?check=true")
+    for name in ("old", "new"):
+        await world.admin_request("DELETE", f"/lb/retired/{name}")
     assert not await up(world, "shop", "new", ["app.db"], "?check=true")
 
 
