@@ -11,6 +11,11 @@ BASE_IMAGE=python:3.13-slim
 # The cache comes last, so that its newest Python does not become the default of uv.
 PATH=$PATH:/usr/sbin:$CACHE/bin
 
+makefile_default() { sed -n "s/^$1 ?= //p" "$TOOLS/../../Makefile"; }
+
+# conda-forge builds Python with profile-guided optimization. The machine's Python may lack that, and is then slower.
+OPTIMIZED_PYTHON=$CACHE/python$(makefile_default OLDEST_PYTHON)/bin/python$(makefile_default OLDEST_PYTHON)
+
 log() { echo "${0##*/}: $*" >&2; }
 
 fail() {
