@@ -6,8 +6,8 @@ import os
 import signal
 import sys
 
-CLIENT_GC_THRESHOLD = 100_000
-"""The allocations between two garbage collections of a command other than `serve`."""
+GC_THRESHOLD = 100_000
+"""The allocations between two garbage collections. After its imports, `serve` follows `gc_tuning`."""
 
 
 def main() -> None:
@@ -22,10 +22,10 @@ def main() -> None:
 
         early_port = PreboundPort(None if get_inheritance() else guess_bind_target(argv, os.environ))
     else:
-        # Imports create many objects and no garbage. Scanning them, also at exit, costs a command a tenth of
-        # its CPU time.
-        gc.set_threshold(CLIENT_GC_THRESHOLD)
         atexit.register(gc.freeze)
+    # Imports create many objects and no garbage. Scanning them, also at exit, costs a command a tenth of its
+    # CPU time.
+    gc.set_threshold(GC_THRESHOLD)
     from loadbalancer.cli.commands.root import run
 
     if not is_serve:

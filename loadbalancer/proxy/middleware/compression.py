@@ -89,7 +89,10 @@ _find_complete_length = re.compile(rb"/0*(\d{1,18})\Z").search
 
 
 class _CachedDecision:
-    """A function of a few header lines. Most messages repeat those lines of an earlier one."""
+    """A function of a few header lines. Most messages repeat those lines of an earlier one.
+
+    Unlike `lru_cache`, this keeps no long lines, with which a client could fill the memory.
+    """
 
     def __init__(self, headers: HeaderFilter, function: Callable[[bytes], Any]) -> None:
         self._headers = headers
