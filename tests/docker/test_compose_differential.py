@@ -184,6 +184,11 @@ def test_a_change_of_a_worker_loses_no_data_unannounced(ours: ProbeProject) -> N
     ours.wait_for_addresses("1")
     files = ours.add_files("rows.db")
     ours.loadbalancer("up")
+    ours.write("compose.override.yaml", "x-loadbalancer: {start-timeout: 99}")
+    ours.loadbalancer("up")
+    ours.write("compose.override.yaml", "x-loadbalancer: {heartbeat-path: /health}")
+    assert "discarded: /files/container/rows.db" in ours.loadbalancer("up", status=1)
+    (ours.directory / "compose.override.yaml").unlink()
     ours.write("secrets.env", "SECRET=other\n")
     assert "discarded: /files/container/rows.db" in ours.loadbalancer("up", status=1)
 

@@ -5,7 +5,7 @@ of the checkout or of the shell, so it always needs a confirmation.
 """
 
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import PurePosixPath
 
@@ -16,9 +16,9 @@ from loadbalancer.cli.compose import mounts
 from loadbalancer.cli.compose.observed import ObservedProject, get_name, get_service, is_running
 from loadbalancer.cli.compose.plan import Plan, ProcessPlan, WebPlan
 from loadbalancer.cli.compose.project import ComposeProject, Container
-from loadbalancer.config.container_template import ContainerTemplate
 from loadbalancer.config.mounts import Mount, list_data_mounts
-from loadbalancer.config.service_spec import WEB
+from loadbalancer.config.service_spec import WEB, ServiceSpec
+from loadbalancer.fleet.state.shared_replicas import restarts_replicas
 
 MAX_LISTED_FILES = 5
 
@@ -193,24 +193,19 @@ def _compare_replicas(process: ProcessPlan, containers: list[Container]) -> Iter
 
 
 def list_unchanged_in_new_version(
-    web: WebPlan, observed: ObservedProject, templates: Mapping[str, Container]
+    web: WebPlan, observed: ObservedProject, spec: ServiceSpec
 ) -> list[ProcessPlan]:
-    """Return the processes that get new containers only because another one is changed, added or removed.
-
-    Args:
-        templates: The new template of each Compose service.
-    """
+    """Return the processes that get new containers only because `spec` changes another one, or an option."""
     saved = observed.saved.get(web.fleet)
     if saved is None or saved.current_version is None:
         return []
-    spec = saved.current_version.spec
-    unchanged = [
-        process
-        for process in web.processes
-        if spec.for_process(web.get_process_type(process)).container_template
-        == ContainerTemplate.model_validate(templates[process.service])
-    ]
-    return [] if len(unchanged) == len(web.processes) == len(spec.templates) else unchanged
+    current = saved.current_version.spec
+    unchanged = []
+    for process in web.processes:
+        kind = web.get_process_type(process)
+        if current.for_process(kind).container_template == spec.for_process(kind).container_template:
+            unchanged.append(process)
+    return unchanged if restarts_replicas(current, spec) else []
 
 
 def list_discarded_files(service: str, container: Container, diff: Sequence[str]) -> Iterator[PlanNote]:

@@ -3,7 +3,7 @@
 import copy
 import json
 import sys
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import replace
@@ -62,6 +62,7 @@ from loadbalancer.cli.output.plan_notes import confirm_notes, print_notes
 from loadbalancer.cli.output.steps import print_step_output
 from loadbalancer.cli.project.deployment import ProjectDeployment
 from loadbalancer.cli.project.file import ServiceTable
+from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.util.printable import make_printable
 
@@ -354,9 +355,8 @@ class ComposeDeployment:
 
     def _deploy(self, plan: Plan, web: WebPlan, table: ServiceTable) -> None:
         name = web.web.service
-        templates = self._create_templates(plan, web)
-        tables.set_templates(table, web, templates)
-        self._confirm_unchanged_services(web, templates)
+        tables.set_templates(table, web, self._create_templates(plan, web))
+        self._confirm_unchanged_services(web, tables.load_spec(plan, web, table))
         if self._find_change(plan, web) is not ContainerChange.KEEP:
             self._observed = self._observe()  # The build and the migrations may have taken minutes.
             if self._observed.list_pending():
@@ -384,12 +384,12 @@ class ComposeDeployment:
         if not any(own["NetworkSettings"]["Ports"].values()):  # Otherwise, the URL has been printed.
             print(f"{name}: {description.describe_address(plan, web, own)}", flush=True)
 
-    def _confirm_unchanged_services(self, web: WebPlan, templates: Mapping[str, Container]) -> None:
+    def _confirm_unchanged_services(self, web: WebPlan, spec: ServiceSpec) -> None:
         """Report the files of the containers that plain Compose would keep, but a new version replaces.
 
         This comes after the plan, because only the templates tell exactly which services are unchanged.
         """
-        unchanged = comparison.list_unchanged_in_new_version(web, self._observed, templates)
+        unchanged = comparison.list_unchanged_in_new_version(web, self._observed, spec)
         if not unchanged:
             return
         observed = self._observe()

@@ -17,6 +17,7 @@ from loadbalancer.config.loader.project_tables import ProjectRequest, load_proje
 from loadbalancer.config.loader.service_tables import HOST_PATTERN
 from loadbalancer.config.loader.sources import load_settings
 from loadbalancer.config.option_types import split_lines
+from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.util.time_slicing import run_in_steps
 
 _PLACEHOLDER: Container = {
@@ -50,12 +51,18 @@ def read_table(plan: Plan, web: WebPlan, directory: str) -> ServiceTable:
         raise ProjectRefusedError(str(error), code=error.code) from None
     set_templates(table, web, {process.service: _PLACEHOLDER for process in web.processes})
     definitions.check_https_ports(plan, web)
+    load_spec(plan, web, table)
+    return table
+
+
+def load_spec(plan: Plan, web: WebPlan, table: ServiceTable) -> ServiceSpec:
+    """Return the spec that the load balancer will read from a table, or raise `ProjectRefusedError`."""
     with refusing(f"{EXTENSION}: "):
         settings = load_settings({"backend": "docker"}, None, definitions.build_environment(plan, web))
     request = ProjectRequest.model_validate({"file": EXTENSION, "services": {table.name: table.to_request()}})
     with refusing():
-        asyncio.run(run_in_steps(load_project(request, settings)))
-    return table
+        (service,) = asyncio.run(run_in_steps(load_project(request, settings))).services
+    return service.settings.service_spec()
 
 
 def _list_internal_hosts(plan: Plan, web: WebPlan) -> list[str]:

@@ -4,7 +4,7 @@ A changed cron job or start timeout is no reason to restart the replicas. The ch
 same, and its rollout passes the running instances on to that version.
 """
 
-from loadbalancer.config.service_spec import ServiceVersion
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.settings import VERSION_OPTIONS
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.state import config_merge
@@ -17,12 +17,17 @@ _RESTART_FREE_OPTIONS = {
 }
 
 
+def restarts_replicas(old: ServiceSpec, new: ServiceSpec) -> bool:
+    """Return whether two specs differ in an option that affects a running replica."""
+    return not _RESTART_FREE_OPTIONS.issuperset(config_merge.diff_options(old, new))
+
+
 def inherit_replicas(new: ServiceVersion, base: ServiceVersion) -> ServiceVersion:
     """Return the resolved version `new`, marked as keeping the replicas of `base` if they need no restart.
     A version from `deploy` never keeps them, because that command also asks for a restart.
     """
-    changed = {*config_merge.diff_options(base.spec, new.spec)}
-    needs_restart = new.cause == "deploy" or not changed or not changed <= _RESTART_FREE_OPTIONS
+    changed = config_merge.diff_options(base.spec, new.spec)
+    needs_restart = new.cause == "deploy" or not changed or restarts_replicas(base.spec, new.spec)
     if needs_restart or not _has_same_code(new, base):
         return new
     return new.model_copy(update={"replicas_of": base.replicas_of or base.number})

@@ -17,6 +17,7 @@ from loadbalancer.cli.compose import (
     orphans,
     restarts,
     selection,
+    tables,
     upgrades,
 )
 from loadbalancer.cli.compose import project as projects
@@ -27,6 +28,7 @@ from loadbalancer.cli.compose.model import Model, ProjectRefusedError, Service
 from loadbalancer.cli.compose.observed import LABEL_DIRECTORY, ObservedProject
 from loadbalancer.cli.compose.plan import Plan, build_plan
 from loadbalancer.cli.compose.project import ComposeProject, Container
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.fleet.state.desired import DesiredFleet, MemberEntry
 
@@ -139,6 +141,25 @@ def test_a_scaled_count_stays_until_the_file_changes_it() -> None:
     assert "2 replicas" in describe(plan)
     assert compare(plan, observed) == [("shares_data", False)]
     assert "3 replicas" in describe(comparison.apply_scaling(make_plan(web={"scale": 3}), observed))
+
+
+@pytest.mark.parametrize(
+    ("options", "replaced"),
+    [({}, []), ({"start-timeout": 99}, []), ({"heartbeat-path": "/health"}, ["web"])],
+)
+def test_an_option_can_replace_the_container_of_an_unchanged_service(
+    options: dict[str, Any], replaced: list[str]
+) -> None:
+    def load_spec(plan: Plan) -> ServiceSpec:
+        return tables.load_spec(plan, plan.webs[0], tables.read_table(plan, plan.webs[0], "/srv/shop"))
+
+    version = ServiceVersion(number=1, spec=load_spec(make_plan()))
+    saved = DesiredFleet.model_construct(versions=(version,), current=1)
+    plan = build_plan({**make_plan().model, "x-loadbalancer": options}, {"web": ()}, {}, {})
+    found = comparison.list_unchanged_in_new_version(
+        plan.webs[0], ObservedProject(saved={"shop-web": saved}), load_spec(plan)
+    )
+    assert [process.service for process in found] == replaced
 
 
 def test_the_data_of_a_stopped_replica_is_reported() -> None:
