@@ -177,7 +177,7 @@ async def _run(
         await stack.enter_async_context(protect_shutdown(context))
         if _is_in_docker_container(settings):
             await stack.enter_async_context(
-                run_supervised(partial(_exit_with_engine, shutdown), "engine watchdog")
+                run_supervised(partial(_exit_if_engine_hangs, shutdown), "engine watchdog")
             )
         plain_listeners = await stack.enter_async_context(_serve_plain_port(settings, shutdown))
         admin_listener = stack.enter_context(_open_admin_port(settings))
@@ -212,7 +212,7 @@ def _is_in_docker_container(settings: Settings) -> bool:
     return os.environ.get(IN_IMAGE_VARIABLE) == "1" and settings.effective_backend() == "docker"
 
 
-async def _exit_with_engine(shutdown: ShutdownController) -> None:
+async def _exit_if_engine_hangs(shutdown: ShutdownController) -> None:
     """End the process if the Docker Engine is shutting down too.
 
     The engine then waits for this container, while systemd still accepts connections on its socket. Each

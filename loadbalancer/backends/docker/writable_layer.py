@@ -62,9 +62,9 @@ def select_paths(changes: Mapping[str, ChangeKind], mount_points: Collection[str
     selected: dict[str, bool] = {}
     for path in sorted({*written} - excluded):
         is_covered = any(parent in selected or parent in mount_points for parent in _list_parents(path))
-        is_whole = changes[path] is ChangeKind.ADDED or counts[path] > MAX_COPIES_PER_DIRECTORY
-        if not is_covered and (is_whole or path not in parents):
-            selected[path] = is_whole
+        is_recursive = changes[path] is ChangeKind.ADDED or counts[path] > MAX_COPIES_PER_DIRECTORY
+        if not is_covered and (is_recursive or path not in parents):
+            selected[path] = is_recursive
     return selected
 
 
@@ -81,16 +81,16 @@ async def copy_writable_layer(docker: Docker, replica: dict[str, Any], replaceme
     async with engine_call(f"copy the files of {replica['Name'].removeprefix('/')}", timeout=None):
         listed = await docker._query_json(f"containers/{replica['Id']}/changes")
         changes = {change["Path"]: ChangeKind(change["Kind"]) for change in listed or ()}
-        for path, is_whole in select_paths(changes, mount_points).items():
-            await _copy(docker, replica["Id"], replacement["Id"], path, is_whole=is_whole)
+        for path, is_recursive in select_paths(changes, mount_points).items():
+            await _copy(docker, replica["Id"], replacement["Id"], path, is_recursive=is_recursive)
 
 
-async def _copy(docker: Docker, source: str, target: str, path: str, *, is_whole: bool) -> None:
+async def _copy(docker: Docker, source: str, target: str, path: str, *, is_recursive: bool) -> None:
     async with docker._query(
         f"containers/{source}/archive", params={"path": path}, headers={"Accept-Encoding": "identity"}
     ) as archive:
         # A directory also counts as modified after it has held a temporary file.
-        if not is_whole and parse_path_status(archive.headers)["mode"] & _DIRECTORY_MODE:
+        if not is_recursive and parse_path_status(archive.headers)["mode"] & _DIRECTORY_MODE:
             return
         async with docker._query(
             f"containers/{target}/archive",

@@ -90,7 +90,7 @@ def _list_abandoned_volumes(web: WebPlan, observed: ObservedProject) -> Iterator
         for target, name in find_unnamed_mounts(replica).items():
             if name not in used:
                 message = (
-                    f"keeps what Compose's container has at {target}, but earlier data is in the volume "
+                    f"will use the container's data at {target}, but earlier data is in the volume "
                     f"{name}; to return to that data, and to discard what the container has written, first "
                     f"run: docker rm --force {get_name(plain[0])}"
                 )
@@ -192,7 +192,7 @@ def _compare_replicas(process: ProcessPlan, containers: list[Container]) -> Iter
         yield make_data_note(process.service, "shares_data", message, is_edited=True)
 
 
-def list_unchanged_in_new_version(
+def list_unchanged_processes_to_replace(
     web: WebPlan, observed: ObservedProject, spec: ServiceSpec
 ) -> list[ProcessPlan]:
     """Return the processes that get new containers only because `spec` changes another one, or an option."""

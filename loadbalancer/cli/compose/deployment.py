@@ -356,7 +356,7 @@ class ComposeDeployment:
     def _deploy(self, plan: Plan, web: WebPlan, table: ServiceTable) -> None:
         name = web.web.service
         tables.set_templates(table, web, self._create_templates(plan, web))
-        self._confirm_unchanged_services(web, tables.load_spec(plan, web, table))
+        self._confirm_discarded_files(web, tables.load_spec(plan, web, table))
         if self._find_change(plan, web) is not ContainerChange.KEEP:
             self._observed = self._observe()  # The build and the migrations may have taken minutes.
             if self._observed.list_pending():
@@ -384,12 +384,12 @@ class ComposeDeployment:
         if not any(own["NetworkSettings"]["Ports"].values()):  # Otherwise, the URL has been printed.
             print(f"{name}: {description.describe_address(plan, web, own)}", flush=True)
 
-    def _confirm_unchanged_services(self, web: WebPlan, spec: ServiceSpec) -> None:
+    def _confirm_discarded_files(self, web: WebPlan, spec: ServiceSpec) -> None:
         """Report the files of the containers that plain Compose would keep, but a new version replaces.
 
         This comes after the plan, because only the templates tell exactly which services are unchanged.
         """
-        unchanged = comparison.list_unchanged_in_new_version(web, self._observed, spec)
+        unchanged = comparison.list_unchanged_processes_to_replace(web, self._observed, spec)
         if not unchanged:
             return
         observed = self._observe()

@@ -75,7 +75,7 @@ def _describe_web(plan: Plan, web: WebPlan, change: ContainerChange) -> Iterator
     for proxy in plan.proxies:
         yield f"{proxy} stays in front, and is restarted to look {name} up again"
     if stopped := ", ".join(_list_stopped_after_reboot(plan)):
-        yield f"it starts again after a reboot, but these services need a `restart` policy: {stopped}"
+        yield f"{name} starts again after a reboot, but these services need a `restart` policy: {stopped}"
     yield "the Docker socket is mounted into the load balancer, which gives it root access to the machine"
     yield f"`docker compose exec {name}` will enter the load balancer; use `loadbalancer exec` instead"
     yield (

@@ -171,7 +171,8 @@ def load_project(given: ComposeOptions) -> ComposeProject:
     if len(candidates) > 1:
         raise ProjectRefusedError(
             f"several projects were deployed from this directory: {', '.join(candidates)}; pass "
-            "--project-name, or remove one for good with: loadbalancer down WEB_SERVICE --project-name NAME"
+            "--project-name, or remove one and its versions with: "
+            "loadbalancer down WEB_SERVICE --project-name NAME"
         )
     stored = known[candidates[0]] if candidates else Choices()
     options = given.with_defaults(stored.options)

@@ -201,7 +201,7 @@ class SharedPorts:
                 replicas = client.for_service(service["service"]).get_fleet()["replicas"]
                 if any(replica["address"] == f"127.0.0.1:{port}" for replica in replicas):
                     raise CommandError(
-                        f"the server sends the requests of {service['service']} there; publish another port",
+                        f"the server already forwards {service['service']} to that port; publish another one",
                         code=ErrorCode.LISTEN_FAILED,
                     )
 

@@ -225,12 +225,12 @@ def _may_be_compressible(head: bytes, length: int) -> bool:
     return not (has_other_type or 0 < length < MIN_COMPRESS_BYTES or _response_forbids(head))
 
 
-def _may_confirm_compressible(lines: bytes) -> bool:
+def _may_be_compressible_304(lines: bytes) -> bool:
     return _may_be_compressible(lines, get_content_length(lines))
 
 
 _MAY_CONFIRM_COMPRESSIBLE: Final = _CachedDecision(
-    HeaderFilter((b"content-length", *_DECIDING_RESPONSE_NAMES)), _may_confirm_compressible
+    HeaderFilter((b"content-length", *_DECIDING_RESPONSE_NAMES)), _may_be_compressible_304
 )
 
 

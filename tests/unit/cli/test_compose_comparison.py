@@ -156,7 +156,7 @@ def test_an_option_can_replace_the_container_of_an_unchanged_service(
     version = ServiceVersion(number=1, spec=load_spec(make_plan()))
     saved = DesiredFleet.model_construct(versions=(version,), current=1)
     plan = build_plan({**make_plan().model, "x-loadbalancer": options}, {"web": ()}, {}, {})
-    found = comparison.list_unchanged_in_new_version(
+    found = comparison.list_unchanged_processes_to_replace(
         plan.webs[0], ObservedProject(saved={"shop-web": saved}), load_spec(plan)
     )
     assert [process.service for process in found] == replaced
