@@ -176,6 +176,7 @@ def load_project(given: ComposeOptions) -> ComposeProject:
         )
     stored = known[candidates[0]] if candidates else Choices()
     options = given.with_defaults(stored.options)
+    _check_remembered_files(options, given)
     model = _read_model(options)
     if [model["name"]] != candidates:
         stored = known.get(model["name"]) or read_choices(model["name"])
@@ -183,8 +184,26 @@ def load_project(given: ComposeOptions) -> ComposeProject:
         # A project whose `name` was edited has no options yet, but still needs its files.
         if stored.webs and its_options != options:
             options = its_options
+            _check_remembered_files(options, given)
             model = _read_model(options)
     return ComposeProject(options, model, stored)
+
+
+def _check_remembered_files(options: ComposeOptions, given: ComposeOptions) -> None:
+    """Explain a missing file that the user has not named. The previous `up` may have run elsewhere."""
+    remembered = {
+        "--file": () if given.files else options.files,
+        "--env-file": () if given.env_files else options.env_files,
+    }
+    for option, paths in remembered.items():
+        for path in paths:
+            is_local = ":" not in path  # Compose also reads Git repositories and OCI artifacts.
+            if is_local and not os.path.exists(path):
+                raise ProjectRefusedError(
+                    f"the previous `up` used {option} {path}, which cannot be found from this directory; "
+                    f"pass {option} with the path from here",
+                    code=ErrorCode.INVALID_CONFIG_FILE,
+                )
 
 
 def _read_model(options: ComposeOptions) -> Model:

@@ -263,12 +263,19 @@ def test_only_fixed_ports_are_checked() -> None:
 # Which project
 
 
-def test_remembered_options_apply_only_to_their_files(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_remembered_options_apply_only_to_their_files(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     options = ComposeOptions(project_name="prod", files=("prod.yaml",), env_files=("prod.env",))
     stored = {"prod": Choices(options=options, webs={"web": ()}, selected_files=options.files)}
     monkeypatch.setattr(projects, "read_remembered_projects", lambda: [*stored])
     monkeypatch.setattr(projects, "read_choices", lambda name: stored.get(name, Choices()))
     monkeypatch.setattr(projects, "_read_model", lambda options: {"name": options.project_name or "test"})
+    monkeypatch.chdir(tmp_path)
+    for option, file in (("--file", "prod.yaml"), ("--env-file", "prod.env")):
+        with pytest.raises(ProjectRefusedError, match=f"{option} {file}"):
+            projects.load_project(ComposeOptions())
+        Path(file).touch()
     assert projects.load_project(ComposeOptions()).options == options
     assert projects.load_project(ComposeOptions(files=("./prod.yaml",))).options.env_files == ("prod.env",)
     other = ComposeOptions(files=("test.yaml",))
