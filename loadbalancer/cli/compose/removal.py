@@ -50,8 +50,11 @@ def take_down(given: ComposeOptions, names: Sequence[str], prebuilt: str | None)
         if has_remains(fleet := get_fleet(project.name, original)):
             destroy_fleet(project.name, original, fleet, image or ensure_image(prebuilt))
         print(f"{web}: removed, with its workers and its versions", flush=True)
-        # An `up` that was killed may have left the containers of its templates.
         services = (web, *project.stored.webs.get(web, ()))
+        if names and (plain := sorted({*project.find_running(services).values()})):
+            command = project.format_command("down", *plain)
+            print(f"Compose still runs {', '.join(plain)} itself; to end that, run: {command}", flush=True)
+        # An `up` that was killed may have left the containers of its templates.
         project.remove_services([service + definitions.TEMPLATE_SUFFIX for service in services])
     if names:
         webs = {web: workers for web, workers in project.stored.webs.items() if web not in names}
