@@ -8,7 +8,7 @@ The modules, in reading order:
 - `rollout`: the state machine that decides each step. No I/O.
 - `runner`: applies the state machine's decisions, and saves its progress.
 - `page_checker`: compares the pages of a new version with those of the old one.
-- `rollback_note`: names the variables that a rollback changes. No I/O.
+- `rollback_note`: names the variables and workers that a rollback changes. No I/O.
 - `version_stats`: request outcomes for the old and the new version.
 - `history`: lists the versions, and finds their drift from the configuration.
 - `drift_log`: logs that drift at startup and at shutdown.

@@ -28,7 +28,7 @@ from loadbalancer.fleet.api_views import DeploymentState, VersionState, format_t
 from loadbalancer.fleet.deploy.page_checker import fetch_baseline
 from loadbalancer.fleet.deploy.preparation import VersionPreparation
 from loadbalancer.fleet.deploy.request import DeploymentRequest
-from loadbalancer.fleet.deploy.rollback_note import describe_restored_variables
+from loadbalancer.fleet.deploy.rollback_note import describe_rollback_effects
 from loadbalancer.fleet.deploy.runner import RolloutRunner
 from loadbalancer.fleet.model.external import check_own_replicas
 from loadbalancer.fleet.model.process_plan import choose_versions
@@ -315,7 +315,7 @@ class Deployer:
             since=format_timestamp(record.since),
             pre_deploy=preparation.describe_commands() if preparation else None,
             jobs=tuple(job.id for job in preparation.jobs) if preparation and preparation.jobs else None,
-            note=describe_restored_variables(desired, record) or (preparation.note if preparation else None),
+            note=describe_rollback_effects(desired, record) or (preparation.note if preparation else None),
             waiting=self._store.problem or None if record.is_running and not record.cause else None,
             baked=True if record.is_rolling_forward and self._has_baked else None,
             checks=record.checks,

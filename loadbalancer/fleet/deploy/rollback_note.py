@@ -1,4 +1,4 @@
-"""Tells a user which environment variables a rollback changes. No I/O.
+"""Tells a user which environment variables and Compose workers a rollback changes. No I/O.
 
 A rollback restores a version's variables, including a secret that has been rotated since.
 """
@@ -7,16 +7,18 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.state.desired import Deployment, DesiredFleet
 
 
-def describe_restored_variables(desired: DesiredFleet, record: Deployment) -> str | None:
-    """Return a note with the names of the variables that a user's running rollback changes. Return None if it
-    changes none, or if `record` is another kind of deployment. The note contains no value.
+def describe_rollback_effects(desired: DesiredFleet, record: Deployment) -> str | None:
+    """Return a note about what a user's running rollback changes. Return None if there is nothing to report,
+    or if `record` is another kind of deployment. The note contains no value of a variable.
     """
     if record.old is None or not (record.is_manual_rollback and record.is_running):
         return None
     source = record.old if record.is_rolling_forward else record.new
     target = record.new if record.is_rolling_forward else record.old
-    before = _collect_variables(desired.get_version(source).spec)
-    after = _collect_variables(desired.get_version(target).spec)
+    source_spec = desired.get_version(source).spec
+    target_spec = desired.get_version(target).spec
+    before = _collect_variables(source_spec)
+    after = _collect_variables(target_spec)
     restored = sorted(name for name, value in after.items() if before.get(name) != value)
     removed = sorted(before.keys() - after.keys())
     sentences = []
@@ -24,6 +26,12 @@ def describe_restored_variables(desired: DesiredFleet, record: Deployment) -> st
         sentences.append(f"these variables get their values of version {target} back: {', '.join(restored)}")
     if removed:
         sentences.append(f"these variables are removed: {', '.join(removed)}")
+    # Compose may have run such a service beside the earlier version, so the user expects it to stay.
+    sentences += [
+        f"{process.name} is not a worker of version {target}, so it stops until you run `up` again"
+        for process in source_spec.processes
+        if process.container_template and target_spec.get_process(process.name) is None
+    ]
     return "; ".join(sentences) or None
 
 

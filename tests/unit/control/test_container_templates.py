@@ -60,6 +60,14 @@ async def test_rollback_restores_each_types_template(world: ControlPlaneRig, how
 
 
 @scenario
+async def test_rollback_names_a_worker_that_it_stops(world: ControlPlaneRig) -> None:
+    await world.start("", backend="docker")
+    await up(world, build_options() | {"process": {}})
+    await up(world, build_options())
+    assert "celery is not a worker of version 1" in (await world.call("DELETE", "/web/deploy"))["note"]
+
+
+@scenario
 async def test_same_service_in_another_order_is_no_change(world: ControlPlaneRig) -> None:
     await world.start("", backend="docker")
     await up(world, build_options(Env=["A=1", "B=2"]))
