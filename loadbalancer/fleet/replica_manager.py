@@ -24,7 +24,7 @@ from loadbalancer.fleet.model.external import check_own_replicas
 from loadbalancer.fleet.model.instance import Instance, InstancePhase, ReplicaIdentity
 from loadbalancer.fleet.model.names import HostnameGenerator
 from loadbalancer.fleet.model.process_plan import WorkerChanges, choose_versions, plan_workers
-from loadbalancer.fleet.model.replica import MembershipState, Replica, ReplicaStatus
+from loadbalancer.fleet.model.replica import MembershipState, Replica, ReplicaStatus, have_own_data
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.model.timing import RestartBackoff
 from loadbalancer.fleet.reconcile.reconciler import Reconciler
@@ -386,15 +386,20 @@ class ReplicaManager:
 
     def _choose_surplus(self, n: int, exclude: Collection[Replica] = ()) -> list[Replica]:
         """Choose `n` members to remove: first those that are not up, then those that are up but out of
-        rotation, then the rest. Within each group, the newest come first.
+        rotation, then the rest. Within each group, the newest come first. `have_own_data` is the exception.
         """
-        newest_first = [
+        candidates = [
             replica
             for replica in reversed(self._replica_set.replicas)
             if replica.is_member and replica not in exclude
         ]
-        newest_first.sort(key=lambda replica: (replica.serving_instance is not None) + replica.is_in_rotation)
-        return newest_first[: max(0, n)]
+        if have_own_data(candidates):
+            candidates.sort(key=lambda replica: -replica.number)
+        else:
+            candidates.sort(
+                key=lambda replica: (replica.serving_instance is not None) + replica.is_in_rotation
+            )
+        return candidates[: max(0, n)]
 
     async def follow_process_types(self) -> None:
         """Add and remove workers as a rollout changes the process types that should run."""

@@ -217,6 +217,23 @@ def test_up_leads_back_to_the_data_of_a_stopped_replica(ours: ProbeProject) -> N
     assert "web/anonymous/first" in ours.add_files("last")
 
 
+@pytest.mark.long
+def test_fewer_replicas_in_a_new_version_keep_the_data_of_the_first(ours: ProbeProject) -> None:
+    ours.loadbalancer(*UP)
+    ours.wait_for_addresses("1")
+    ours.add_files("first")
+    ours.write("compose.override.yaml", "x-loadbalancer: {replicas: 2}")
+    ours.loadbalancer("up")
+    (ours.directory / "compose.override.yaml").unlink()
+    ours.set_release("2")
+    ours.loadbalancer("up")
+    ours.wait_for_addresses("2")
+    assert "web/anonymous/first" in ours.add_files("last")
+
+    ours.compose("up", "--detach", "web")
+    assert "Compose still runs web itself" in ours.loadbalancer("down", "web")
+
+
 def wait_for_problem(project: ProbeProject, container: str) -> None:
     def is_reported() -> bool:
         with AdminClient(build_container_url(f"{project.name}-web-1")) as client:

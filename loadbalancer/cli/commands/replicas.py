@@ -52,7 +52,10 @@ def add(n: str, hostnames: tuple[str, ...], client: AdminClient) -> None:
 @click.argument("words", nargs=-1, required=True, metavar="[N] [HOSTNAMES]...")
 @add_service_options
 def rm(words: tuple[str, ...], client: AdminClient) -> None:
-    """Remove HOSTNAMES, or N replicas: first HOSTNAMES, then replicas that are down, then the newest."""
+    """Remove HOSTNAMES, or N replicas: first HOSTNAMES, then replicas that are down, then the newest.
+
+    A replica with anonymous volumes or in a Compose project keeps data, so being down does not count.
+    """
     try:
         change = {"n": int(words[0]), "hostnames": words[1:]}
     except ValueError:

@@ -6,7 +6,7 @@ disagree. A replica keeps its hostname and number across replacements.
 Only the methods of `Replica` assign to its fields, which `tools.lint.ownership` checks.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
@@ -514,3 +514,16 @@ class Replica:
         """Record the time of a state change, and reset the ejection and the reported load."""
         self.since = to_datetime(self.wall_clock())
         self.is_ejected, self.reported_load = False, ReportedLoad.NORMAL
+
+
+def have_own_data(replicas: Iterable[Replica]) -> bool:
+    """Return whether the replicas of a process type keep data in anonymous volumes or in their containers.
+
+    That data belongs to a replica's number, so scaling in removes the highest numbers, as Compose does. A
+    replica that is down, as in a rollout, is then not the first to go.
+    """
+    return any(
+        replica.target.spec.container_template is not None
+        or any(instance.anonymous_volumes for instance in replica.instances)
+        for replica in replicas
+    )

@@ -15,6 +15,7 @@ from loadbalancer.fleet.model.exit_reasons import describe_stop_signal
 from loadbalancer.fleet.model.instance import Instance
 from tests.support.container_templates import SECRET, image_id, make_inspect_data
 from tests.support.control.rig import ControlPlaneRig, ServiceBackend, scenario
+from tests.support.fleet.fakes import wait_until
 
 
 def build_options(web: int = 1, worker: int = 2, **config: Any) -> dict[str, Any]:
@@ -65,6 +66,25 @@ async def test_rollback_names_a_worker_that_it_stops(world: ControlPlaneRig) -> 
     await up(world, build_options() | {"process": {}})
     await up(world, build_options())
     assert "celery is not a worker of version 1" in (await world.call("DELETE", "/web/deploy"))["note"]
+
+
+@pytest.mark.slow
+@scenario
+async def test_scaling_in_keeps_the_first_replica_while_it_is_down(world: ControlPlaneRig) -> None:
+    await world.start("", backend="docker")
+    await up(world, build_options() | {"replicas": 2})
+    fleet = world.controllers["web"].fleet
+    await fleet.scale("celery", 2)
+    await world.settle()
+    engine = world.engines["web"]
+    with patch.object(engine, "refuse", lambda _: "not now"):
+        for container in [*engine.running.values()]:
+            if container.identity.hostname.endswith("-1"):
+                engine.terminate(container, "killed by SIGKILL")
+        await world.settle()
+        await world.call("DELETE", "/web/rm", {"n": 1})
+        await fleet.scale("celery", 1)
+    await wait_until(lambda: get_running(world).keys() == {"web-1", "web-celery-1"}, within=300)
 
 
 @scenario
