@@ -94,6 +94,21 @@ def test_paused_replica_resumes_after_apply(fleet: str) -> None:
         assert lb.container_ids() == before
 
 
+def test_a_pause_is_not_a_failed_health_check(fleet: str, ailing: str) -> None:
+    with DockerBalancer(fleet, "--image", ailing, replicas=3) as lb:
+        before = lb.container_ids()
+        paused, ill, _ = lb.names
+        for name in lb.names:
+            wait_for_health(name)
+        mark = lb.mark()
+        docker("pause", paused)
+        docker("exec", ill, "touch", "/tmp/ill")  # The load balancer then reads the health of all three.
+        lb.wait_for(LogCode.REPLICA_UP, after=mark, replica=ill)
+        docker("unpause", paused)
+        eventually(lambda: lb.state()[paused]["state"] == "up", "it serves again")
+        assert lb.container_ids()[paused] == before[paused]
+
+
 def test_restart_restores_names_and_replaces_unhealthy_replica(fleet: str, ailing: str) -> None:
     options = ("--image", ailing, "--on-exit", "keep")
     with DockerBalancer(fleet, *options) as lb:

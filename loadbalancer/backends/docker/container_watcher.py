@@ -25,7 +25,7 @@ from loadbalancer.backends.docker.events import (
     get_stop_signals,
     parse_event,
 )
-from loadbalancer.backends.docker.healthcheck import UNHEALTHY, HealthcheckEvaluator, parse_health
+from loadbalancer.backends.docker.healthcheck import UNHEALTHY, UNKNOWN, HealthcheckEvaluator, parse_health
 from loadbalancer.errors import BackendError, EngineUnavailableError
 from loadbalancer.fleet.model import exit_reasons
 from loadbalancer.fleet.model.instance import Instance, OutputSource
@@ -141,7 +141,7 @@ class ContainerWatcher:
             reason = ""
         if reason or not is_running(details):
             self._mark_exited(instance, reason or _describe_exit(details))
-        elif parse_health(details).status == UNHEALTHY:
+        elif parse_health(details).status in (UNHEALTHY, UNKNOWN):
             self._schedule_health_evaluation()
 
     def unwatch(self, instance: Instance, reason: str) -> None:
@@ -270,6 +270,8 @@ class ContainerWatcher:
             self._reports.start(self._resync_after_disconnect(), "container resync")
         else:
             instance.set_paused(container_event.kind is ContainerEventKind.PAUSED)
+            if not instance.is_paused and not instance.identity.is_job:
+                self._schedule_health_evaluation()  # The pause has made its health `UNKNOWN`.
 
     def _schedule_health_evaluation(self) -> None:
         """Decide in the background which containers to replace because their `HEALTHCHECK` fails."""

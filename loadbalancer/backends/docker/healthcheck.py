@@ -23,6 +23,15 @@ from loadbalancer.log_codes import LogCode
 HEALTHY, UNHEALTHY = "healthy", "unhealthy"
 """Values of `State.Health.Status` in the Engine API. The third is `starting`."""
 
+UNKNOWN = "unknown"
+"""The status of a container that the engine reports as unhealthy although too few checks have failed.
+
+The engine does that from a pause, as by `docker commit`, until a check passes. If the checks fail instead, it
+sends no event, because the status does not change.
+"""
+
+DEFAULT_RETRIES = 3
+
 SUSPECT_TIMEOUT_SECONDS = 300.0
 """When all containers are unhealthy, one replica is replaced as a trial. This is how long to wait for that
 replica to recover before trying another.
@@ -41,7 +50,7 @@ class ContainerHealth:
     Args:
         container: The container id.
         image: The image id.
-        status: `healthy`, `unhealthy` or `starting`, or an empty string if there is no health check.
+        status: `healthy`, `unhealthy`, `starting` or `unknown`, or empty if there is no health check.
         failing_streak: The number of consecutive failed checks.
         has_passed: Whether any recent check passed.
         output: The output of the last check.
@@ -61,12 +70,16 @@ def parse_health(details: dict[str, Any]) -> ContainerHealth:
     health = details["State"].get("Health") or {}
     status = health.get("Status", "")
     checks = health.get("Log") or ()
+    failing_streak = health.get("FailingStreak", 0)
+    retries = (details["Config"].get("Healthcheck") or {}).get("Retries") or DEFAULT_RETRIES
+    if status == UNHEALTHY and failing_streak < retries:
+        status = UNKNOWN
     return ContainerHealth(
         details["Id"],
         get_labels(details).get(LABEL_HOSTNAME, ""),
         details["Image"],
         "" if status == "none" else status,
-        health.get("FailingStreak", 0),
+        failing_streak,
         status == HEALTHY or any(check["ExitCode"] == 0 for check in checks),
         str(checks[-1]["Output"]).strip()[:MAX_OUTPUT_CHARS] if checks else "",
     )
@@ -96,7 +109,7 @@ class HealthcheckEvaluator:
         """
         self.needs_recheck = False
         """Whether `select_for_replacement` should be called again even if no health status changes, because
-        it postponed a replacement.
+        it postponed a replacement, or a status is `UNKNOWN`.
         """
 
     def select_for_replacement(
@@ -148,7 +161,8 @@ class HealthcheckEvaluator:
         self._deferred = {
             health.container: health.failing_streak for health in unhealthy if health not in chosen
         }
-        self.needs_recheck = len(chosen) < len(failing) or bool(self._busy_failures)
+        has_unknown = any(health.status == UNKNOWN for health in containers)
+        self.needs_recheck = len(chosen) < len(failing) or bool(self._busy_failures) or has_unknown
         return chosen
 
     def _choose_suspect(

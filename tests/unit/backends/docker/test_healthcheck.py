@@ -4,6 +4,7 @@ from loadbalancer.backends.docker.healthcheck import (
     SUSPECT_TIMEOUT_SECONDS,
     ContainerHealth,
     HealthcheckEvaluator,
+    parse_health,
 )
 
 
@@ -64,3 +65,16 @@ def test_replaces_others_once_replacement_is_healthy() -> None:
         "3/1"
     ]
     assert not checks.needs_recheck
+
+
+def test_checks_again_after_a_pause_until_enough_checks_have_failed() -> None:
+    checks = HealthcheckEvaluator()
+    for streak, replaced in enumerate(([], [], ["paused"])):
+        details = {
+            "Id": "paused",
+            "Image": HEALTHY[0].image,
+            "Config": {"Labels": {}, "Healthcheck": {"Retries": 2}},
+            "State": {"Health": {"Status": "unhealthy", "FailingStreak": streak}},
+        }
+        assert select_replacements(checks, parse_health(details), *HEALTHY) == replaced
+        assert checks.needs_recheck == (not replaced)
