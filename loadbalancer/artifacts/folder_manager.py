@@ -200,13 +200,13 @@ class FolderManager:
             async with self._locks[current], self._link_lock:
                 await run_disk_io(self.root, take_over)
 
-    def hold_paths(self, name: str) -> None:
+    def hold_paths_of(self, name: str) -> None:
         """Keep the linked paths of the folder `name` persistent, whatever is configured. "" ends that."""
         self._held_folder = name
 
-    async def add_held_paths(self, paths: Sequence[str]) -> list[str]:
-        """Return the configured `paths` together with those that `hold_paths` keeps."""
-        add = partial(self._persistent.add_linked_paths, self._held_folder, paths)
+    async def with_held_paths(self, paths: Sequence[str]) -> list[str]:
+        """Return the configured `paths` together with those that `hold_paths_of` keeps."""
+        add = partial(self._persistent.with_linked_paths, self._held_folder, paths)
         return await run_disk_io(self.root, add)
 
     async def mark_built(self, name: str) -> None:
@@ -278,7 +278,7 @@ class FolderManager:
             yield self.root / name
 
     def _link(self, name: str, *, is_used: bool) -> None:
-        paths = self._persistent.add_linked_paths(self._held_folder, self._persistent.read_paths())
+        paths = self._persistent.with_linked_paths(self._held_folder, self._persistent.read_paths())
         self._persistent.link(name, paths, may_replace=not is_used)
 
     def retain(self, names: Collection[str]) -> None:

@@ -68,7 +68,7 @@ class PersistentPaths:
     def read_linked_paths(self, name: str) -> list[str]:
         return _read_list(self._get_record(name))
 
-    def add_linked_paths(self, name: str, paths: Sequence[str]) -> list[str]:
+    def with_linked_paths(self, name: str, paths: Sequence[str]) -> list[str]:
         """Return `paths` and those linked in the folder `name`, if any. A directory covers its contents."""
         linked = self.read_linked_paths(name) if name else []
         merged = {Path(path): path for path in (*linked, *paths)}

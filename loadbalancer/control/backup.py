@@ -142,7 +142,7 @@ async def _add_versions(
     if folders:
         store = FolderStore(backend.folders().root)
         paths = await run_disk_io(store.root, PersistentPaths(store).read_paths)
-        paths = await backend.folders().add_held_paths(paths)
+        paths = await backend.folders().with_held_paths(paths)
         data += await run_disk_io(store.root, lambda: [*_list_folder_data(store, sorted(folders), paths)])
         service = service.model_copy(
             update={"folder_root": str(store.root), "persistent_paths": tuple(paths)}

@@ -116,7 +116,7 @@ def check_added_paths(entry: ServiceEntry, previous: ServiceEntry | None) -> Ite
         if path not in configured and is_assumed_directory(path):
             message = (
                 f"`{path}` in persist becomes a directory unless it already exists; "
-                "if your program creates it as a file, give its name an extension"
+                f"write `{path}/` for a directory, or give the name of a file an extension"
             )
             yield PlanNote(service=entry.name, code="notice", message=message)
 

@@ -386,7 +386,8 @@ class ReplicaManager:
 
     def _choose_surplus(self, n: int, exclude: Collection[Replica] = ()) -> list[Replica]:
         """Choose `n` members to remove: first those that are not up, then those that are up but out of
-        rotation, then the rest. Within each group, the newest come first. `have_own_data` is the exception.
+        rotation, then the rest. Within each group, the newest come first. If the replicas have their own
+        data, only the number counts.
         """
         candidates = [
             replica

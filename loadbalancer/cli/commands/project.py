@@ -108,7 +108,7 @@ def _is_compose_project() -> bool:
 @click.command(short_help="Make the server match a project's directory.")
 @click.option("--dry-run", is_flag=True, help="Only print the plan. Nothing is built, pulled or uploaded.")
 @click.option(
-    "--yes", "-y", is_flag=True, help="Accept a plan that detaches or shares data as a side effect."
+    "--yes", "-y", is_flag=True, help="Accept a plan that discards, detaches or shares data as a side effect."
 )
 @click.option(
     "--worker",

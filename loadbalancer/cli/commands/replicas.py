@@ -54,7 +54,7 @@ def add(n: str, hostnames: tuple[str, ...], client: AdminClient) -> None:
 def rm(words: tuple[str, ...], client: AdminClient) -> None:
     """Remove HOSTNAMES, or N replicas: first HOSTNAMES, then replicas that are down, then the newest.
 
-    A replica with anonymous volumes or in a Compose project keeps data, so being down does not count.
+    If the replicas have anonymous volumes or belong to a Compose project, the highest numbers go first.
     """
     try:
         change = {"n": int(words[0]), "hostnames": words[1:]}

@@ -135,7 +135,7 @@ class ComposeDeployment:
         """Deploy the project.
 
         Args:
-            yes: Whether to accept a plan that detaches or shares data.
+            yes: Whether to accept a plan that discards, detaches or shares data.
             pull: Whether to pull the images that the engine already has.
 
         Raises:

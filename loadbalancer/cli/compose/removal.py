@@ -53,7 +53,7 @@ def take_down(given: ComposeOptions, names: Sequence[str], prebuilt: str | None)
         services = (web, *project.stored.webs.get(web, ()))
         if names and (plain := sorted({*project.find_running(services).values()})):
             command = project.format_command("down", *plain)
-            print(f"Compose still runs {', '.join(plain)} itself; to end that, run: {command}", flush=True)
+            print(f"Compose still runs {', '.join(plain)} itself; to stop it, run: {command}", flush=True)
         # An `up` that was killed may have left the containers of its templates.
         project.remove_services([service + definitions.TEMPLATE_SUFFIX for service in services])
     if names:

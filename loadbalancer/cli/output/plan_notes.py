@@ -1,4 +1,4 @@
-"""Prints the notes of a plan, and asks before a side effect detaches or shares data."""
+"""Prints the notes of a plan, and asks before a side effect discards, detaches or shares data."""
 
 import sys
 from collections.abc import Iterable
@@ -25,7 +25,7 @@ def confirm_notes(notes: Iterable[PlanNote], *, yes: bool, outcome: str = "nothi
     if yes or not any(note.get("needs_confirmation") for note in notes):
         return
     is_terminal = sys.stdin is not None and sys.stdin.isatty()
-    if not (is_terminal and click.confirm("This detaches or shares data. Continue?", err=True)):
+    if not (is_terminal and click.confirm("This discards, detaches or shares data. Continue?", err=True)):
         raise CommandError(
             f"the plan would discard, detach or share data, so {outcome}; to accept the plan, pass --yes",
             code=ErrorCode.CONFIRMATION_REQUIRED,

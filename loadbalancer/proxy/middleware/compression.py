@@ -229,7 +229,7 @@ def _may_be_compressible_304(lines: bytes) -> bool:
     return _may_be_compressible(lines, get_content_length(lines))
 
 
-_MAY_CONFIRM_COMPRESSIBLE: Final = _CachedDecision(
+_MAY_BE_COMPRESSIBLE_304: Final = _CachedDecision(
     HeaderFilter((b"content-length", *_DECIDING_RESPONSE_NAMES)), _may_be_compressible_304
 )
 
@@ -260,7 +260,7 @@ def _adapt_not_modified(head: bytes, request: ProxyRequest) -> bytes:
     """
     media_type = get_header(head, b"content-type") or _guess_media_type(request.target)
     typed_head = b"%bcontent-type: %b\r\n" % (_CONTENT_TYPE.remove_from(head), media_type)
-    is_compressible: bool = _MAY_CONFIRM_COMPRESSIBLE.decide(typed_head)
+    is_compressible: bool = _MAY_BE_COMPRESSIBLE_304.decide(typed_head)
     accepted = _select_encoding(request)
     coding = find_cached_coding(request.head, head, accepted)
     if coding is None:
