@@ -11,7 +11,7 @@ import os
 import stat
 import tarfile
 import zlib
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import IO
@@ -30,10 +30,14 @@ MAX_RELOCATED_BYTES = 4_000_000
 _SQLITE_SUFFIXES = ("", "-wal", "-shm", "-journal")
 
 
-def pack_folder(store: FolderStore, name: str) -> Iterator[bytes]:
-    """Yield the archive of a version folder, without its persistent data. No block is empty."""
+def pack_folder(store: FolderStore, name: str, held: Sequence[str] = ()) -> Iterator[bytes]:
+    """Yield the archive of a version folder, without its persistent data. No block is empty.
+
+    Args:
+        held: The paths that stay persistent although a failed change has removed them.
+    """
     compressor = zlib.compressobj(1, wbits=GZIP_WBITS)
-    persistent = PersistentPaths(store).list_linked(name)
+    persistent = PersistentPaths(store).list_linked(name, held)
     skipped = {store.root / name / f"{Path(path)}{end}" for path in persistent for end in _SQLITE_SUFFIXES}
     for top in (store.root / name, *store.list_metadata_files(name)):
         yield from filter(None, map(compressor.compress, _encode_tree(store.root, top, skipped)))

@@ -97,9 +97,9 @@ class PersistentPaths:
         """Return where the data of a persistent path is, or would be."""
         return (self._data / path).resolve()
 
-    def list_linked(self, name: str) -> list[str]:
-        """Return the configured paths at which a version folder holds the data or a link to it."""
-        return [path for path in self.read_paths() if self._is_linked(name, path)]
+    def list_linked(self, name: str, held: Sequence[str] = ()) -> list[str]:
+        """Return the configured or `held` paths at which a version folder has the data or a link to it."""
+        return [path for path in (*self.read_paths(), *held) if self._is_linked(name, path)]
 
     def has_own_copy(self, name: str, path: str) -> bool:
         """Return whether a version folder has something else at `path` than the data that exists for it."""

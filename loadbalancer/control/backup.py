@@ -14,6 +14,7 @@ from loadbalancer import __version__
 from loadbalancer.artifacts.backup_format import BACKUP_FORMAT, ExternalData, ServerBackup, ServiceBackup
 from loadbalancer.artifacts.disk import run_disk_io
 from loadbalancer.artifacts.folder_archive import pack_folder
+from loadbalancer.artifacts.folder_manager import FolderManager
 from loadbalancer.artifacts.folder_store import FolderStore
 from loadbalancer.artifacts.persistent_paths import PersistentPaths
 from loadbalancer.config.services import is_sample
@@ -87,7 +88,7 @@ class BackupExporter:
             )
         if any(version.image_id == artifact for version in controller.fleet.desired.versions):
             return controller.backend.backup_driver().export_image(artifact)
-        return _export_folder(FolderStore(controller.backend.folders().root), artifact)
+        return _export_folder(controller.backend.folders(), artifact)
 
     def _list_notes(self, desired: DesiredServices) -> Iterator[str]:
         settings = self._context.settings
@@ -170,8 +171,8 @@ def _list_folder_data(
                 yield ExternalData(kind="interpreter", name=python, location=python)
 
 
-async def _export_folder(store: FolderStore, name: str) -> AsyncGenerator[bytes]:
-    blocks = pack_folder(store, name)
+async def _export_folder(folders: FolderManager, name: str) -> AsyncGenerator[bytes]:
+    blocks = pack_folder(FolderStore(folders.root), name, await folders.with_held_paths(()))
     try:
         while block := await asyncio.to_thread(next, blocks, b""):
             yield block

@@ -10,6 +10,7 @@ from loadbalancer.artifacts.backup_file import BackupReader, BackupWriter
 from loadbalancer.artifacts.backup_format import BackupManifest, InvalidBackupError
 from loadbalancer.artifacts.folder_archive import check_complete, pack_folder, unpack_folder
 from loadbalancer.artifacts.folder_store import FolderStore
+from loadbalancer.artifacts.persistent_paths import PersistentPaths
 from loadbalancer.artifacts.uploads import compute_blob
 
 NAME = "20260101-000000-00000000"
@@ -77,3 +78,13 @@ def test_folder_that_is_removed_during_a_backup_is_incomplete(tmp_path: Path) ->
         received.extend(blocks)
     with pytest.raises(ValueError, match="ended"):
         check_complete(io.BytesIO(b"".join(received)))
+
+
+def test_path_that_a_failed_change_has_removed_is_left_out(tmp_path: Path) -> None:
+    store = FolderStore(tmp_path)
+    store.create(NAME, [])
+    (tmp_path / NAME / "app.db").touch()
+    PersistentPaths(store).link(NAME, ["app.db"], may_replace=False)
+    for held in ([], ["app.db"]):
+        with tarfile.open(fileobj=io.BytesIO(b"".join(pack_folder(store, NAME, held)))) as archive:
+            assert (f"{NAME}/app.db" in archive.getnames()) == (not held)
