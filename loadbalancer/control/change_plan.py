@@ -109,8 +109,9 @@ def plan_change(
             before = previous.get(name) if service.is_settled else active.get(name)
             keys = before.diff(entry) if before else []
             notes += data_notes.check_shared_volumes(entry, previous.get(name), writers, owners, dropped)
-            notes += data_notes.check_detached_paths(entry, previous.get(name), service.data)
-            notes += data_notes.check_added_paths(entry, previous.get(name))
+            paths = previous[name].persistent_paths if name in previous else state.retired_paths.get(name, [])
+            notes += data_notes.check_detached_paths(entry, previous.get(name), paths, service.data)
+            notes += data_notes.check_added_paths(entry, paths)
             if service.desired is None:
                 if request.project:
                     # A service that returns to its own data has not been renamed from a removed one.

@@ -100,20 +100,18 @@ def index_writers(services: Sequence[ServiceEntry]) -> dict[str, list[ServiceEnt
 
 
 def check_detached_paths(
-    entry: ServiceEntry, previous: ServiceEntry | None, data: FolderData
+    entry: ServiceEntry, previous: ServiceEntry | None, previous_paths: Sequence[str], data: FolderData
 ) -> Iterator[PlanNote]:
     """Yield notes about the files of process replicas that the next folder will not have."""
     is_same_file = not entry.project or (previous or entry).project == entry.project
-    configured = previous.persistent_paths if previous else ()
-    data = replace(data, unlinked=[*dict.fromkeys([*configured, *data.unlinked])])
+    data = replace(data, unlinked=[*dict.fromkeys([*previous_paths, *data.unlinked])])
     return check_folder_data(entry.name, entry.persistent_paths, data, is_edited=is_same_file)
 
 
-def check_added_paths(entry: ServiceEntry, previous: ServiceEntry | None) -> Iterator[PlanNote]:
+def check_added_paths(entry: ServiceEntry, previous_paths: Sequence[str]) -> Iterator[PlanNote]:
     """Yield a note for each new persistent path that may be meant as a file, but would become a directory."""
-    configured = previous.persistent_paths if previous else ()
     for path in entry.persistent_paths:
-        if path not in configured and is_assumed_directory(path):
+        if path not in previous_paths and is_assumed_directory(path):
             message = (
                 f"`{path}` in persist becomes a directory unless it already exists; "
                 f"write `{path}/` for a directory, or give the name of a file an extension"
@@ -169,6 +167,10 @@ def check_removed_service(name: str, data: FolderData) -> Iterator[PlanNote]:
 def check_renamed_paths(entry: ServiceEntry, dropped: Mapping[str, Sequence[str]]) -> Iterator[PlanNote]:
     """Yield a note if a new service seems to be a renamed one, whose persistent paths it does not get."""
     for other, paths in dropped.items():
-        if common := sorted({*entry.persistent_paths} & {*paths}):
-            message = f"starts without the data in {', '.join(common)}, which stays with the service {other}"
+        normalized = {*map(normpath, paths)}
+        if common := sorted(path for path in entry.persistent_paths if normpath(path) in normalized):
+            message = (
+                f"starts without the data in {', '.join(common)}, which stays with the service {other}; "
+                "if you have not renamed that service, this is harmless"
+            )
             yield make_data_note(entry.name, "detaches_data", message, is_edited=False)

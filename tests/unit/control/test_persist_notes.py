@@ -41,3 +41,14 @@ async def test_new_path_without_an_extension_gets_a_note_once(world: ControlPlan
     (note,) = await up(world, "shop", "web", paths)
     assert ".secret_key" in note["message"]
     assert not await up(world, "shop", "web", paths)
+
+
+@scenario
+async def test_paths_are_compared_with_those_before_down(world: ControlPlaneRig) -> None:
+    await world.start("", backend="process")
+    await up(world, "shop", "old", ["media"])
+    await world.admin_request("DELETE", "/lb/projects/shop?services=old")
+    await world.settle()
+    for name, paths in (("old", []), ("new", ["media/"])):
+        (note,) = await up(world, "shop", name, paths, "?check=true")
+        assert note["code"] == "detaches_data"
