@@ -231,7 +231,9 @@ class LoadBalancer:
     ) -> None:
         try:
             if self.process.poll() is None:
-                assert self.stop() == 0, "the load balancer must exit with status 0"
+                status = self.stop()
+                last_records = "\n".join(map(json.dumps, self.records[-20:]))
+                assert status == 0, f"the load balancer exited with status {status} after:\n{last_records}"
         finally:
             self.kill()
 
