@@ -7,6 +7,7 @@ is unreachable.
 """
 
 import asyncio
+import math
 from collections.abc import Callable, Collection, Mapping
 from typing import Protocol
 
@@ -39,6 +40,9 @@ LOCK_READ_TIMEOUT_SECONDS = 5.0
 
 HANDOFF_TIMEOUT_SECONDS = 5.0
 """How long a leader that is shutting down waits for a standby to take over."""
+
+STANDBY_RECONNECT_SECONDS = 2.0
+"""How long the standbys may take to connect to a new leader. Until then, it cannot tell that it has none."""
 
 DISCOVERY_DELAY_SECONDS, DISCOVERY_INTERVAL_SECONDS = 2.0, 0.5
 """How long the leader must be unreachable before a standby lists the replicas through the Docker Engine, and
@@ -137,6 +141,7 @@ class FailoverManager:
         """The event loop time at which reading the leader lock last failed because the Docker Engine was
         unavailable.
         """
+        self._standbys_expected_until = -math.inf
         self._changed = asyncio.Event()
         """Set to trigger an election step immediately."""
         self._takeover_tasks = BackgroundTasks(BackendError)
@@ -214,6 +219,8 @@ class FailoverManager:
             await self._step_election()
         else:
             await self._become_leader(serving)
+            if not allow_standby:  # A load balancer that starts alone should stop without a delay.
+                self._standbys_expected_until = -math.inf
         for task in self._tasks:
             task.start()
         if self._election.role is ElectionRole.STANDBY:
@@ -228,6 +235,7 @@ class FailoverManager:
         self._election.is_candidate = False
         if (term := self._term) is not None:
             term.prepare_stop()
+            await self._wait_for_standbys(leader_server)
             if self.admin is not None and not leader_server.has_candidate:
                 await term.stop_background()
 
@@ -253,6 +261,13 @@ class FailoverManager:
 
     async def _resign(self, leader_server: LeaderServer) -> None:
         """Hand the fleet over to a standby, or stop the replicas if none takes over."""
+        if self._election.role is ElectionRole.CHOSEN:
+            while self._election.role is ElectionRole.CHOSEN:
+                await asyncio.sleep(ELECTION_STEP_SECONDS)
+                await self._step_election()
+            if self._election.role is ElectionRole.ACTIVE:
+                await self._become_leader()
+        await self._wait_for_standbys(leader_server)
         leader_server.is_resigning = True
         deadline = self._clock() + HANDOFF_TIMEOUT_SECONDS
         while (
@@ -262,14 +277,24 @@ class FailoverManager:
         ):
             await asyncio.sleep(ELECTION_STEP_SECONDS)
             await self._poll_lock()
-        if self._election.role is ElectionRole.CHOSEN:
-            while self._election.role is ElectionRole.CHOSEN:
-                await asyncio.sleep(ELECTION_STEP_SECONDS)
-                await self._step_election()
-            if self._election.role is ElectionRole.ACTIVE:
-                await self._become_leader()
-        if self._term is not None:
+        if self._term is None:
+            return
+        try:
             await self._term.close(lost_leadership=self._election.role is ElectionRole.STANDBY)
+        except BackendError as error:
+            is_fenced = isinstance(error, NotLeaderError) or error.code is ErrorCode.REPLICA_STOP_FAILED
+            if not is_fenced or self.remote_leader is None:
+                raise
+            # A late standby has taken over, and manages the replicas that were not stopped yet.
+            self._log_lost_leadership()
+
+    async def _wait_for_standbys(self, leader_server: LeaderServer) -> None:
+        """Let the standbys connect to a term that has just begun, because they still use its replicas."""
+        if (remaining := self._standbys_expected_until - self._clock()) > 0:
+            await wait_for_first(work=leader_server.wait_for_candidate(), timeout=remaining)
+
+    def _log_lost_leadership(self) -> None:
+        log.warning("deposed", code=LogCode.LEADERSHIP_LOST, successor=str(self._election.holder))
 
     # Election
 
@@ -347,7 +372,7 @@ class FailoverManager:
         if role is ElectionRole.ACTIVE and self._term is None:
             await self._become_leader()
         elif role is not ElectionRole.ACTIVE and self._term is not None:
-            log.warning("deposed", code=LogCode.LEADERSHIP_LOST, successor=str(self._election.holder))
+            self._log_lost_leadership()
             term, self._term, self._admin = self._term, None, None
             term.prepare_stop()
             self._teardown_tasks.start(
@@ -396,6 +421,7 @@ class FailoverManager:
             self._term = None
             raise
         self._admin = term.admin
+        self._standbys_expected_until = self._clock() + STANDBY_RECONNECT_SECONDS
         self._registry.switch_publishers(term.publishers)
         self._leader_client.retire_upstreams()
         self._notify_takeover()

@@ -52,6 +52,7 @@ class LeaderServer:
         """
         self._response_counts: Counter[str] = Counter()
         self._candidates: set[UpstreamLeaseManager] = set()
+        self._status_received = asyncio.Event()
         self._change_count = 0
         """How often the set of services has changed since startup. While this is 0, no services are sent to
         standbys, which use their own configuration.
@@ -68,6 +69,11 @@ class LeaderServer:
     def has_candidate(self) -> bool:
         """Whether any standby is willing to take over."""
         return bool(self._candidates)
+
+    async def wait_for_candidate(self) -> None:
+        while not self.has_candidate:
+            self._status_received.clear()
+            await self._status_received.wait()
 
     def get_demand(self, service: str) -> RequestDemand:
         """Return the number of in-flight requests and the total number of responses that the standbys have
@@ -120,6 +126,7 @@ class LeaderServer:
                 lease_manager.release(message)
             elif isinstance(message, StandbyStatus):
                 (self._candidates.add if message.willing else self._candidates.discard)(lease_manager)
+                self._status_received.set()
                 if message.given:
                     self._on_config_json(message.given)
 
