@@ -6,8 +6,6 @@ takes its names from the fixture `fleet`: `DockerBalancer(fleet)` has the replic
 fleet's. Only `test_compose.py` has `Server-1`, `Server-2` …, the names that users get.
 """
 
-import fcntl
-import os
 import subprocess
 import uuid
 from collections.abc import Callable, Iterator
@@ -16,12 +14,11 @@ from pathlib import Path
 import pytest
 
 from analysis.harness.docker_cli import docker
-from loadbalancer.cli.compose.image import ensure_image
 from tests.support.docker.engine import (
-    ROOT,
     SERVER_IMAGE,
     new_fleet,
 )
+from tests.support.docker.shared_images import build_own_image, build_sample_images
 from tests.support.docker.user_project import UserProject
 
 TEST_TIMEOUT_SECONDS = 600
@@ -48,18 +45,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 @pytest.fixture(scope="session")
 def images(tmp_path_factory: pytest.TempPathFactory) -> None:
-    """Build both images with the compose file, once for all processes of pytest."""
-    if os.environ.get("TEST_PREBUILT_IMAGES"):
-        return
-    run = os.environ.get("PYTEST_XDIST_TESTRUNUID", str(os.getpid()))
-    with open(tmp_path_factory.getbasetemp().parent / f"images-{run}", "a+") as built:
-        fcntl.flock(built, fcntl.LOCK_EX)
-        if os.fstat(built.fileno()).st_size:
-            return
-        compose = ["docker", "compose", "--project-directory", str(ROOT), "build"]
-        done = subprocess.run(compose, capture_output=True, text=True, timeout=600)
-        assert done.returncode == 0, done.stderr[-5000:]
-        built.write("done")
+    build_sample_images(tmp_path_factory)
 
 
 @pytest.fixture
@@ -97,8 +83,8 @@ def ailing(images: None) -> Iterator[str]:
 
 
 @pytest.fixture(scope="module")
-def own_image() -> None:
-    ensure_image(None)
+def own_image(tmp_path_factory: pytest.TempPathFactory) -> None:
+    build_own_image(tmp_path_factory)
 
 
 @pytest.fixture

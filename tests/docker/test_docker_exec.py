@@ -16,7 +16,7 @@ from tests.support.harness import loadbalancer
 
 
 @pytest.fixture
-def container(fleet: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+def container(own_image: None, fleet: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     """A load balancer with process replicas, labelled as that of the current directory's project."""
     monkeypatch.chdir(tmp_path)
     (tmp_path / "compose.yaml").write_text(f"name: {fleet}\nservices: {{web: {{image: unused}}}}\n")

@@ -27,7 +27,7 @@ TESTS = (
 
 
 @pytest.fixture
-def podman(images: None) -> Iterator[None]:
+def podman(images: None, own_image: None) -> Iterator[None]:
     """Start Podman with the images that Docker has built, which saves a second compilation."""
     base = os.environ.get("BASE_IMAGE", "python:3.13-slim")
     save = ["docker", "save", base, "loadbalancer:latest", SERVER_IMAGE, ensure_image(None)]

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 import trustme
 
+from tests.support.docker.shared_images import build_sample_images
 from tests.support.harness import eventually
 from tests.support.swarm.engines import IMAGE, WAIT_TIMEOUT_SECONDS, SwarmCluster, enter_network, host_pid
 
@@ -35,11 +36,9 @@ FETCH_SCRIPT = (
 
 
 @pytest.fixture(scope="module")
-def image(engines: SwarmCluster) -> None:
+def image(engines: SwarmCluster, tmp_path_factory: pytest.TempPathFactory) -> None:
     """Build the image of the load balancer, and load it into all nodes."""
-    compose = ["docker", "compose", "--project-directory", str(ROOT), "build", "lb"]
-    built = subprocess.run(compose, capture_output=True, text=True, timeout=600)
-    assert built.returncode == 0, built.stderr[-5000:]
+    build_sample_images(tmp_path_factory)
     engines.run("load", "loadbalancer:latest")
 
 

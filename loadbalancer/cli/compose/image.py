@@ -94,7 +94,8 @@ def _build_image(name: str) -> None:
     result = subprocess.run(
         argv, input=make_build_context(), stdout=subprocess.PIPE, stderr=subprocess.STDOUT
     )
-    if result.returncode:
+    # If two projects build at once, the engine may refuse the second tag. Both images have the same content.
+    if result.returncode and not has_image(name):
         output = "\n".join(result.stdout.decode(errors="replace").splitlines()[-30:])
         raise CommandError(
             f"{output}\ncannot build the load balancer's image, which needs Docker Hub and PyPI; see the "

@@ -1,6 +1,7 @@
 """The name and the build context of the image that `up` builds from the installed package."""
 
 import io
+import os
 import tarfile
 import zipfile
 from collections.abc import Iterator
@@ -65,3 +66,23 @@ def test_prebuilt_image_needs_no_build_files(package: Path) -> None:
     assert image.choose_image("registry.example.com/lb:1") == "registry.example.com/lb:1"
     with expect_error(CommandError, ErrorCode.COMMAND_FAILED, "Dockerfile.lb", "--lb-image"):
         image.choose_image(None)
+
+
+def install_docker(folder: Path, monkeypatch: pytest.MonkeyPatch, build: str) -> None:
+    """Provide a `docker` that runs `build` for a build, and has the image once the file `built` exists."""
+    cases = f'"image inspect") test -e built ;; "build --force-rm") {build} ;;'
+    (folder / "docker").write_text(f'#!/bin/sh\ncase "$1 $2" in {cases} esac\n')
+    (folder / "docker").chmod(0o755)
+    monkeypatch.setenv("PATH", str(folder), prepend=os.pathsep)
+    monkeypatch.chdir(folder)
+
+
+def test_image_of_a_concurrent_build_is_used(package: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    install_docker(package.parent, monkeypatch, "touch built; exit 1")
+    assert image.ensure_image(None) == image.choose_image(None)
+
+
+def test_failed_build_shows_its_output(package: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    install_docker(package.parent, monkeypatch, "echo no space left; exit 1")
+    with pytest.raises(CommandError, match="no space left"):
+        image.ensure_image(None)
