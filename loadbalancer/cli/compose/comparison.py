@@ -18,6 +18,7 @@ from loadbalancer.cli.compose.plan import Plan, ProcessPlan, WebPlan
 from loadbalancer.cli.compose.project import ComposeProject, Container
 from loadbalancer.config.mounts import Mount, list_data_mounts
 from loadbalancer.config.service_spec import WEB, ServiceSpec
+from loadbalancer.fleet.state.config_merge import add_deployed_variables
 from loadbalancer.fleet.state.shared_replicas import restarts_replicas
 
 MAX_LISTED_FILES = 5
@@ -205,7 +206,8 @@ def list_unchanged_processes_to_replace(
         kind = web.get_process_type(process)
         if current.for_process(kind).container_template == spec.for_process(kind).container_template:
             unchanged.append(process)
-    return unchanged if restarts_replicas(current, spec) else []
+    planned = add_deployed_variables(spec, saved.current_version, saved.applied)  # `up` keeps them.
+    return unchanged if restarts_replicas(current, planned) else []
 
 
 def list_discarded_files(service: str, container: Container, diff: Sequence[str]) -> Iterator[PlanNote]:

@@ -147,14 +147,16 @@ def test_a_scaled_count_stays_until_the_file_changes_it() -> None:
     ("options", "replaced"),
     [({}, []), ({"start-timeout": 99}, []), ({"heartbeat-path": "/health"}, ["web"])],
 )
+@pytest.mark.parametrize("deployed_variables", [(), (("DEBUG", "1"),)])
 def test_an_option_can_replace_the_container_of_an_unchanged_service(
-    options: dict[str, Any], replaced: list[str]
+    options: dict[str, Any], replaced: list[str], deployed_variables: tuple[tuple[str, str], ...]
 ) -> None:
     def load_spec(plan: Plan) -> ServiceSpec:
         return tables.load_spec(plan, plan.webs[0], tables.read_table(plan, plan.webs[0], "/srv/shop"))
 
-    version = ServiceVersion(number=1, spec=load_spec(make_plan()))
-    saved = DesiredFleet.model_construct(versions=(version,), current=1)
+    applied = load_spec(make_plan())
+    version = ServiceVersion(number=1, spec=applied.model_copy(update={"env": deployed_variables}))
+    saved = DesiredFleet.model_construct(versions=(version,), current=1, applied=applied)
     plan = build_plan({**make_plan().model, "x-loadbalancer": options}, {"web": ()}, {}, {})
     found = comparison.list_unchanged_processes_to_replace(
         plan.webs[0], ObservedProject(saved={"shop-web": saved}), load_spec(plan)
