@@ -3,6 +3,8 @@
 A rollback restores a version's variables, including a secret that has been rotated since.
 """
 
+from collections.abc import Collection
+
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.state.desired import Deployment, DesiredFleet
 
@@ -17,7 +19,13 @@ def describe_rollback_effects(desired: DesiredFleet, record: Deployment) -> str 
     target = record.new if record.is_rolling_forward else record.old
     source_spec = desired.get_version(source).spec
     target_spec = desired.get_version(target).spec
-    before = _collect_variables(source_spec)
+    # Compose may have run such a service beside the earlier version, so the user expects it to stay.
+    stopped_workers = [
+        process.name
+        for process in source_spec.processes
+        if process.container_template and target_spec.get_process(process.name) is None
+    ]
+    before = _collect_variables(source_spec, excluded_types=stopped_workers)
     after = _collect_variables(target_spec)
     restored = sorted(name for name, value in after.items() if before.get(name) != value)
     removed = sorted(before.keys() - after.keys())
@@ -26,19 +34,19 @@ def describe_rollback_effects(desired: DesiredFleet, record: Deployment) -> str 
         sentences.append(f"these variables get their values of version {target} back: {', '.join(restored)}")
     if removed:
         sentences.append(f"these variables are removed: {', '.join(removed)}")
-    # Compose may have run such a service beside the earlier version, so the user expects it to stay.
     sentences += [
-        f"{process.name} is not a worker of version {target}, so it stops until you run `up` again"
-        for process in source_spec.processes
-        if process.container_template and target_spec.get_process(process.name) is None
+        f"{name} is not a worker of version {target}, so it stops until you run `up` again"
+        for name in stopped_workers
     ]
     return "; ".join(sentences) or None
 
 
-def _collect_variables(spec: ServiceSpec) -> dict[str, str]:
+def _collect_variables(spec: ServiceSpec, excluded_types: Collection[str] = ()) -> dict[str, str]:
     """Return a version's variables. One that belongs to a process type is named `NAME (TYPE)`."""
     variables = spec.all_variables
     for process in spec.processes:
+        if process.name in excluded_types:
+            continue
         own = (process.container_template.env if process.container_template else {}) | dict(process.env)
         variables.update({f"{name} ({process.name})": value for name, value in own.items()})
     return variables

@@ -65,7 +65,8 @@ async def test_rollback_names_a_worker_that_it_stops(world: ControlPlaneRig) -> 
     await world.start("", backend="docker")
     await up(world, build_options() | {"process": {}})
     await up(world, build_options())
-    assert "celery is not a worker of version 1" in (await world.call("DELETE", "/web/deploy"))["note"]
+    note = (await world.call("DELETE", "/web/deploy"))["note"]
+    assert note == "celery is not a worker of version 1, so it stops until you run `up` again"
 
 
 @pytest.mark.slow
