@@ -91,7 +91,7 @@ def _list_abandoned_volumes(web: WebPlan, observed: ObservedProject) -> Iterator
         for target, name in find_unnamed_mounts(replica).items():
             if name not in used:
                 message = (
-                    f"will use the container's data at {target}, but earlier data is in the volume "
+                    f"will use {target} from Compose's container, but earlier data is in the volume "
                     f"{name}; to return to that data, and to discard what the container has written, first "
                     f"run: docker rm --force {get_name(plain[0])}"
                 )
