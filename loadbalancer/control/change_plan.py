@@ -94,7 +94,6 @@ def plan_change(
     owners = state.find_volume_owners()
     names = {*request.specs, *request.names}
     dropped = projects.list_dropped(state, request.project, names)
-    dropped_paths = projects.find_dropped_paths(state, request.project, names)
     for name, entry in (active | after).items():
         if name not in after:
             # A service that an earlier command has removed may still be stopping.
@@ -114,13 +113,7 @@ def plan_change(
             notes += data_notes.check_added_paths(entry, paths)
             if service.desired is None:
                 if request.project:
-                    # A service that returns to its own data has not been renamed from a removed one.
-                    is_returning = name in state.retired_paths
-                    others = {
-                        other: paths
-                        for other, paths in dropped_paths.items()
-                        if other in dropped or not is_returning
-                    }
+                    others = projects.find_dropped_paths(state, request.project, names, name)
                     notes += data_notes.check_renamed_paths(entry, others)
                 changes.append(_make_change(name, "add", keys))
                 continue

@@ -94,14 +94,18 @@ def list_dropped(state: DesiredServices, project: str, names: Collection[str], f
     ]
 
 
-def find_dropped_paths(state: DesiredServices, project: str, names: Collection[str]) -> dict[str, list[str]]:
-    """Return the persistent paths of the project's services that are not among `names`, even after `down`."""
-    owners = state.projects
-    return {
-        name: paths
-        for name, paths in state.persistent_paths.items()
-        if owners.get(name) == project and name not in names
-    }
+def find_dropped_paths(
+    state: DesiredServices, project: str, names: Collection[str], added: str
+) -> dict[str, list[str]]:
+    """Return the persistent paths of the services from which the service `added` may have been renamed.
+    These are the project's services that are not among `names`, even after `down`.
+    """
+    # A service that returns to its own data has not been renamed from a removed one.
+    if added in state.retired_paths:
+        dropped = {*list_dropped(state, project, names)}
+    else:
+        dropped = {name for name, owner in state.projects.items() if owner == project and name not in names}
+    return {name: paths for name, paths in state.persistent_paths.items() if name in dropped}
 
 
 def find_deployed_code(desired: DesiredFleet, digest: str) -> UploadedCode | None:

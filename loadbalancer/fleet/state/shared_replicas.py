@@ -27,7 +27,7 @@ def inherit_replicas(new: ServiceVersion, base: ServiceVersion) -> ServiceVersio
     A version from `deploy` never keeps them, because that command also asks for a restart.
     """
     changed = config_merge.diff_options(base.spec, new.spec)
-    needs_restart = new.cause == "deploy" or not changed or restarts_replicas(base.spec, new.spec)
+    needs_restart = new.cause == "deploy" or not changed or not _RESTART_FREE_OPTIONS.issuperset(changed)
     if needs_restart or not _has_same_code(new, base):
         return new
     return new.model_copy(update={"replicas_of": base.replicas_of or base.number})
