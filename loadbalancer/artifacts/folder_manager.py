@@ -102,7 +102,7 @@ class FolderManager:
         self.root = self._store.root
         self._in_use = in_use
         self._persistent = PersistentPaths(self._store)
-        self._held_folder = ""
+        self._held_paths: Sequence[str] = ()
         self._link_lock = asyncio.Lock()
         self._retained: Collection[str] | None = None
         """The folders that the desired state refers to, or None until the state is first saved."""
@@ -200,14 +200,14 @@ class FolderManager:
             async with self._locks[current], self._link_lock:
                 await run_disk_io(self.root, take_over)
 
-    def hold_paths_of(self, name: str) -> None:
-        """Keep the linked paths of the folder `name` persistent, whatever is configured. "" ends that."""
-        self._held_folder = name
+    def hold_paths(self, paths: Sequence[str]) -> None:
+        """Keep `paths` persistent until the next call, whatever is configured."""
+        self._held_paths = paths
 
-    async def with_held_paths(self, paths: Sequence[str]) -> list[str]:
-        """Return the configured `paths` together with those that `hold_paths_of` keeps."""
-        add = partial(self._persistent.with_linked_paths, self._held_folder, paths)
-        return await run_disk_io(self.root, add)
+    def with_held_paths(self, paths: Sequence[str]) -> list[str]:
+        """Return the configured `paths` together with the held ones. A directory covers its contents."""
+        merged = {Path(path): path for path in (*self._held_paths, *paths)}
+        return [text for path, text in merged.items() if merged.keys().isdisjoint(path.parents)]
 
     async def mark_built(self, name: str) -> None:
         """Record that whatever a folder contains now is code or build output."""
@@ -278,7 +278,7 @@ class FolderManager:
             yield self.root / name
 
     def _link(self, name: str, *, is_used: bool) -> None:
-        paths = self._persistent.with_linked_paths(self._held_folder, self._persistent.read_paths())
+        paths = self.with_held_paths(self._persistent.read_paths())
         self._persistent.link(name, paths, may_replace=not is_used)
 
     def retain(self, names: Collection[str]) -> None:

@@ -68,12 +68,6 @@ class PersistentPaths:
     def read_linked_paths(self, name: str) -> list[str]:
         return _read_list(self._get_record(name))
 
-    def with_linked_paths(self, name: str, paths: Sequence[str]) -> list[str]:
-        """Return `paths` and those linked in the folder `name`, if any. A directory covers its contents."""
-        linked = self.read_linked_paths(name) if name else []
-        merged = {Path(path): path for path in (*linked, *paths)}
-        return [text for path, text in merged.items() if merged.keys().isdisjoint(path.parents)]
-
     def _get_record(self, name: str) -> Path:
         return self._store.root / f"{name}.linked"
 

@@ -143,7 +143,7 @@ async def _add_versions(
     if folders:
         store = FolderStore(backend.folders().root)
         paths = await run_disk_io(store.root, PersistentPaths(store).read_paths)
-        paths = await backend.folders().with_held_paths(paths)
+        paths = backend.folders().with_held_paths(paths)
         data += await run_disk_io(store.root, lambda: [*_list_folder_data(store, sorted(folders), paths)])
         service = service.model_copy(
             update={"folder_root": str(store.root), "persistent_paths": tuple(paths)}
@@ -172,7 +172,7 @@ def _list_folder_data(
 
 
 async def _export_folder(folders: FolderManager, name: str) -> AsyncGenerator[bytes]:
-    blocks = pack_folder(FolderStore(folders.root), name, await folders.with_held_paths(()))
+    blocks = pack_folder(FolderStore(folders.root), name, folders.with_held_paths(()))
     try:
         while block := await asyncio.to_thread(next, blocks, b""):
             yield block

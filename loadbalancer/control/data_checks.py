@@ -27,7 +27,7 @@ async def check_switch(
     notes = [*data_notes.check_detached_volumes("", running, new, running)]
     try:
         if running.files:
-            persistent = await fleet.folders().with_held_paths(persistent)
+            persistent = fleet.folders().with_held_paths(persistent)
         data = await compare_folders(fleet, running, new.files, persistent)
     except LoadBalancerError as error:
         message = f"cannot check whether files are left behind: {error}"

@@ -57,6 +57,8 @@ class ServiceEntry(BaseModel):
     """Access control options that override those in `options` until a configuration change is done, or while
     a version holds them. See `route_cutover`.
     """
+    held_paths: tuple[str, ...] = ()
+    """The persistent paths that `options` lack, but whose removal is not done. See `route_cutover`."""
     files: dict[str, FileSource] = Field(default={}, repr=False)
     """For each option whose value was read from a file, where it was read from. State saved by earlier
     releases lacks this field.
@@ -257,8 +259,11 @@ class DesiredServices(StoredState):
     def persistent_paths(self) -> dict[str, list[str]]:
         """The persistent paths of each service that is wanted, is being removed or is retired, by name."""
         entries = (*self.services, *self.wanted)
+        held = {entry.name: entry.held_paths for entry in self.services}
         return self.retired_paths | {
-            entry.name: paths for entry in entries if (paths := entry.persistent_paths)
+            entry.name: paths
+            for entry in entries
+            if (paths := [*entry.persistent_paths, *held.get(entry.name, ())])
         }
 
     def find_volume_owners(self) -> dict[str, str]:

@@ -69,7 +69,7 @@ def _list_owners(services: Iterable[ServiceEntry]) -> _Owners:
 def _choose_entry(
     active: ServiceEntry, wanted: ServiceEntry | None, progress: ServiceProgress
 ) -> tuple[ServiceEntry, bool]:
-    """Return a service's entry with the access controls to enforce, and whether its change is done."""
+    """Return a service's entry with its access controls and held paths, and whether its change is done."""
     is_done = wanted is not None and progress.is_done and active.options == wanted.options
     if wanted is not None and is_done:
         entry = wanted
@@ -80,6 +80,11 @@ def _choose_entry(
         entry = active
         access = merge_access(active.access, (wanted or active).access)
     entry = entry.with_options(entry.options, progress.add_held(access))
+    if progress.change is not None:
+        # The entry keeps a copy, because the record of a removed service is not loaded.
+        held = tuple(path for path in progress.change.previous_paths if path not in entry.persistent_paths)
+        if held != entry.held_paths:
+            entry = entry.model_copy(update={"held_paths": held})
     is_new = active.is_new and not progress.is_serving
     return entry if entry.is_new == is_new else entry.model_copy(update={"is_new": is_new}), is_done
 

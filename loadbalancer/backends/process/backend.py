@@ -317,9 +317,9 @@ class ProcessBackend(Backend):
         if self._folders is not None:
             await self._folders.persist(paths, current.files)
 
-    def hold_paths_of(self, folder: str) -> None:
+    def hold_paths(self, paths: Sequence[str]) -> None:
         if self._folders is not None:
-            self._folders.hold_paths_of(folder)
+            self._folders.hold_paths(paths)
 
     async def free_space(self, retained: Collection[str]) -> bool:
         return await self.folders().remove_others(retained)

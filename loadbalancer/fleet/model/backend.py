@@ -155,8 +155,8 @@ class Backend(Protocol):
         """Keep `paths` across version folders, starting with the data of the `current` version."""
         return
 
-    def hold_paths_of(self, folder: str) -> None:
-        """See `FolderManager.hold_paths_of`."""
+    def hold_paths(self, paths: Sequence[str]) -> None:
+        """See `FolderManager.hold_paths`."""
         return
 
     async def copy_from_image(self, version: ServiceVersion, path: str, archive: IO[bytes]) -> str | None:

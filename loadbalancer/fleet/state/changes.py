@@ -33,6 +33,9 @@ class ConfigChange(BaseModel):
             or log may contain it.
         spec: The configured spec.
         controls: The configured access controls.
+        persist: The configured persistent paths.
+        previous_paths: The persistent paths that were in effect before the change. They are forgotten once it
+            is done.
         fields: The fields of `spec` that the change edits, such as `image` or `env.NAME`.
         aborted_fields: The fields whose edits a user has aborted. Later changes inherit them until one is
             done, so that an unrelated edit cannot finish what the user stopped.
@@ -48,10 +51,26 @@ class ConfigChange(BaseModel):
     fingerprint: str = Field(default="", repr=False)
     spec: ServiceSpec
     controls: dict[str, Any] = Field(default={}, repr=False)
+    persist: tuple[str, ...] = ()
+    previous_paths: tuple[str, ...] = ()
     fields: tuple[str, ...] = ()
     aborted_fields: tuple[str, ...] = ()
     deployment: int | None = None
     reason: str | None = None
+
+    @property
+    def held_paths(self) -> tuple[str, ...]:
+        """The paths that stay persistent whatever is configured. A running change holds none, because its
+        version must start without the paths that it removes.
+        """
+        return () if self.stage is ChangeStage.RUNNING else self.previous_paths
+
+    @property
+    def effective_paths(self) -> tuple[str, ...]:
+        """The persistent paths that the next change inherits. Those of a refused change may be unusable."""
+        is_refused = self.stage is ChangeStage.FAILED and self.deployment is None
+        added = () if is_refused else self.persist
+        return tuple(dict.fromkeys((*self.previous_paths, *added)))
 
     def is_waiting_for(self, deployment: int) -> bool:
         return self.stage is ChangeStage.RUNNING and self.deployment == deployment
@@ -80,7 +99,8 @@ class ConfigChange(BaseModel):
         """Return the final record of a change that waits for no deployment while `current` serves."""
         missing = self.list_missing_fields(current)
         if not missing:
-            return self.model_copy(update={"stage": ChangeStage.DONE, "aborted_fields": (), "reason": None})
+            update = {"stage": ChangeStage.DONE, "aborted_fields": (), "previous_paths": (), "reason": None}
+            return self.model_copy(update=update)
         if {*missing} <= {*self.aborted_fields}:
             return self.model_copy(update={"stage": ChangeStage.ABORTED, "reason": None})
         if current is None:

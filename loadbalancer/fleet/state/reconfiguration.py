@@ -27,6 +27,7 @@ class ConfigRequest:
     spec: ServiceSpec
     fingerprint: str = field(repr=False)
     controls: Controls = field(default_factory=dict, repr=False)
+    persist: tuple[str, ...] = ()
     project: str = ""
     commit: str | None = None
     is_leaving: bool = False
@@ -39,6 +40,7 @@ class ConfigRequest:
             spec=options.service,
             fingerprint=options.fingerprint,
             controls=options.controls,
+            persist=options.persist,
             project=options.project,
             commit=options.commit,
             is_leaving=options.is_leaving,
@@ -134,6 +136,8 @@ def begin_change(desired: DesiredFleet, request: ConfigRequest) -> DesiredFleet:
         fingerprint=request.fingerprint,
         spec=request.spec,
         controls=request.controls,
+        persist=request.persist,
+        previous_paths=previous.effective_paths if previous else (),
         fields=tuple(dict.fromkeys(fields)),
         aborted_fields=previous.aborted_fields if previous else (),
     )

@@ -173,3 +173,14 @@ def test_failed_up_removes_no_path(tmp_path: Path) -> None:
 
         assert_succeeds(up(lb, tmp_path, 3, ""))
         assert get(lb, "/").json == []
+
+
+def test_failed_up_restores_no_path_that_was_removed_earlier(tmp_path: Path) -> None:
+    with LoadBalancer(replicas=1) as lb:
+        assert_succeeds(up(lb, tmp_path, 0, PERSIST))
+        get(lb, "/7")
+        assert_succeeds(up(lb, tmp_path, 1, ""))
+        roll_back(lb)
+        assert up(lb, tmp_path, 2, "", mode="invalid syntax").error_code is ErrorCode.DEPLOYMENT_FAILED
+        assert_succeeds(loadbalancer("rollback", "2", "--service", "shop", "--url", url_of(lb)))
+        assert get(lb, "/").json == []

@@ -88,7 +88,7 @@ class FakeFolders:
     def has(self, name: str) -> bool:
         return name in self.contents
 
-    async def with_held_paths(self, paths: list[str]) -> list[str]:
+    def with_held_paths(self, paths: list[str]) -> list[str]:
         return paths
 
     async def compare_data(self, running: str, new: str, persistent: object, ignored: object) -> FolderData:

@@ -2,11 +2,15 @@
 
 from typing import Any
 
+import pytest
+
 from tests.support.control.rig import ControlPlaneRig, scenario
 
 
-async def up(world: ControlPlaneRig, project: str, name: str, paths: list[str], query: str = "") -> Any:
-    options = {"command": "serve", "host": name, "replicas": 1, "persist": paths}
+async def up(
+    world: ControlPlaneRig, project: str, name: str, paths: list[str], query: str = "", **edits: str
+) -> Any:
+    options = {"command": "serve", "host": name, "replicas": 1, "persist": paths, **edits}
     body = {"services": {name: {"options": options}}, "names": [name]}
     status, message = await world.admin_request("PUT", f"/lb/projects/{project}{query}", body)
     assert status == 200, message
@@ -52,3 +56,20 @@ async def test_paths_are_compared_with_those_before_down(world: ControlPlaneRig)
     for name, paths in (("old", []), ("new", ["media/"])):
         (note,) = await up(world, "shop", name, paths, "?check=true")
         assert note["code"] == "detaches_data"
+
+
+@pytest.mark.parametrize("stage", ["failed", "done"])
+@scenario
+async def test_path_counts_for_a_rename_until_its_removal_is_done(world: ControlPlaneRig, stage: str) -> None:
+    await world.start("", backend="process")
+    await up(world, "shop", "old", ["app.db", "media/"])
+    command = "crash" if stage == "failed" else "serve"
+    for variable in ("A=1", "A=2"):
+        await up(world, "shop", "old", ["media/"], command=command, env=variable, bake="10")
+        assert world.controllers["old"].status.stage == stage
+    await world.restart("kill", backend="process")
+    notes = await up(world, "shop", "new", ["app.db"], "?check=true")
+    assert [note["needs_confirmation"] for note in notes] == ([True] if stage == "failed" else [])
+
+    await world.admin_request("DELETE", "/lb/projects/shop?services=old")
+    assert await up(world, "shop", "new", ["app.db"], "?check=true") == notes
