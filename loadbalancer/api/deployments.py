@@ -79,6 +79,7 @@ class DeploymentSchema(_PreviousVersion):
         jobs: The IDs of its commands in `/lb/jobs`.
         note: What the user should know about the deployment.
         data_notes: Warnings about data. Only the response that starts the deployment has them.
+        lacks_route: True if the service has no route yet, so that no request reaches the version `from`.
         outcome: Whether the command's change serves. It requires `id` or `key` in the query.
     """
 
@@ -97,6 +98,7 @@ class DeploymentSchema(_PreviousVersion):
     jobs: NotRequired[list[str]]
     note: NotRequired[str]
     data_notes: NotRequired[list[PlanNote]]
+    lacks_route: NotRequired[bool]
     outcome: NotRequired[Outcome]
     failure: NotRequired[FailureDetails]
 

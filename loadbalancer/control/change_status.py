@@ -102,5 +102,5 @@ def _describe_undeployed(
     if active.has_routes_of(wanted):
         return ChangeStatus(change.stage, ConfigFailureCause.ROLLED_BACK, message)
     if not active.is_new:
-        message = f"keeps its old route: {message}"
+        message = f"{'keeps its old route' if active.routes else 'has no route'}: {message}"
     return ChangeStatus(change.stage, ConfigFailureCause.ADDRESS_KEPT, message)

@@ -173,6 +173,10 @@ class ServiceController:
         """The project that the service belongs to, or "" if it belongs to none."""
         return (self.wanted or self.active).project
 
+    @property
+    def lacks_route(self) -> bool:
+        return bool(self.wanted and self.wanted.routes and not self.active.routes)
+
     async def check_data(self, running: ServiceSpec, new: ServiceSpec) -> list[PlanNote]:
         return await check_switch(self.fleet, running, new, self.active.persistent_paths)
 

@@ -48,6 +48,10 @@ class ManagedService(Protocol):
     def env_sources(self) -> Mapping[str, str]:
         """The env file of each configured variable that comes from one."""
 
+    @property
+    def lacks_route(self) -> bool:
+        """Whether routes are configured for the service, but it has no active one."""
+
     async def check_data(self, running: ServiceSpec, new: ServiceSpec) -> list[PlanNote]:
         """Return the warnings about data for a switch between two versions."""
 

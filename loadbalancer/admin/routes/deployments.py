@@ -260,6 +260,12 @@ async def _read_key() -> str:
     return f"{key}:{(await fingerprint_request()).hex()[:16]}" if key else ""
 
 
+def _respond_with_deployment(state: DeploymentSchema, status: int = 200) -> Response:
+    if state["from"] is not None and current_service().lacks_route:
+        state["lacks_route"] = True
+    return success_response(state, status)
+
+
 async def _respond_with_data_notes(state: DeploymentSchema, previous: ServiceVersion | None) -> Response:
     """Respond to a request that has started a switch away from the version `previous`."""
     service = current_service()
@@ -268,7 +274,7 @@ async def _respond_with_data_notes(state: DeploymentSchema, previous: ServiceVer
     spec = specs.get(target["version"]) if target else None
     if previous and spec and (notes := await service.check_data(previous.spec, spec)):
         state["data_notes"] = notes
-    return success_response(state, 202)
+    return _respond_with_deployment(state, 202)
 
 
 def add_deployment_routes(app: Quart) -> None:
@@ -300,7 +306,7 @@ def add_deployment_routes(app: Quart) -> None:
         query = parse_query(DeploymentQuery, {"int_parsing": "id must be a deployment number, not {value}"})
         fleet, key = current_service().fleet, _hash_key(query.key)
         if query.id is None and not key:
-            return success_response(fleet.describe_deployment().as_dict())
+            return _respond_with_deployment(fleet.describe_deployment().as_dict())
         fleet.check_open()
         if (record := fleet.desired.follow(key, query.id)) is None:
             raise UnknownDeploymentError(
@@ -308,7 +314,7 @@ def add_deployment_routes(app: Quart) -> None:
             )
         state = fleet.describe_deployment(record).as_dict()
         state["outcome"] = record.get_outcome(key)
-        return success_response(state)
+        return _respond_with_deployment(state)
 
     @app.delete("/lb/deploy")
     @document_querystring(RollbackQuery)

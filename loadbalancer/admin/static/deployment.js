@@ -63,7 +63,7 @@ export class Deployment {
 }
 
 /** Say what is happening or has happened, and which version visitors get. */
-function describe({ state, cause, from, to, since, waiting }) {
+function describe({ state, cause, from, to, since, waiting, lacks_route: lacksRoute }) {
   const subject = `Version ${to.version}${image(to)}`;
   if (state === "idle") return to.version ? `${subject} is the first version.` : "Nothing was deployed.";
   if (state === "done") return `${subject} was deployed on ${dateTime(since)}.`;
@@ -72,6 +72,7 @@ function describe({ state, cause, from, to, since, waiting }) {
   if (waiting) return `${subject} waits until the state can be saved: ${waiting}.`;
   if (state !== "rolled-back") return `${subject} is being deployed. This stage began at ${time(since)}.`;
   const outcome = gotNoVisitors(cause) ? "was not deployed and got no visitors" : "was rolled back";
+  if (lacksRoute) return `${subject} ${outcome}. The service has no route, so no version is serving.`;
   const serving = from ? ` Version ${from.version} is ${cause === "manual" ? "serving again" : "still serving"}.` : "";
   return `${subject} ${outcome}.${serving}`;
 }

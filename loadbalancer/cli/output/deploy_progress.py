@@ -187,7 +187,9 @@ def describe_failure(state: DeploymentSchema, *, is_rollback: bool, service: str
         text = f"{subject} was not deployed."
     else:
         text = f"{subject} was rolled back."
-    if state["from"] is not None:
+    if state.get("lacks_route"):
+        text += " The service has no route, so no version is serving."
+    elif state["from"] is not None:
         text += f" Version {state['from']['version']} is still serving."
     if cause not in ("manual", "preparation_failed", "shutdown"):
         text += f"\nFor its output, run: {cli_hint(f'logs --version {number}', service)}"

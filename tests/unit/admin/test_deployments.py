@@ -130,6 +130,7 @@ async def test_openapi_uses_wire_field_names() -> None:
         "waiting",
         "baked",
         "data_notes",
+        "lacks_route",
         "failure",
         "checks",
         "jobs",
