@@ -14,7 +14,8 @@ def list_volumes(fleet: str) -> list[str]:
 
 
 async def test_experiment_leaves_no_volumes_or_image_tags() -> None:
-    async with run_system("docker", 1, ("--heartbeat-timeout", "20")) as system:
+    # A first replica would take the name Server-1, which `test_compose.py` needs. `/add` picks random names.
+    async with run_system("docker", 0, ("--heartbeat-timeout", "20")) as system:
         fleet = f"analysis-{system.port}"
         await system.change_replicas("POST", "/add", {"n": 1, "hostnames": []})
         assert any(name.startswith("loadbalancer-document-") for name in list_volumes(fleet))
