@@ -9,6 +9,7 @@ from analysis.harness.docker_cli import docker
 from tests.support.admin.credentials import TOKEN, sign_in
 from tests.support.docker.project import ComposeProject
 from tests.support.docker.standby import get_health, run_leader_and_standby
+from tests.support.election import extend_election_timeouts
 from tests.support.harness import LoadBalancer, eventually, free_port, request
 
 pytestmark = pytest.mark.usefixtures("images")
@@ -32,7 +33,7 @@ def test_image_health_check_and_cli_use_admin_address(address: str) -> None:
 def test_standby_forwards_admin_requests_only_on_admin_port(fleet: str) -> None:
     port = free_port()
     options = ("--backend", "docker", "--fleet", fleet, "--standby", "--admin-listen")
-    standby = LoadBalancer(*options, f"127.0.0.1:{port}", replicas=0)
+    standby = extend_election_timeouts(LoadBalancer(*options, f"127.0.0.1:{port}", replicas=0))
     with LoadBalancer(*options, f"127.0.0.1:{free_port()}", replicas=0), standby:
         assert standby.call("GET", "/rep").status == 404
         assert request(port, "GET", "/rep").status == 200

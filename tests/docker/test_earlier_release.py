@@ -10,6 +10,7 @@ from analysis.harness.docker_cli import docker
 from loadbalancer.log_codes import LogCode
 from tests.support.docker.balancer import DockerBalancer
 from tests.support.docker.engine import list_containers
+from tests.support.election import extend_election_timeouts
 from tests.support.harness import eventually
 from tests.support.hot_restart import hot_restart
 from tests.support.releases import BEFORE_1_0, WITH_HOT_RESTART, WITH_SERVICES, Installation, extract_release
@@ -101,10 +102,9 @@ def test_standby_follows_and_replaces_leader_of_another_release(
     fleet: str, tmp_path: Path, commit: str, earlier: str
 ) -> None:
     env = {earlier: Installation(commit, tmp_path).env}
-    with (
-        DockerBalancer(fleet, "--standby", replicas=1, env=env.get("leader")) as leader,
-        DockerBalancer(fleet, "--standby", replicas=0, env=env.get("standby")) as standby,
-    ):
+    leader = DockerBalancer(fleet, "--standby", replicas=1, env=env.get("leader"))
+    standby = DockerBalancer(fleet, "--standby", replicas=0, env=env.get("standby"))
+    with extend_election_timeouts(leader), extend_election_timeouts(standby):
         leader.wait_for(LogCode.STANDBY_CONNECTED)
         eventually(lambda: standby.request_status() == 200, "the standby knows the replica")
         with StrictLoad(standby.port) as load:

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from loadbalancer.log_codes import LogCode
+from tests.support.election import extend_election_timeouts
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually, free_port
 from tests.support.pebble import INSTALLED, SKIP_REASON, Pebble
 from tests.support.raw import connect_tls
@@ -20,7 +21,7 @@ def make_balancer(fleet: str, folder: Path, *options: str) -> LoadBalancer:
     shared = ("--backend", "docker", "--fleet", fleet, "--standby", "--empty")
     lb = LoadBalancer(*shared, "--acme-folder", str(folder), *options, replicas=None)
     # A busy machine must cause neither a takeover nor a timeout.
-    lb.change("loadbalancer.standby.election", LEADER_TIMEOUT_SECONDS=WAIT_TIMEOUT)
+    extend_election_timeouts(lb)
     lb.change("loadbalancer.standby.certificate_server", CHALLENGE_TIMEOUT_SECONDS=WAIT_TIMEOUT)
     lb.change("loadbalancer.standby.certificates", ORDER_DELAY_SECONDS=0)
     return lb

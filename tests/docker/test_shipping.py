@@ -33,6 +33,7 @@ from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.fleet.model.backend import resolve_version
 from tests.support.deployments import assert_succeeds, url_of, versions, write_random_file
 from tests.support.docker.balancer import DockerBalancer
+from tests.support.election import extend_election_timeouts
 from tests.support.error_assertions import raises_code
 from tests.support.faulty_proxy import FaultyProxy
 from tests.support.folders import write_files
@@ -117,10 +118,9 @@ def test_push_survives_unreliable_network_and_sends_only_new_layers(
 @pytest.mark.wording
 def test_standby_forwards_image(fleet: str, site: Path) -> None:
     data = write_random_file(site, 3_000_000)
-    with (
-        DockerBalancer(fleet, *FILE_SERVER_OPTIONS, "--standby", replicas=1) as active,
-        DockerBalancer(fleet, *FILE_SERVER_OPTIONS, "--standby", replicas=0) as standby,
-    ):
+    active = DockerBalancer(fleet, *FILE_SERVER_OPTIONS, "--standby", replicas=1)
+    standby = DockerBalancer(fleet, *FILE_SERVER_OPTIONS, "--standby", replicas=0)
+    with extend_election_timeouts(active), extend_election_timeouts(standby):
         output = assert_succeeds(deploy(url_of(standby), fleet, "--build", str(site), "--service", "default"))
         assert "again" not in output
         assert active.call("GET", "/noise").body == data

@@ -17,6 +17,7 @@ from tests.support.docker.balancer import DockerBalancer
 from tests.support.docker.engine import list_containers
 from tests.support.docker.engine_recorder import EngineRecorder
 from tests.support.docker.standby import get_health, run_leader_and_standby
+from tests.support.election import extend_election_timeouts
 from tests.support.harness import LoadBalancer, eventually
 from tests.support.load import background_load
 from tests.support.middleware_rig import ANN_CREDENTIALS, ANN_ENTRY
@@ -102,7 +103,7 @@ def test_failover_fails_no_request(fleet: str, options: tuple[str, ...]) -> None
 def test_deposed_leader_changes_nothing(fleet: str, tmp_path: Path) -> None:
     with (
         EngineRecorder(tmp_path, "first", "second") as recorder,
-        run_leader_and_standby(fleet, recorder=recorder) as (active, other),
+        run_leader_and_standby(fleet, recorder=recorder, detects_stalls=True) as (active, other),
     ):
         victim = active.names[0]
         started_at, until = time.time(), len(recorder.changes())
@@ -206,9 +207,10 @@ def test_disconnected_standby_discovers_replicas(
 
 
 def test_standby_options_are_deployed_and_survive_takeover(fleet: str) -> None:
-    first = DockerBalancer(fleet, "--standby", replicas=1)
+    first = extend_election_timeouts(DockerBalancer(fleet, "--standby", replicas=1))
     first.change("loadbalancer.fleet.deploy.deployer", DEFAULT_BAKE_SECONDS=0)
-    with first, DockerBalancer(fleet, "--standby", "--env", "MARK=two", replicas=0) as second:
+    second = extend_election_timeouts(DockerBalancer(fleet, "--standby", "--env", "MARK=two", replicas=0))
+    with first, second:
         assert first.wait_for(LogCode.CONFIG_APPLIED)["changes"] == ["default: env"]
         first.wait_for(LogCode.DEPLOYMENT_DONE)
         before = first.container_ids()

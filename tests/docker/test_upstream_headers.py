@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from loadbalancer.log_codes import LogCode
+from tests.support.election import extend_election_timeouts
 from tests.support.releases import WITH_PROCESS_TYPES
 from tests.support.upstream_headers import expect, run, run_site
 
@@ -13,7 +14,10 @@ def test_standby_keeps_the_key_of_a_restored_version(fleet: str, tmp_path: Path)
     options = ("--backend", "docker", "--fleet", fleet, "--standby")
     with run_site(tmp_path) as site:
         site.configure("a", "secret-a")
-        with site.make_load_balancer(*options) as leader, site.make_load_balancer(*options) as standby:
+        with (
+            extend_election_timeouts(site.make_load_balancer(*options)) as leader,
+            extend_election_timeouts(site.make_load_balancer(*options)) as standby,
+        ):
             expect(standby, "a secret-a")
             assert site.apply(leader, "b", "secret-b") == 0
             expect(standby, "b secret-b")

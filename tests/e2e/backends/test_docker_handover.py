@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+from tests.support.election import EXTEND_ELECTION_TIMEOUTS, extend_election_timeouts
 from tests.support.fake_engine import FakeEngine
 from tests.support.harness import eventually
 
@@ -24,8 +25,8 @@ runpy.run_module("loadbalancer", run_name="__main__")
 def test_sigterm_during_takeover_removes_replicas(tmp_path: Path) -> None:
     with FakeEngine(tmp_path) as engine:
         second = engine.load_balancer("--standby", replicas=0)
-        second.replace_program("-c", SIGTERM_DURING_TAKEOVER)
-        with engine.load_balancer("--standby", replicas=0) as first, second:
+        second.replace_program("-c", EXTEND_ELECTION_TIMEOUTS + SIGTERM_DURING_TAKEOVER)
+        with extend_election_timeouts(engine.load_balancer("--standby", replicas=0)) as first, second:
             assert first.call("POST", "/add", {"n": 1}).status == 200
             eventually(lambda: second.call("GET", "/home").status == 200, "it follows")
             assert first.stop() == 0

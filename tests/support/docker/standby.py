@@ -6,6 +6,7 @@ from contextlib import ExitStack, contextmanager
 
 from tests.support.docker.balancer import DockerBalancer
 from tests.support.docker.engine_recorder import EngineRecorder
+from tests.support.election import extend_election_timeouts
 from tests.support.harness import LoadBalancer, eventually
 
 
@@ -15,8 +16,13 @@ def run_leader_and_standby(
     *options: str,
     recorder: EngineRecorder | None = None,
     env: Mapping[str, str] | None = None,
+    detects_stalls: bool = False,
 ) -> Iterator[tuple[DockerBalancer, DockerBalancer]]:
-    """Yield the active load balancer of a fleet of two replicas, and one that stands by."""
+    """Yield the active load balancer of a fleet of two replicas, and one that stands by.
+
+    Args:
+        detects_stalls: Whether the standby takes over from a leader that is only silent.
+    """
     first, second = (
         DockerBalancer(
             fleet,
@@ -26,6 +32,9 @@ def run_leader_and_standby(
         )
         for name, number in (("first", 2), ("second", 0))
     )
+    extend_election_timeouts(first)
+    if not detects_stalls:
+        extend_election_timeouts(second)
     with ExitStack() as stack:
         first.start()
         stack.callback(first.kill)
