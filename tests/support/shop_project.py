@@ -5,7 +5,14 @@ from typing import Any
 
 from tests.support.deployments import url_of
 from tests.support.folders import write_files
-from tests.support.harness import PYTHON, CommandResult, HttpResponse, LoadBalancer, loadbalancer
+from tests.support.harness import (
+    HEARTBEAT_TIMEOUT,
+    PYTHON,
+    CommandResult,
+    HttpResponse,
+    LoadBalancer,
+    loadbalancer,
+)
 
 APP = """
 import json, os
@@ -27,6 +34,7 @@ folder = "."
 env-file = "secrets"
 command = '{PYTHON} -S app.py'
 replicas = 1
+heartbeat-timeout = {HEARTBEAT_TIMEOUT}
 static = {{"/static" = "public"}}
 """
 

@@ -16,7 +16,14 @@ from loadbalancer.error_codes import ErrorCode
 from loadbalancer.log_codes import LogCode
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.folders import write_files
-from tests.support.harness import PYTHON, CommandResult, LoadBalancer, eventually, loadbalancer
+from tests.support.harness import (
+    HEARTBEAT_TIMEOUT,
+    PYTHON,
+    CommandResult,
+    LoadBalancer,
+    eventually,
+    loadbalancer,
+)
 from tests.support.shop_project import describe, get, run_in
 
 APP = """
@@ -47,6 +54,7 @@ folder = "."
 command = '{PYTHON} -S app.py'
 build-command = "touch bundle.js"
 replicas = 1
+heartbeat-timeout = {HEARTBEAT_TIMEOUT}
 keep-versions = 2
 skew-window = 0
 """

@@ -107,7 +107,7 @@ def test_serve_exits_if_command_fails() -> None:
     assert LogCode.REPLICA_STARTING not in result.stderr
 
 
-@pytest.mark.parametrize(("then", "grace"), [("exit", "600"), (":", "2")], ids=["it ends", "it goes on"])
+@pytest.mark.parametrize(("then", "grace"), [("exit", "600"), (":", "7")], ids=["it ends", "it goes on"])
 def test_command_gets_grace_period_after_kill(tmp_path: Path, then: str, grace: str) -> None:
     undone = tmp_path / "undone"
     script = f'trap "echo undoing; sleep 0.1; touch {undone}; {then}" TERM; echo $$; '

@@ -68,6 +68,7 @@ def steady_requests(lb: LoadBalancer, host: str = "shop.test") -> Iterator[list[
 def test_one_commit_is_one_version_and_a_rollback_restores_all_of_it(tmp_path: Path) -> None:
     shop = tmp_path / "shop"
     started = tmp_path / "started"
+    started.touch()
     released = tmp_path / "released"
 
     def commit(number: int, worker: str, private: str) -> None:

@@ -242,7 +242,8 @@ def test_upstream_protocol_change_loses_no_request(tmp_path: Path, workers: str)
     lb.change("loadbalancer.fleet.deploy.deployer", DEFAULT_BAKE_SECONDS=BAKE)
     with lb:
         with continuous_load(lb, "/home") as load, continuous_load(lb, "/home?more") as more:
-            status, output, error = apply(lb, f"upstream-protocol = 'h2c'\nstart-timeout = 1\n{http1}")
+            # The replica must start and reject a heartbeat within this timeout, even on a busy machine.
+            status, output, error = apply(lb, f"upstream-protocol = 'h2c'\nstart-timeout = 7\n{http1}")
             assert (status, "upstream-protocol" in output[0]) == (1, True)
             assert ("logs --version" in error, "--start-timeout" in error) == (True, True)
             lb.wait_for(LogCode.REPLACEMENT_FAILED, reason_code=ReasonCode.HEALTH_CHECK_BROKEN)

@@ -50,6 +50,8 @@ def test_reports_failed_requests_without_queries(lb: LoadBalancer) -> None:
     )
     broken = make_script_header(b"HTTP/1.1 500 X\r\nContent-Length: 0\r\n\r\n")
     assert lb.call("POST", "/broken?secret=1", b"x", broken).status == 500
+    # Failures are numbered as they are reported, and the next request may reach another proxy process.
+    eventually(lambda: len(get_history_event(lb)["failures"]) == 1, "the first failure is reported")
     assert lb.call("GET", "/garbled?secret=1", headers=make_script_header(b"no HTTP\r\n\r\n")).status == 502
 
     def all_told() -> bool:

@@ -24,6 +24,7 @@ from loadbalancer.proxy.middleware.auth_connections import (
     AuthServiceError,
     AuthUnreachableError,
 )
+from tests.support.proxy.static_rig import wait_until
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
 CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -196,9 +197,8 @@ async def test_idle_timeout_applies_only_between_requests(monkeypatch: pytest.Mo
     monkeypatch.setattr(auth_connections, "UPSTREAM_IDLE_SECONDS", 0.1)
     clock = asyncio.get_running_loop().time
     async with pool_for([OK, *SILENCE], [OK, *SILENCE]) as pool:
-        await get(pool)
-        await asyncio.sleep(0.15)
-        assert pool.is_unused
+        await get(pool, 3600)  # Only the idle timeout can close this connection in time.
+        await wait_until(lambda: pool.is_unused)
         await get(pool)
         started_at = clock()
         with pytest.raises(TimeoutError):
