@@ -42,6 +42,9 @@ LOAD_TIMEOUT_SECONDS, MIN_LOAD_BYTES_PER_SECOND = 300, 2_000_000
 `MIN_LOAD_BYTES_PER_SECOND` bytes.
 """
 
+LIST_ALL_TIMEOUT_SECONDS = 120.0
+"""The containerd image store computes the size of each listed image, which is slow on a busy server."""
+
 log = structlog.get_logger(__name__)
 
 
@@ -114,7 +117,7 @@ class ImageLoader:
         return ImageUploadResult([], name, image.id)
 
     async def _list_image_ids(self, *, intermediate: bool = False) -> list[str]:
-        async with engine_call("list the images"):
+        async with engine_call("list the images", LIST_ALL_TIMEOUT_SECONDS):
             return [image["Id"] for image in await self._docker.images.list(all=intermediate)]
 
     async def _get_layers(self, image_id: str) -> list[str]:
