@@ -46,18 +46,19 @@ def run_in_shell(command: str, port: int, directory: Path = ROOT) -> str:
     return result.stdout
 
 
-def run_console_examples(port: int, benchmark_address: str = "") -> None:
+def run_console_examples(port: int, benchmark_address: str = "", *, has_benchmark: bool = True) -> None:
     """Run every command that the README shows with its output against three sample replicas, and compare.
 
-    The benchmark sends its 10,000 concurrent requests to `benchmark_address`, or else to `port`.
+    The benchmark sends its 10,000 concurrent requests to `benchmark_address`, or else to `port`. They time
+    out on a busy machine, so a test that has the benchmark must be `exclusive`.
     """
     steps = split_steps("".join(find_examples("console")))
     assert len(steps) == 5
     for command, shown in steps:
-        if command.startswith("make load"):
-            check_benchmark(command, port, benchmark_address)
-        else:
+        if not command.startswith("make load"):
             assert _mask_random_names(run_in_shell(command, port)) == _mask_random_names(shown)
+        elif has_benchmark:
+            check_benchmark(command, port, benchmark_address)
 
 
 def _mask_random_names(output: str) -> str:

@@ -108,12 +108,20 @@ def read_first_event(command: str, port: int) -> str:
     return event
 
 
+@pytest.mark.exclusive
+@pytest.mark.timeout(300)
+def test_benchmark_loses_no_request(tmp_path: Path) -> None:
+    checkout = Checkout(tmp_path)
+    with checkout.serve("make run", replicas=3):
+        run_console_examples(checkout.port)
+
+
 @pytest.mark.timeout(900)
 def test_examples_work_in_order(tmp_path: Path) -> None:
     checkout = Checkout(tmp_path)
     port = checkout.port
     with checkout.serve("make run", replicas=3):
-        run_console_examples(port)
+        run_console_examples(port, has_benchmark=False)
         assert request(port, "GET", "/lb/").status == 200
     with checkout.serve("loadbalancer serve --empty", replicas=0):
         deploy_and_roll_back(tmp_path / "shop", port)
