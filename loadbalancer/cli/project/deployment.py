@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
-from loadbalancer.advice import format_keys
+from loadbalancer.advice import cli_hint, format_keys
 from loadbalancer.api.plan import list_details, list_keys, read_plan
 from loadbalancer.cli.client import waiting
 from loadbalancer.cli.client.admin_client import AdminClient
@@ -163,8 +163,22 @@ class ProjectDeployment:
             message = f"{service.name}: the upload failed, and nothing was deployed: {error}"
             raise CommandError(message, code=error.code) from None
 
+    def _wait_for_added_replicas(self, service: ServiceTable) -> None:
+        """Wait until each new replica is up or has failed once. No deployment follows a higher count."""
+        client = self._client.for_service(service.name)
+        with suppress(CommandError):  # The status tells whether the service is gone or lacks replicas.
+            for _ in waiting.poll(START_TIMEOUT_SECONDS):
+                if not any(
+                    replica["state"] == "starting" and not replica["restarts"]
+                    for process in client.list_processes()["processes"]
+                    for replica in process["replicas"]
+                ):
+                    return
+
     def _check_serving(self, service: ServiceTable, *, is_changed: bool) -> str:
         """Print how a service serves, or return why it does not. Its change may be done long since."""
+        if is_changed:
+            self._wait_for_added_replicas(service)
         for _ in waiting.poll(START_TIMEOUT_SECONDS):
             status = self._client.get_status(retry_if=waiting.is_restarting)
             rows = {row["service"]: row for row in status["services"]}
@@ -179,10 +193,20 @@ class ProjectDeployment:
                 break
         if lacks_workers(row) or _is_outage(row, is_changed=is_changed):
             return problems[0] if problems else "it is still starting"
+        if is_changed and row["state"] != "impaired":  # The status names only the most severe problem.
+            problems += _describe_missing_replicas(row)
         for problem in problems:
             print(f"warning: {service.name}: {add_destination(problem)}", file=sys.stderr)
         print_serving(row, self._client.address)
         return ""
+
+
+def _describe_missing_replicas(row: ServiceSummary) -> Iterator[str]:
+    up = row["up"] + sum(worker["up"] for worker in row["workers"])
+    desired = row["N"] + sum(worker["desired"] for worker in row["workers"])
+    if up < desired:
+        command = cli_hint("status", row["service"])
+        yield f"only {up} of {desired} replicas are up; run `{command}` to see why"
 
 
 def _describe_kept_edits(change: ServiceChange, state: DeploymentSchema | None) -> Iterator[str]:

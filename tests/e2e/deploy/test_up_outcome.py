@@ -72,6 +72,26 @@ def test_up_does_not_say_that_a_service_in_maintenance_serves(lb: LoadBalancer, 
     assert "is in maintenance" in result.stdout
 
 
+@pytest.mark.wording
+def test_up_waits_for_added_replicas(lb: LoadBalancer, tmp_path: Path) -> None:
+    broken = tmp_path / "broken"
+    app = f"import os\nassert not os.path.exists({str(broken)!r})\n{APP.replace('STATUS', '200')}"
+
+    def scale(count: int) -> str:
+        table = TABLE.replace("replicas = 1", f"replicas = {count}")
+        result = run_up(lb, write_files(tmp_path / "shop", {"app.py": app, "lb.toml": table}))
+        assert_succeeds(result)
+        return result.stderr
+
+    scale(1)
+    assert "warning" not in scale(2)
+    assert lb.call("GET", "/lb/status").json["message"]["services"][0]["up"] == 2
+    broken.touch()
+    assert "warning: shop: 2 of 3 replicas are in rotation: " in scale(3)
+    assert_succeeds(loadbalancer("pause", "--maintenance", "--url", url_of(lb)))
+    assert "warning: shop: only 2 of 4 replicas are up" in scale(4)
+
+
 def test_failed_up_names_the_service_that_it_has_deployed(lb: LoadBalancer, tmp_path: Path) -> None:
     table = TABLE + '[service.blog]\nhost = "blog.test"\nstatic = "."\n'
     result = run_up(
