@@ -99,6 +99,7 @@ class ErrorCode(StrEnum):
     INVALID_VARIABLE_VALUE = "invalid_variable_value"
     INVALID_VOLUME = "invalid_volume"
     INVALID_WEBSOCKET_HANDSHAKE = "invalid_websocket_handshake"
+    LAST_HEALTHY_REPLICA = "last_healthy_replica"
     LEADER_LOST = "leader_lost"
     LISTEN_FAILED = "listen_failed"
     MAINTENANCE = "maintenance"

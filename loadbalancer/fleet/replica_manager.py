@@ -9,6 +9,7 @@ import random
 from collections.abc import Callable, Collection, Sequence
 from itertools import count, islice
 
+from loadbalancer.advice import cli_hint
 from loadbalancer.config.service_spec import WEB, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import (
@@ -24,7 +25,13 @@ from loadbalancer.fleet.model.external import check_own_replicas
 from loadbalancer.fleet.model.instance import Instance, InstancePhase, ReplicaIdentity
 from loadbalancer.fleet.model.names import HostnameGenerator
 from loadbalancer.fleet.model.process_plan import WorkerChanges, choose_versions, plan_workers
-from loadbalancer.fleet.model.replica import MembershipState, Replica, ReplicaStatus, have_own_data
+from loadbalancer.fleet.model.replica import (
+    MembershipState,
+    Replica,
+    ReplicaStatus,
+    has_per_replica_data,
+    removes_last_healthy,
+)
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.model.timing import RestartBackoff
 from loadbalancer.fleet.reconcile.reconciler import Reconciler
@@ -169,8 +176,15 @@ class ReplicaManager:
                 f"cannot scale {process} to {n} replicas: the limit is {limit}",
                 code=ErrorCode.CAPACITY_EXCEEDED,
             )
+
+        def scale(desired: DesiredFleet) -> DesiredFleet:
+            members = [worker for worker in replica_set.select(process) if worker.is_member]
+            if removes_last_healthy(members, members[n:]):
+                raise _make_last_healthy_error(members[0], f"scale {process} to 0 first")
+            return desired.scale_workers({process: n})
+
         before = replica_set.select(process)
-        await self._store.update(lambda desired: desired.scale_workers({process: n}))
+        await self._store.update(scale)
         added = [worker for worker in replica_set.select(process) if worker not in before]
         await replica_set.wait_until(
             lambda: all(
@@ -254,7 +268,8 @@ class ReplicaManager:
         """Change the replica count to `n` for the autoscaler, and return the number of replicas added
         (negative if removed).
 
-        Unlike with `add`, each new replica enters the rotation as soon as it is ready.
+        Unlike with `add`, each new replica enters the rotation as soon as it is ready. Scaling in stops at
+        the last healthy replica, unless `n` is 0.
 
         Args:
             sampled_size: The replica count that the autoscaler saw. If the count has changed since, nothing
@@ -267,11 +282,11 @@ class ReplicaManager:
             if self._replica_set.size != sampled_size or self._deployer.version is None:
                 return desired
             delta = min(n - sampled_size, max(0, self.free_capacity))
-            return (
-                self._add_members(desired, self._choose_hostnames(delta, ()))
-                if delta > 0
-                else self._remove_surplus(desired, -delta)
-            )
+            if delta > 0:
+                return self._add_members(desired, self._choose_hostnames(delta, ()))
+            while removes_last_healthy(self._replica_set.members(), self._choose_surplus(-delta)):
+                delta += 1
+            return self._remove_surplus(desired, -delta)
 
         await self._store.update(scale)
         return delta
@@ -364,11 +379,10 @@ class ReplicaManager:
         return names
 
     def _choose_for_removal(self, n: int, hostnames: Collection[str]) -> list[Replica]:
-        """Choose the `n` replicas that `/rm` removes: first those named in `hostnames`, then those that are
-        not serving, then the newest ones.
+        """Choose the `n` replicas that `/rm` removes: first those named in `hostnames`, then the surplus.
 
         Raises:
-            BadRequestError: A name is unknown, or too few replicas would remain.
+            BadRequestError: A name is unknown, or too few replicas or only unhealthy ones would remain.
         """
         size, scaling = self._replica_set.size, self._replica_set.options.scaling
         min_replicas = scaling.min_replicas if scaling else 0
@@ -382,7 +396,12 @@ class ReplicaManager:
                 f"cannot remove {n} replicas: there are {size}, and --min-replicas is {min_replicas}",
                 code=ErrorCode.BELOW_MIN_REPLICAS,
             )
-        return [*named, *self._choose_surplus(n - len(named), exclude=named)]
+        surplus = self._choose_surplus(n - len(named), exclude=named)
+        unnamed = [replica for replica in self._replica_set.members() if replica not in named]
+        if removes_last_healthy(unnamed, surplus):
+            command = cli_hint("rm HOSTNAME", self._replica_set.name)
+            raise _make_last_healthy_error(unnamed[0], f"remove a replica by name with `{command}`")
+        return [*named, *surplus]
 
     def _choose_surplus(self, n: int, exclude: Collection[Replica] = ()) -> list[Replica]:
         """Choose `n` members to remove: first those that are not up, then those that are up but out of
@@ -394,7 +413,7 @@ class ReplicaManager:
             for replica in reversed(self._replica_set.replicas)
             if replica.is_member and replica not in exclude
         ]
-        if have_own_data(candidates):
+        if has_per_replica_data(candidates):
             candidates.sort(key=lambda replica: -replica.number)
         else:
             candidates.sort(
@@ -551,6 +570,14 @@ class ReplicaManager:
 
 def _has_ready_instance(replica: Replica) -> bool:
     return any(instance.phase is InstancePhase.READY for instance in replica.instances)
+
+
+def _make_last_healthy_error(kept: Replica, alternative: str) -> BadRequestError:
+    return BadRequestError(
+        "cannot scale in: no healthy replica would remain, because each replica has its own data and the "
+        f"highest numbers go first; wait until {kept.hostname} is up, or {alternative}",
+        code=ErrorCode.LAST_HEALTHY_REPLICA,
+    )
 
 
 def _make_no_version_error() -> ConflictError:

@@ -6,7 +6,7 @@ from itertools import count, islice
 
 from loadbalancer.config.service_spec import ServiceVersion, format_worker_prefix
 from loadbalancer.fleet.model.instance import ReplicaIdentity
-from loadbalancer.fleet.model.replica import Replica, have_own_data
+from loadbalancer.fleet.model.replica import Replica, has_per_replica_data
 from loadbalancer.fleet.model.update_order import demands_stop_first, has_shared_storage
 
 
@@ -81,7 +81,7 @@ def plan_workers(
         members = [worker for worker in workers if worker.identity.process == name and worker.is_member]
         wanted = counts.get(name, process.replicas)
         members.sort(key=lambda worker: worker.number)
-        if not have_own_data(members):
+        if not has_per_replica_data(members):
             members.sort(key=lambda worker: worker.serving_instance is None)
         changes.removed += members[wanted:]
         if (missing := wanted - len(members)) > 0:

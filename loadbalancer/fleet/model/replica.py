@@ -516,7 +516,7 @@ class Replica:
         self.is_ejected, self.reported_load = False, ReportedLoad.NORMAL
 
 
-def have_own_data(replicas: Iterable[Replica]) -> bool:
+def has_per_replica_data(replicas: Iterable[Replica]) -> bool:
     """Return whether the replicas of a process type keep data in anonymous volumes or in their containers.
 
     That data belongs to a replica's number, so scaling in removes the highest numbers, as Compose does. A
@@ -527,3 +527,18 @@ def have_own_data(replicas: Iterable[Replica]) -> bool:
         or any(instance.anonymous_volumes for instance in replica.instances)
         for replica in replicas
     )
+
+
+def removes_last_healthy(members: Sequence[Replica], surplus: Sequence[Replica]) -> bool:
+    """Return whether removing `surplus` by number would keep only members that are down or ejected, in place
+    of a healthier one. Scaling to zero does not count.
+    """
+
+    def rank_health(replica: Replica) -> tuple[bool, bool]:
+        is_up = replica.serving_instance is not None
+        return is_up, is_up and not replica.is_ejected
+
+    remaining = set(members).difference(surplus)
+    if not (surplus and remaining and has_per_replica_data(members)):
+        return False
+    return max(map(rank_health, surplus)) > max(map(rank_health, remaining))

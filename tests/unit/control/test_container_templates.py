@@ -10,7 +10,7 @@ import pytest
 from loadbalancer.config.container_template import COMPOSE_SERVICE_KEY
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.error_codes import ErrorCode
-from loadbalancer.errors import BackendError
+from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.fleet.model.exit_reasons import describe_stop_signal
 from loadbalancer.fleet.model.instance import Instance
 from tests.support.container_templates import SECRET, image_id, make_inspect_data
@@ -24,6 +24,13 @@ def build_options(web: int = 1, worker: int = 2, **config: Any) -> dict[str, Any
         "replicas": 1,
         "process": {"celery": {"container-template": make_inspect_data("shop-celery", worker)}},
     }
+
+
+def build_scaled_options(replicas: int) -> dict[str, Any]:
+    options = build_options()
+    options["replicas"] = replicas
+    options["process"]["celery"]["replicas"] = replicas
+    return options
 
 
 async def up(world: ControlPlaneRig, options: dict[str, Any], query: str = "") -> tuple[int, Any]:
@@ -73,19 +80,43 @@ async def test_rollback_names_a_worker_that_it_stops(world: ControlPlaneRig) -> 
 @scenario
 async def test_scaling_in_keeps_the_first_replica_while_it_is_down(world: ControlPlaneRig) -> None:
     await world.start("", backend="docker")
-    await up(world, build_options() | {"replicas": 2})
+    await up(world, build_scaled_options(2))
     fleet = world.controllers["web"].fleet
-    await fleet.scale("celery", 2)
-    await world.settle()
     engine = world.engines["web"]
     with patch.object(engine, "refuse", lambda _: "not now"):
         for container in [*engine.running.values()]:
             if container.identity.hostname.endswith("-1"):
                 engine.terminate(container, "killed by SIGKILL")
         await world.settle()
-        await world.call("DELETE", "/web/rm", {"n": 1})
-        await fleet.scale("celery", 1)
+        for process in ("web", "celery"):
+            with pytest.raises(BadRequestError) as refusal:
+                await fleet.scale(process, 1)
+            assert refusal.value.code is ErrorCode.LAST_HEALTHY_REPLICA
+        await world.settle()
+        assert get_running(world).keys() == {"web-2", "web-celery-2"}
+        await up(world, build_scaled_options(1))
     await wait_until(lambda: get_running(world).keys() == {"web-1", "web-celery-1"}, within=300)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("hostnames", "remaining"), [(["web-1"], ["web-2"]), (["web-2"], ["web-1"]), ([], [])]
+)
+@scenario
+async def test_last_healthy_replica_is_removed_only_on_request(
+    world: ControlPlaneRig, hostnames: list[str], remaining: list[str]
+) -> None:
+    await world.start("", backend="docker")
+    await up(world, build_options() | {"replicas": 3})
+    fleet = world.controllers["web"].fleet
+    engine = world.engines["web"]
+    with patch.object(engine, "refuse", lambda _: "not now"):
+        (first,) = (one for one in engine.running.values() if one.identity.hostname == "web-1")
+        engine.terminate(first, "killed by SIGKILL")
+        await world.settle()
+        assert await fleet._replica_manager.resize(1, sampled_size=3) == -1
+        assert await fleet._replica_manager.resize(1, sampled_size=2) == 0
+        assert [*await fleet.remove(2 - len(remaining), hostnames)] == remaining
 
 
 @scenario
