@@ -26,8 +26,8 @@ COMMAND_ALIASES = {
 _BACKGROUND_HINT = "`loadbalancer unit` prints a systemd unit that runs the load balancer in the background"
 
 ENV_HINT = (
-    "to change a variable, edit `env` or the `env-file` of lb.toml and run `loadbalancer up`, or run "
-    "`loadbalancer deploy --env NAME=VALUE`"
+    "to change a variable, edit it in lb.toml, the Compose file or an env file and run `loadbalancer up`, "
+    "or run `loadbalancer deploy --env NAME=VALUE`"
 )
 
 _COMMAND_HINTS = {

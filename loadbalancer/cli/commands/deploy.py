@@ -20,6 +20,7 @@ from loadbalancer.cli.output import deploy_progress
 from loadbalancer.cli.output.deployment_steps import DeploymentPrinter
 from loadbalancer.cli.output.hints import add_destination
 from loadbalancer.cli.output.outcome import lacks_workers, print_deployed
+from loadbalancer.cli.output.plan_notes import confirm_notes, print_notes
 from loadbalancer.cli.output.steps import print_result
 from loadbalancer.cli.shared_options import ArtifactOptions
 from loadbalancer.config.defaults import (
@@ -34,6 +35,10 @@ if TYPE_CHECKING:
 
 
 FOLDER_TYPE = click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path)
+
+_YES_OPTION = click.option(
+    "--yes", "-y", is_flag=True, help="Compose: accept the loss of a database file outside the volumes."
+)
 
 
 @click.command(short_help="Roll out a new version with zero downtime.")
@@ -133,6 +138,7 @@ FOLDER_TYPE = click.Path(exists=True, file_okay=False, resolve_path=True, path_t
 )
 @click.option("--wait", is_flag=True, help="Wait for a deployment in progress to finish, instead of failing.")
 @click.option("--status", is_flag=True, help="Only show the state of the latest deployment.")
+@_YES_OPTION
 @add_service_options
 def deploy(
     image: str | None,
@@ -152,6 +158,7 @@ def deploy(
     wait: bool,
     status: bool,
     client: AdminClient,
+    yes: bool = False,
     **rest: Any,
 ) -> int:
     """Roll out a new version to all replicas without dropping requests.
@@ -175,6 +182,8 @@ def deploy(
     source.validate()
     if not (source.has_upload or named or image):
         _warn_about_local_code(client.service)
+    if not dry_run:
+        _confirm_discarded_files(client, yes=yes)
     artifact = None
     if source.has_upload or commit is not None:
         from loadbalancer.cli.client import upload
@@ -199,6 +208,18 @@ def deploy(
     return 0
 
 
+def _confirm_discarded_files(
+    client: AdminClient, *, yes: bool, is_rollback: bool = False, version: int | None = None
+) -> None:
+    """In a Compose project, report the files that are lost with the containers, and ask as `up` does."""
+    if client.address.startswith(CONTAINER_SCHEME):
+        from loadbalancer.cli.compose.discarded_files import check_switch
+
+        notes = check_switch(client.address, is_rollback=is_rollback, version=version)
+        print_notes(notes)
+        confirm_notes(notes, yes=yes)
+
+
 def _warn_about_local_code(service: str) -> None:
     project = get_project()
     if project is not None and project.services.get(service, {}).keys() & {"build", "folder", "static"}:
@@ -210,9 +231,11 @@ def _warn_about_local_code(service: str) -> None:
 
 @click.command(short_help="Roll back to an earlier version.")
 @click.argument("version", type=click.IntRange(1), required=False)
+@_YES_OPTION
 @add_service_options
-def rollback(version: int | None, client: AdminClient) -> int:
+def rollback(version: int | None, client: AdminClient, yes: bool = False) -> int:
     """Roll back to VERSION, or to the previous version, during or after a deployment."""
+    _confirm_discarded_files(client, yes=yes, is_rollback=True, version=version)
     initial = client.roll_back(version)
     # Rolling back further than the latest deployment starts a new deployment, which ends as "done".
     deploy_progress.wait_for_deployment(

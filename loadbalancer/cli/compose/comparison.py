@@ -48,6 +48,21 @@ def _find_kept_count(web: WebPlan, process: ProcessPlan, observed: ObservedProje
     return count if str(applied) == str(process.options["replicas"]) and count != applied else None
 
 
+def list_scaled_workers(web: WebPlan, before: ObservedProject, after: ObservedProject) -> Iterator[PlanNote]:
+    """Yield a note for each worker whose replica count has changed although its deployment has failed."""
+    if before.find_load_balancer(web.fleet) is None or web.fleet not in before.saved.keys() & after.saved:
+        return
+    for worker in web.workers:
+        old = before.saved[web.fleet].worker_counts.get(worker.name)
+        new = after.saved[web.fleet].worker_counts.get(worker.name, old)
+        if old is not None and new != old:
+            message = (
+                f"the change to replicas from {old} to {new} stays in effect, because it is not part of a "
+                "version; to undo it, edit the file and run `up` again"
+            )
+            yield PlanNote(service=worker.service, code="notice", message=message)
+
+
 def list_notes(project: ComposeProject, plan: Plan, observed: ObservedProject) -> Iterator[PlanNote]:
     """Yield the steps of a plan that detach or share data, or that disconnect a service."""
     for name in plan.services:
@@ -211,7 +226,7 @@ def list_unchanged_processes_to_replace(
 
 
 def list_discarded_files(service: str, container: Container, diff: Sequence[str]) -> Iterator[PlanNote]:
-    """Yield a note about what a container that `up` removes has written outside its volumes.
+    """Yield a note about the files outside the volumes of a container that is about to be removed.
 
     Args:
         diff: The lines of `docker diff`.

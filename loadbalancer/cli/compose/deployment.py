@@ -3,7 +3,7 @@
 import copy
 import json
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import replace
@@ -18,6 +18,7 @@ from loadbalancer.cli.compose import (
     connection,
     definitions,
     description,
+    discarded_files,
     host_ports,
     identity,
     orphans,
@@ -222,15 +223,15 @@ class ComposeDeployment:
         for orphan in found:
             yield from orphans.list_notes(orphan, plan, observed, removes=self._removes_orphans)
         for name in self._deployed:
-            yield from _list_discarded_files(name, observed.list_plain(name))
+            yield from discarded_files.list_notes(name, observed.list_plain(name))
         for web in plan.webs:
             stale = replicas.list_stale_replicas(web, observed) or ()
             for process in web.processes:
                 existing = observed.list_replicas(web.fleet, web.get_process_type(process))
                 removed = (replica for replica in existing if replica in stale)
-                yield from _list_discarded_files(process.service, removed)
+                yield from discarded_files.list_notes(process.service, removed)
         for name in plan.after:
-            yield from _list_discarded_files(name, observed.list_workers(name))
+            yield from discarded_files.list_notes(name, observed.list_workers(name))
 
     def _find_orphans(self, plan: Plan) -> list[orphans.Orphan]:
         names = orphans.list_orphaned_services(self._project, self._observed)
@@ -327,7 +328,8 @@ class ComposeDeployment:
                     step=("updating the dependencies", "updated the dependencies"),
                 )
             for web, table in zip(plan.webs, service_tables, strict=True):
-                self._deploy(plan, web, table)
+                with self._reporting_kept_counts(web):
+                    self._deploy(plan, web, table)
         with self._removing_orphans([orphan for orphan in removed if orphan not in early]):
             if plan.after:
                 self._project.run(
@@ -352,6 +354,18 @@ class ComposeDeployment:
         return transaction.removing_on_success(
             [container for orphan in removed for container in orphan.containers], stop_successors
         )
+
+    @contextmanager
+    def _reporting_kept_counts(self, web: WebPlan) -> Iterator[None]:
+        """Name the workers that a failed deployment has scaled. `ProjectDeployment` names the other edits."""
+        before = self._observed
+        try:
+            yield
+        except CommandError as error:
+            if error.code is ErrorCode.DEPLOYMENT_FAILED and web.workers:
+                with suppress(CommandError):  # The first error says more.
+                    print_notes(comparison.list_scaled_workers(web, before, self._observe()))
+            raise
 
     def _deploy(self, plan: Plan, web: WebPlan, table: ServiceTable) -> None:
         name = web.web.service
@@ -398,7 +412,7 @@ class ComposeDeployment:
         for process in unchanged:
             existing = observed.list_replicas(web.fleet, web.get_process_type(process))
             current = (replica for replica in existing if replica not in stale)
-            notes += _list_discarded_files(process.service, current)
+            notes += discarded_files.list_notes(process.service, current)
         print_notes(notes)
         confirm_notes(notes, yes=self._is_confirmed, outcome=_UNCHANGED)
 
@@ -556,12 +570,6 @@ class ComposeDeployment:
             deployment = ProjectDeployment(self._project.name[:63], [table], [table.name], client)
             deployment.print_plan(builds=True, unchanged=f"{table.name}: needs no new version")
             deployment.run()
-
-
-def _list_discarded_files(service: str, containers: Iterable[Container]) -> Iterator[PlanNote]:
-    for container in containers:
-        diff = run_docker("diff", container["Id"]).splitlines()
-        yield from comparison.list_discarded_files(service, container, diff)
 
 
 @contextmanager

@@ -15,6 +15,7 @@ from pydantic import ValidationError
 from loadbalancer.backends.docker import compose_labels, state_store
 from loadbalancer.backends.docker.container_config import (
     LABEL_FLEET,
+    LABEL_NUMBER,
     LABEL_PROCESS,
     get_container_env,
     get_labels,
@@ -112,6 +113,21 @@ def observe_project(project: ComposeProject, fleets: Collection[str]) -> Observe
     return _observe(project, fleets)
 
 
+def observe_fleet(load_balancer: str, timeout: float) -> tuple[list[Container], DesiredFleet | None]:
+    """Return the replicas and the saved state of the load balancer in a container, without reading the
+    Compose files. The result is empty unless `up` has created that container.
+    """
+    (own,) = json.loads(run_docker("container", "inspect", "--", load_balancer, timeout=timeout))
+    if not is_load_balancer(own):
+        return [], None
+    fleet = get_container_env(own)["LB_FLEET"]
+    rows = _list_objects(("ps", "--all"), "ID", (LABEL_FLEET, LABEL_NUMBER), timeout)
+    # Jobs have the number 0.
+    ids = [id for id, owner, number in rows if _strip_service(owner) == fleet and number != "0"]
+    replicas = json.loads(run_docker("container", "inspect", *ids, timeout=timeout)) if ids else []
+    return sorted(replicas, key=get_name), _read_saved_states([fleet], timeout).get(fleet)
+
+
 class _Row(NamedTuple):
     id: str
     fleet: str
@@ -137,12 +153,12 @@ def _observe(project: ComposeProject, fleets: Collection[str]) -> ObservedProjec
     )
 
 
-def _read_saved_states(fleets: Collection[str]) -> dict[str, DesiredFleet]:
+def _read_saved_states(fleets: Collection[str], timeout: float | None = None) -> dict[str, DesiredFleet]:
     """Read the states from the engine, because the load balancer may be stopped or gone."""
     command = ("volume", "ls", f"--filter=label={state_store.LABEL_DOCUMENT}")
     labels = (state_store.LABEL_DOCUMENT, state_store.LABEL_ORDER, state_store.LABEL_TEXT)
     objects: dict[str, list[state_store.EngineStateObject]] = {}
-    for name, owner, order, payload in _list_objects(command, "Name", labels):
+    for name, owner, order, payload in _list_objects(command, "Name", labels, timeout):
         fleet, _, service = owner.partition(".")
         if fleet in fleets and service:
             sequence = state_store.parse_sequence({state_store.LABEL_ORDER: order})
@@ -163,10 +179,12 @@ def _parse_intact_state(revisions: list[state_store.EngineStateObject]) -> Desir
     return None
 
 
-def _list_objects(command: Sequence[str], key: str, labels: Sequence[str]) -> list[list[str]]:
+def _list_objects(
+    command: Sequence[str], key: str, labels: Sequence[str], timeout: float | None = None
+) -> list[list[str]]:
     """Run a listing of `docker`, and return the field `key` and the labels of each object."""
     columns = [f"{{{{json .{key}}}}}", *(f'{{{{json (.Label "{label}")}}}}' for label in labels)]
-    listing = run_docker(*command, f"--format=[{','.join(columns)}]")
+    listing = run_docker(*command, f"--format=[{','.join(columns)}]", timeout=timeout)
     return [json.loads(line) for line in listing.splitlines()]
 
 

@@ -47,9 +47,14 @@ def take_down(given: ComposeOptions, names: Sequence[str], prebuilt: str | None)
             run_docker("stop", container)  # The load balancer drains and stops its web replicas.
             run_docker("rm", container)
         original = project.stored.get_original_name(web)
-        if has_remains(fleet := get_fleet(project.name, original)):
+        fleet = get_fleet(project.name, original)
+        has_fleet = has_remains(fleet)
+        if has_fleet:
             destroy_fleet(project.name, original, fleet, image or ensure_image(prebuilt))
-        print(f"{web}: removed, with its workers and its versions", flush=True)
+        if has_fleet or any(balancer.web_service == web for balancer in containers):
+            print(f"{web}: removed, with its workers and its versions", flush=True)
+        else:
+            print(f"{web}: its load balancer is already removed", flush=True)
         services = (web, *project.stored.webs.get(web, ()))
         if names and (plain := sorted({*project.find_running(services).values()})):
             command = project.format_command("down", *plain)

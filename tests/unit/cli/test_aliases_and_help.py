@@ -23,6 +23,7 @@ from tests.support.harness import free_port, loadbalancer
         ("reload", "`loadbalancer apply FILE`"),
         ("validate", "`loadbalancer up --dry-run`"),
         ("open", "`loadbalancer services`"),
+        ("env unset A", "the Compose file"),
         ("env set A=1", "`loadbalancer deploy --env NAME=VALUE`"),
         ("stauts", "`loadbalancer status`"),
         ("serve python3 -m http.server", "--command 'python3 -m http.server'"),

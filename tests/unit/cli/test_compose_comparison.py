@@ -22,7 +22,7 @@ from loadbalancer.cli.compose import (
 )
 from loadbalancer.cli.compose import project as projects
 from loadbalancer.cli.compose.choices import Choices, ComposeOptions, read_local_options
-from loadbalancer.cli.compose.connection import remember_project
+from loadbalancer.cli.compose.connection import SERVICE_LABEL, remember_project
 from loadbalancer.cli.compose.definitions import DIGEST_LABEL
 from loadbalancer.cli.compose.model import Model, ProjectRefusedError, Service
 from loadbalancer.cli.compose.observed import LABEL_DIRECTORY, ObservedProject
@@ -162,6 +162,18 @@ def test_an_option_can_replace_the_container_of_an_unchanged_service(
         plan.webs[0], ObservedProject(saved={"shop-web": saved}), load_spec(plan)
     )
     assert [process.service for process in found] == replaced
+
+
+@pytest.mark.parametrize(("counts", "named"), [({"jobs": 3}, ["jobs"]), ({"jobs": 1}, []), ({}, [])])
+def test_a_worker_that_a_failed_deployment_has_scaled_is_named(
+    counts: dict[str, int], named: list[str]
+) -> None:
+    plan = build_plan(make_plan(jobs={}).model, {"web": ("jobs",)}, {}, {})
+    own = make_container("web", labels={SERVICE_LABEL: "web"})
+    own["Config"]["Env"] = ["LB_FLEET=shop-web"]
+    before = ObservedProject([own], saved={"shop-web": DesiredFleet.model_construct(worker_counts=counts)})
+    after = replace(before, saved={"shop-web": DesiredFleet.model_construct(worker_counts={"jobs": 1})})
+    assert [note["service"] for note in comparison.list_scaled_workers(plan.webs[0], before, after)] == named
 
 
 def test_the_data_of_a_stopped_replica_is_reported() -> None:

@@ -1,0 +1,53 @@
+"""What commands say about the files and containers that they remove from a Compose project."""
+
+import pytest
+
+from tests.support.docker.user_project import DOCKERFILE, UserProject
+from tests.support.harness import request
+
+COMPOSE_FILE = """\
+services:
+  ledger:
+    build: .
+    command: store
+    ports: ["127.0.0.1:${PORT}:8000"]
+"""
+
+LOSS = "discarded: /data/rows.db"
+
+
+@pytest.mark.long
+def test_a_database_is_discarded_only_with_consent(project: UserProject) -> None:
+    project.write("Dockerfile", DOCKERFILE + "WORKDIR /data\n")
+    project.write("compose.yaml", COMPOSE_FILE)
+    project.loadbalancer("up")
+    project.add_row()
+    project.write("compose.override.yaml", "x-loadbalancer: {start-timeout: 99}")
+    project.loadbalancer("up")
+    assert LOSS not in project.loadbalancer("rollback")  # Both versions use the same container.
+    assert LOSS in project.loadbalancer("deploy", "--env", "A=1", status=1)
+    project.check_rows()
+
+    assert LOSS in project.loadbalancer("deploy", "--env", "A=1", "--bake", "0", "--yes")
+    project.rows.clear()
+    project.add_row()
+    assert LOSS in project.loadbalancer("rollback", status=1)
+    project.check_rows()
+    assert LOSS in project.loadbalancer("rollback", "--yes")
+    assert request(project.port, "GET", "/rows").json == []
+
+
+@pytest.mark.long
+def test_a_failed_up_and_a_repeated_down_say_what_they_have_removed(project: UserProject) -> None:
+    worker = "  mailer:\n    build: .\n    command: worker\n"
+    scaled = "    deploy: {replicas: 2}\n"
+    project.write("compose.yaml", COMPOSE_FILE + scaled + worker + scaled)
+    project.loadbalancer("up", "--worker", "mailer")
+    project.write("compose.yaml", COMPOSE_FILE + worker)
+    project.write("release", "store fails")
+    output = project.loadbalancer("up", status=1)
+    assert "ledger: the change to replicas stays in effect" in output
+    assert "mailer: the change to replicas from 2 to 1 stays in effect" in output
+
+    assert "ledger: removed" in project.loadbalancer("down")
+    assert "already removed" in project.loadbalancer("down")
