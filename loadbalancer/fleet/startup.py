@@ -21,7 +21,7 @@ from loadbalancer.fleet.state.changes import ChangeStage
 from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.fleet.state.reconfiguration import ConfigRequest
 from loadbalancer.fleet.state.shared_replicas import restore_inherited_version
-from loadbalancer.fleet.state.upgrade import SavedFleet, complete_version, upgrade_state
+from loadbalancer.fleet.state.upgrade import SavedFleet, complete_change, complete_version, upgrade_state
 from loadbalancer.fleet.state.version_plan import plan_version
 from loadbalancer.fleet.static_files import MISSING_STATIC_FILES_ERRORS
 from loadbalancer.util.clock_and_random import WallClock, to_datetime
@@ -103,6 +103,7 @@ class FleetStartup:
         saved = saved or SavedFleet()
         self._recovery = saved.recovery
         stored = upgrade_state(saved, options, now, found, serving)
+        stored = complete_change(stored, new_options)
         if not saved.is_partial and _has_nothing_to_resume(stored, new_options.service, found):
             self._was_waiting = not stored.current
             return None

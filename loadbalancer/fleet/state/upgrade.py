@@ -101,6 +101,16 @@ def complete_version(
     return version.with_defaults(defaults)
 
 
+def complete_change(desired: DesiredFleet, configured: FleetOptions) -> DesiredFleet:
+    """Give a change that was stored without its persistent paths those of its configuration. The next change
+    needs them, because it restores them if it fails.
+    """
+    change = desired.change
+    if change is None or change.persist or change.fingerprint != configured.fingerprint:
+        return desired
+    return desired.with_change(change.model_copy(update={"persist": configured.persist}))
+
+
 def _add_members(desired: DesiredFleet, sources: _Sources) -> DesiredFleet:
     """Releases before 1.0 stored no members: every instance was one."""
     if "members" not in sources.saved.missing:

@@ -1,6 +1,7 @@
 """The upgrade chain completes what earlier releases saved, and leaves a current state as it is."""
 
 import json
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 from unittest import mock
@@ -14,7 +15,7 @@ from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.state import reconfiguration
 from loadbalancer.fleet.state.desired import DeploymentStage, DesiredFleet
 from loadbalancer.fleet.state.reconfiguration import ConfigRequest
-from loadbalancer.fleet.state.upgrade import SavedFleet, upgrade_state
+from loadbalancer.fleet.state.upgrade import SavedFleet, complete_change, upgrade_state
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 SPEC = ServiceSpec(image="shop:1", heartbeat_path="/up", upstream_protocol="h2c", start_timeout=8)
@@ -64,6 +65,14 @@ def test_aborted_change_of_an_earlier_release_stays_aborted() -> None:
     change = reconfiguration.begin_change(desired, ConfigRequest.from_options(OPTIONS)).change
     assert change is not None
     assert (change.id, change.aborted_fields) == (1, ("image",))
+
+
+@pytest.mark.parametrize(("fingerprint", "paths"), [("abc", ("media/",)), ("other", ())])
+def test_change_without_paths_gets_those_of_its_own_options(fingerprint: str, paths: tuple[str, ...]) -> None:
+    saved = reconfiguration.begin_change(DesiredFleet(), ConfigRequest.from_options(OPTIONS))
+    change = complete_change(saved, replace(OPTIONS, persist=("media/",), fingerprint=fingerprint)).change
+    assert change is not None
+    assert change.effective_paths == paths
 
 
 async def test_current_state_does_not_depend_on_the_options_or_the_instances() -> None:
