@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Sequence
 from itertools import count, islice
 
 from loadbalancer.advice import cli_hint
+from loadbalancer.config.defaults import DEFAULT_SERVICE
 from loadbalancer.config.service_spec import WEB, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import (
@@ -180,7 +181,9 @@ class ReplicaManager:
         def scale(desired: DesiredFleet) -> DesiredFleet:
             members = [worker for worker in replica_set.select(process) if worker.is_member]
             if removes_last_healthy(members, members[n:]):
-                raise _make_last_healthy_error(members[0], f"scale {process} to 0 first")
+                target = f"{replica_set.name or DEFAULT_SERVICE}.{process}"
+                alternative = f"first run `loadbalancer scale {target}=0`, which keeps only their volumes"
+                raise _make_last_healthy_error(members[0], alternative)
             return desired.scale_workers({process: n})
 
         before = replica_set.select(process)
@@ -574,8 +577,8 @@ def _has_ready_instance(replica: Replica) -> bool:
 
 def _make_last_healthy_error(kept: Replica, alternative: str) -> BadRequestError:
     return BadRequestError(
-        "cannot scale in: no healthy replica would remain, because each replica has its own data and the "
-        f"highest numbers go first; wait until {kept.hostname} is up, or {alternative}",
+        "cannot scale in: no healthy replica would remain, because replicas with their own data are removed "
+        f"from the highest number down; wait until {kept.hostname} is up, or {alternative}",
         code=ErrorCode.LAST_HEALTHY_REPLICA,
     )
 

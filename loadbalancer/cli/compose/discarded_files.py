@@ -39,16 +39,16 @@ def check_switch(address: str, *, is_rollback: bool, version: int | None) -> lis
     except (CommandError, ValueError) as error:
         return [_describe_failure(error)]
     if is_rollback and saved is not None:
-        replicas = _select_rolled_back(replicas, saved, version)
+        replicas = _list_replaced_by_rollback(replicas, saved, version)
     with ThreadPoolExecutor(4) as executor:
-        notes = [note for found in executor.map(_check_replica, replicas) for note in found]
+        notes = [note for found in executor.map(_list_replica_notes, replicas) for note in found]
     if is_rollback and saved is not None and saved.running is not None:
         # During a prompt, or after a refusal, the deployment would go on to replace further containers.
         return [{**note, "needs_confirmation": False} for note in notes]
     return notes
 
 
-def _select_rolled_back(
+def _list_replaced_by_rollback(
     replicas: Sequence[Container], saved: DesiredFleet, to: int | None
 ) -> list[Container]:
     """Return the replicas whose containers a rollback replaces."""
@@ -67,7 +67,7 @@ def _select_rolled_back(
     return replaced
 
 
-def _check_replica(replica: Container) -> list[PlanNote]:
+def _list_replica_notes(replica: Container) -> list[PlanNote]:
     try:
         return [*list_notes("", [replica], CHECK_TIMEOUT_SECONDS)]
     except CommandError as error:

@@ -27,6 +27,6 @@ def confirm_notes(notes: Iterable[PlanNote], *, yes: bool, outcome: str = "nothi
     is_terminal = sys.stdin is not None and sys.stdin.isatty()
     if not (is_terminal and click.confirm("This discards, detaches or shares data. Continue?", err=True)):
         raise CommandError(
-            f"the plan would discard, detach or share data, so {outcome}; to accept the plan, pass --yes",
+            f"this would discard, detach or share data, so {outcome}; to continue anyway, pass --yes",
             code=ErrorCode.CONFIRMATION_REQUIRED,
         )

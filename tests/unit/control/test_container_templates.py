@@ -88,8 +88,8 @@ async def test_scaling_in_keeps_the_first_replica_while_it_is_down(world: Contro
             if container.identity.hostname.endswith("-1"):
                 engine.terminate(container, "killed by SIGKILL")
         await world.settle()
-        for process in ("web", "celery"):
-            with pytest.raises(BadRequestError) as refusal:
+        for process, advice in (("web", "rm HOSTNAME"), ("celery", "scale web.celery=0")):
+            with pytest.raises(BadRequestError, match=advice) as refusal:
                 await fleet.scale(process, 1)
             assert refusal.value.code is ErrorCode.LAST_HEALTHY_REPLICA
         await world.settle()
