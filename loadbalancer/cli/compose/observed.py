@@ -118,9 +118,9 @@ def observe_fleet(load_balancer: str, timeout: float) -> tuple[list[Container], 
     Compose files. The result is empty unless `up` has created that container.
     """
     (own,) = json.loads(run_docker("container", "inspect", "--", load_balancer, timeout=timeout))
-    if not is_load_balancer(own):
+    fleet = get_container_env(own).get("LB_FLEET")
+    if not is_load_balancer(own) or fleet is None:
         return [], None
-    fleet = get_container_env(own)["LB_FLEET"]
     rows = _list_objects(("ps", "--all"), "ID", (LABEL_FLEET, LABEL_NUMBER), timeout)
     # Jobs have the number 0.
     ids = [id for id, owner, number in rows if _strip_service(owner) == fleet and number != "0"]
