@@ -19,7 +19,7 @@ from hypercorn.typing import ASGIFramework
 from loadbalancer.config.settings import Settings
 from loadbalancer.internal_server import create_internal_server
 from loadbalancer.log_codes import LogCode
-from loadbalancer.net.listeners import LISTEN_BACKLOG
+from loadbalancer.net.listeners import LISTEN_BACKLOG, duplicate_listener
 from loadbalancer.net.udp import UdpPort
 from loadbalancer.proxy.downstream.asgi.connection import HypercornConnection
 from loadbalancer.proxy.downstream.http1 import Http1DownstreamConnection
@@ -230,5 +230,5 @@ async def _announce_ready(supervisor: WorkerSupervisor, port_lock: socket.socket
     """
     await supervisor.wait_until_ready()
     log.info("proxy processes ready", code=LogCode.WORKERS_READY, workers=count)
-    async with await start_handoff_server(port_lock.dup()) as server:
+    async with await start_handoff_server(duplicate_listener(port_lock)) as server:
         await server.serve_forever()

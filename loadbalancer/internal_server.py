@@ -16,7 +16,7 @@ from hypercorn.config import Config
 from hypercorn.typing import ASGIFramework
 
 from loadbalancer.config.service_options import ServiceOptions
-from loadbalancer.net.listeners import LISTEN_BACKLOG
+from loadbalancer.net.listeners import LISTEN_BACKLOG, duplicate_listener
 from loadbalancer.util.tasks import BackgroundTasks, SupervisedTask
 
 IDLE_TIMEOUT_SECONDS = 60.0
@@ -59,7 +59,9 @@ def create_internal_server(
             connection = TCPServer(ASGIWrapper(app), loop, config, context, {}, reader, writer)
             connections.start(connection.run(), "connection")
 
-        server = await asyncio.start_server(on_connection, sock=listener.dup(), backlog=LISTEN_BACKLOG)
+        server = await asyncio.start_server(
+            on_connection, sock=duplicate_listener(listener), backlog=LISTEN_BACKLOG
+        )
         try:
             await until_stopped()
             listener.close()

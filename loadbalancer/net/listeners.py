@@ -142,6 +142,16 @@ def open_port(
         yield opened
 
 
+def duplicate_listener(listener: socket.socket) -> socket.socket:
+    """Make a listening socket non-blocking, and return a duplicate that a server may close.
+
+    `socket.dup` applies the mode that Python has recorded, which is "blocking" for an inherited socket. All
+    processes with that socket share its mode, so one of them could hang in `accept` until a client connects.
+    """
+    listener.setblocking(False)
+    return listener.dup()
+
+
 def format_bind_hint(error: OSError, option: str) -> str:
     """Return a hint to append to the message of a bind error, or an empty string if there is none."""
     if error.errno == errno.EADDRINUSE:

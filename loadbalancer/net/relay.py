@@ -9,6 +9,7 @@ import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import ExitStack, asynccontextmanager, suppress
 
+from loadbalancer.net.listeners import duplicate_listener
 from loadbalancer.util.tasks import BackgroundTasks, run_with_helpers
 
 PORTS_VARIABLE = "LOADBALANCER_RELAYED_PORTS"
@@ -34,7 +35,9 @@ async def serve_relays(listeners: Iterable[socket.socket], list_hosts: ListHosts
         with ExitStack() as stack:
             for listener in listeners:
                 relay = _PortRelay(listener.getsockname()[1], list_hosts, tasks)
-                server = await asyncio.start_server(relay.accept, sock=listener.dup(), limit=RELAY_BYTES)
+                server = await asyncio.start_server(
+                    relay.accept, sock=duplicate_listener(listener), limit=RELAY_BYTES
+                )
                 stack.callback(server.close)
             yield
     finally:

@@ -24,7 +24,7 @@ import uvloop
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.config.settings import Settings
 from loadbalancer.log_codes import LogCode
-from loadbalancer.net.listeners import ListenError
+from loadbalancer.net.listeners import ListenError, duplicate_listener
 from loadbalancer.net.udp import UdpPort
 from loadbalancer.proxy.server import ProxyServer
 from loadbalancer.proxy.services.accounting import RequestAccounting
@@ -190,7 +190,7 @@ class _Acceptor:
                 continue
             try:
                 # The server closes its sockets, so give it a duplicate and keep the original for later.
-                listener = self._listeners[index].dup()
+                listener = duplicate_listener(self._listeners[index])
                 await self.server.listen(listener, context)
             except OSError as error:
                 if not self._accepting:
