@@ -232,10 +232,14 @@ class LoadBalancer:
         try:
             if self.process.poll() is None:
                 status = self.stop()
-                last_records = "\n".join(map(json.dumps, self.records[-20:]))
-                assert status == 0, f"the load balancer exited with status {status} after:\n{last_records}"
+                assert status == 0, f"the load balancer exited with {status}:\n{self._format_log_tail()}"
         finally:
             self.kill()
+            if error is not None:
+                error.add_note(f"The load balancer's log ends with:\n{self._format_log_tail()}")
+
+    def _format_log_tail(self) -> str:
+        return "\n".join(map(json.dumps, self.records[-20:]))
 
     def stop(self) -> int:
         """Send SIGTERM, wait until the process has exited and its log is read, and return the exit status."""
