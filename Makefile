@@ -11,6 +11,7 @@ BIN    := $(VENV)/bin
 DOCS_VENV := build/docs-venv
 # Tests mostly wait, so they use more processes than there are cores.
 TEST_PROCESSES ?= 4
+VULTURE := $(BIN)/vulture --config tools/lint/vulture.toml
 PYTEST := $(BIN)/python -m pytest
 PYTEST_PARALLEL = $(PYTEST) -n $(TEST_PROCESSES) --dist loadscope
 # Naming the files saves the time to import all others.
@@ -148,21 +149,21 @@ check: $(VENV)/.installed-dev ## run the static checks: format, lint, types, imp
 	$(BIN)/ruff check .
 	$(BIN)/mypy
 	$(BIN)/mypy docs/conf.py
-	$(BIN)/lint-imports --no-logo
+	$(BIN)/lint-imports --no-logo --config tools/lint/imports.toml
 	$(BIN)/python -m tools.lint.chance
 	$(BIN)/python -m tools.lint.timeouts
 	$(BIN)/python -m tools.lint.circles
 	$(BIN)/python -m tools.lint.ownership
 	$(BIN)/python -m tools.lint.imported_tests
-	$(BIN)/vulture loadbalancer server analysis --exclude 'analysis/bench/,analysis/chaos/,analysis/harness/,analysis/product_simulation/'
-	$(BIN)/vulture
+	$(VULTURE) loadbalancer server analysis --exclude 'analysis/bench/,analysis/chaos/,analysis/harness/,analysis/product_simulation/'
+	$(VULTURE)
 	$(BIN)/deptry .
 	@rm -rf build/wheel build/wheel-tree
 	@mkdir -p build/wheel-tree && cp -r loadbalancer build/wheel-tree && mkdir build/wheel-tree/loadbalancer/_bundled
 	@cp -r server analysis build/wheel-tree/loadbalancer/_bundled
-	@mkdir build/wheel-tree/loadbalancer/_bundled/image
-	@cp Dockerfile.lb docker-entrypoint.sh hatch_build.py LICENSE pyproject.toml README.md \
-		requirements.lock requirements-compile.lock requirements-uv.lock build/wheel-tree/loadbalancer/_bundled/image
+	@mkdir -p build/wheel-tree/loadbalancer/_bundled/image/requirements
+	@cp Dockerfile.lb docker-entrypoint.sh hatch_build.py LICENSE pyproject.toml README.md build/wheel-tree/loadbalancer/_bundled/image
+	@cp requirements/runtime.lock requirements/compile.lock requirements/uv.lock build/wheel-tree/loadbalancer/_bundled/image/requirements
 	LOADBALANCER_COMPILE=0 $(BIN)/python -m pip wheel --quiet --no-index --no-deps --no-build-isolation --wheel-dir build/wheel .
 	$(BIN)/check-wheel-contents --package build/wheel-tree/loadbalancer build/wheel
 
@@ -175,21 +176,21 @@ format: $(VENV)/.installed-dev ## format the code
 
 lock: $(VENV)/.installed-dev ## resolve the dependencies of pyproject.toml into new lock files
 	echo uv | $(UV) pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-header --no-annotate - \
-		--output-file requirements-uv.lock
+		--output-file requirements/uv.lock
 	echo hatchling | $(UV) pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-header --no-annotate - \
-		--output-file requirements-build.lock
+		--output-file requirements/build.lock
 	$(UV) pip compile --quiet --universal --fork-strategy fewest --python-version 3.11 --generate-hashes \
-		--no-header --extra http3 pyproject.toml --output-file requirements.lock
+		--no-header --extra http3 pyproject.toml --output-file requirements/runtime.lock
 	$(UV) pip compile --quiet --universal --fork-strategy fewest --python-version 3.11 --generate-hashes \
-		--no-header --extra bookings --extra cluster --constraint requirements.lock pyproject.toml \
-		--output-file requirements-server.lock
+		--no-header --extra bookings --extra cluster --constraint requirements/runtime.lock pyproject.toml \
+		--output-file requirements/server.lock
 	$(UV) pip compile --quiet --universal --fork-strategy fewest --python-version 3.11 --generate-hashes \
-		--no-header --extra http3 --extra bookings --extra cluster --extra test --extra analysis --constraint requirements.lock \
-		--constraint requirements-server.lock --constraint requirements-build.lock pyproject.toml --output-file requirements-dev.lock
+		--no-header --extra http3 --extra bookings --extra cluster --extra test --extra analysis --constraint requirements/runtime.lock \
+		--constraint requirements/server.lock --constraint requirements/build.lock pyproject.toml --output-file requirements/dev.lock
 	printf 'hatchling\nmypy[mypyc]\n' | $(UV) pip compile --quiet --universal --python-version 3.11 --generate-hashes \
-		--no-header --no-annotate --constraint requirements-dev.lock - --output-file requirements-compile.lock
+		--no-header --no-annotate --constraint requirements/dev.lock - --output-file requirements/compile.lock
 	printf 'furo\nmyst-parser\nsphinx\n' | $(UV) pip compile --quiet --universal --fork-strategy fewest --python-version 3.11 \
-		--generate-hashes --no-header --no-annotate - --output-file requirements-docs.lock
+		--generate-hashes --no-header --no-annotate - --output-file requirements/docs.lock
 
 clean: ## remove the virtual environment and all caches
 	rm -rf $(VENV) build *.egg-info .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache .coverage
@@ -206,25 +207,25 @@ $(VENV)/.created:
 	@touch $@
 
 $(BIN)/uv: $(VENV)/.created
-	@[ -x $@ ] || $(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r requirements-uv.lock
+	@[ -x $@ ] || $(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r requirements/uv.lock
 	@touch $@
 
-$(VENV)/.installed: requirements-build.lock requirements.lock pyproject.toml $(VENV)/.created | $(UV)
-	@$(SYNC) --require-hashes -r requirements-build.lock -r requirements.lock
+$(VENV)/.installed: requirements/build.lock requirements/runtime.lock pyproject.toml $(VENV)/.created | $(UV)
+	@$(SYNC) --require-hashes -r requirements/build.lock -r requirements/runtime.lock
 	@$(SYNC) --no-build-isolation --editable .
 	@touch $@
 
 # Each lock file extends the previous one without changing its versions.
-$(VENV)/.installed-server: requirements-server.lock $(VENV)/.installed
-	@$(SYNC) --require-hashes -r requirements-server.lock
+$(VENV)/.installed-server: requirements/server.lock $(VENV)/.installed
+	@$(SYNC) --require-hashes -r requirements/server.lock
 	@touch $@
 
-$(VENV)/.installed-dev: requirements-dev.lock $(VENV)/.installed-server
-	@$(SYNC) --require-hashes -r requirements-dev.lock
+$(VENV)/.installed-dev: requirements/dev.lock $(VENV)/.installed-server
+	@$(SYNC) --require-hashes -r requirements/dev.lock
 	@touch $@
 
-$(DOCS_VENV)/.installed: requirements-docs.lock $(VENV)/.created | $(UV)
+$(DOCS_VENV)/.installed: requirements/docs.lock $(VENV)/.created | $(UV)
 	@rm -rf $(DOCS_VENV)
 	@$(UV) venv --quiet --no-project --python $(BIN)/python $(DOCS_VENV)
-	@$(UV) pip install --quiet --python $(DOCS_VENV) --no-deps --require-hashes -r requirements-docs.lock
+	@$(UV) pip install --quiet --python $(DOCS_VENV) --no-deps --require-hashes -r requirements/docs.lock
 	@touch $@

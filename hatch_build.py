@@ -1,8 +1,8 @@
 """Build hook that sets the wheel's version and compiles the data path.
 
-There are two builds. The compiled one has the C extension, and the modules listed in `pyproject.toml` are
-compiled with mypyc. It also contains the sources, but Python prefers the compiled modules. The pure Python
-build has only the sources. `LOADBALANCER_COMPILE` chooses between them:
+There are two builds. The compiled one has the C extension, and the modules listed in
+`loadbalancer/compiled_modules.txt` are compiled with mypyc. It also contains the sources, but Python prefers
+the compiled modules. The pure Python build has only the sources. `LOADBALANCER_COMPILE` chooses between them:
 
 - unset or `auto`: compile if this machine can, and otherwise fall back to pure Python;
 - `0`: pure Python;
@@ -41,10 +41,11 @@ ROOT = Path(__file__).parent
 PACKAGE = "loadbalancer/__init__.py"
 VERSION = re.compile(r'(?<=^__version__ = ")[^"]+', re.MULTILINE)
 EXTENSION = "loadbalancer.net._speedups"
+MODULE_LIST = "loadbalancer/compiled_modules.txt"
 
 BUILD_FILES = (
     *("Dockerfile.lb", "docker-entrypoint.sh", "hatch_build.py", "LICENSE", "pyproject.toml", "README.md"),
-    *("requirements.lock", "requirements-compile.lock", "requirements-uv.lock"),
+    *("requirements/runtime.lock", "requirements/compile.lock", "requirements/uv.lock"),
 )
 """An installation needs these files to build its own image, and to install itself on a server."""
 
@@ -70,6 +71,11 @@ def version_of_code() -> str:
 def _git(*arguments: str) -> str:
     command = ["git", "--git-dir", str(ROOT / ".git"), *arguments]
     return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
+
+
+def _list_compiled_modules() -> list[str]:
+    lines = (ROOT / MODULE_LIST).read_text("utf-8").splitlines()
+    return [line for line in lines if line and not line.startswith("#")]
 
 
 def _get_choice() -> str:
@@ -130,7 +136,7 @@ class WheelHook(BuildHookInterface[Any]):
 
         The work runs in a child process, because mypyc exits on errors and may run out of memory.
         """
-        command = [sys.executable, "-P", __file__, str(built), *self.config["modules"]]
+        command = [sys.executable, "-P", __file__, str(built), *_list_compiled_modules()]
         if subprocess.run(command, cwd=self.root).returncode == 0:
             return True
         if _get_choice() != "auto":

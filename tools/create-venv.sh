@@ -24,7 +24,7 @@ create_with_venv() {
 find_uv() {
     uv=$(command -v uv) && return
     uv=$scratch/bin/uv
-    set -- -m pip install --require-hashes -r requirements-uv.lock
+    set -- -m pip install --require-hashes -r requirements/uv.lock
     run_python -m venv "$scratch" && "$scratch/bin/python" "$@" && return
     rm -rf "$scratch/bin" && run_python "$@" --target "$scratch"
 }

@@ -15,7 +15,7 @@ install "${PACKAGE:-.}[http3,bookings,cluster]"
 
 # The test tools keep their locked versions, because they are not the subject. They leave the installed packages alone.
 unset UV_RESOLUTION
-grep -oE '^(pytest(-asyncio|-timeout|-xdist)?|hypothesis|trustme|websockets)==[^ ]+' requirements-dev.lock | install -r -
+grep -oE '^(pytest(-asyncio|-timeout|-xdist)?|hypothesis|trustme|websockets)==[^ ]+' requirements/dev.lock | install -r -
 
 # The copy has no `loadbalancer` folder, so the tests import the installed package.
 cp -r server analysis tests tools pyproject.toml "$folder"

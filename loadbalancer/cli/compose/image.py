@@ -39,7 +39,7 @@ REPOSITORY = "loadbalancer"
 
 _PACKAGE = Path(loadbalancer.__file__).parent
 
-_BUILD_FILES = ("Dockerfile.lb", "docker-entrypoint.sh", "requirements.lock", "requirements-uv.lock")
+_BUILD_FILES = ("Dockerfile.lb", "docker-entrypoint.sh", "requirements/runtime.lock", "requirements/uv.lock")
 """`hatch_build.py` puts these files of a checkout into the wheel."""
 
 _WHEEL_STAGE = re.compile(r"^FROM \S+ AS wheel\n.*?(?=^FROM )", re.MULTILINE | re.DOTALL)

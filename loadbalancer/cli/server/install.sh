@@ -74,11 +74,11 @@ install_release() {
   [ "$COMPILE" = 0 ] || echo "Compiling it, which takes a few minutes"
   rm -rf "$target"
   quietly /usr/bin/python3 -m venv "$target"
-  quietly "$target/bin/pip" install --no-cache-dir --require-hashes --target "$target/tools" -r requirements-uv.lock
+  quietly "$target/bin/pip" install --no-cache-dir --require-hashes --target "$target/tools" -r requirements/uv.lock
   uv=$target/tools/bin/uv
   export UV_NO_CACHE=1 UV_SYSTEM_CERTS=true UV_PYTHON="$target/bin/python" LOADBALANCER_COMPILE="$COMPILE"
-  quietly nice "$uv" build --wheel --out-dir wheel --require-hashes --build-constraints requirements-compile.lock
-  quietly nice "$uv" pip install --require-hashes --no-deps -r requirements.lock
+  quietly nice "$uv" build --wheel --out-dir wheel --require-hashes --build-constraints requirements/compile.lock
+  quietly nice "$uv" pip install --require-hashes --no-deps -r requirements/runtime.lock
   quietly nice "$uv" pip install --compile-bytecode --no-deps wheel/*.whl
   # A process that was started through the link `current` must keep importing its own release when the link moves.
   for folder in "$target"/lib/python*/site-packages; do

@@ -14,7 +14,7 @@ from loadbalancer.cli.errors import CommandError
 
 BUILD_FILES = (
     *("Dockerfile.lb", "docker-entrypoint.sh", "hatch_build.py", "LICENSE", "pyproject.toml", "README.md"),
-    *("requirements.lock", "requirements-compile.lock", "requirements-uv.lock"),
+    *("requirements/runtime.lock", "requirements/compile.lock", "requirements/uv.lock"),
 )
 """`hatch_build.py` puts these files of a checkout into the wheel."""
 

@@ -46,7 +46,7 @@ class BatchReceiver:
     `deliver` acts on the result. The connection receives no other data between the two steps.
 
     If this module is compiled with mypyc, the modules of all subclasses must be compiled too. They are listed
-    in `pyproject.toml`.
+    in `loadbalancer/compiled_modules.txt`.
     """
 
     __slots__ = ()

@@ -93,9 +93,10 @@ def build_small_project(folder: Path, compiler: Path, choice: str) -> subprocess
         shutil.copy(ROOT / name, folder / name)
     (folder / "loadbalancer/__init__.py").write_text('__version__ = "1.0"\n')
     (folder / "loadbalancer/hot.py").write_text("NUMBER = 1\n")
+    (folder / "loadbalancer/compiled_modules.txt").write_text("# A comment.\n\nloadbalancer/hot.py\n")
     (folder / "pyproject.toml").write_text(
         '[project]\nname = "loadbalancer"\nversion = "1.0"\n'
-        '[tool.hatch.build.targets.wheel.hooks.custom]\ncompiler = []\nmodules = ["loadbalancer/hot.py"]\n'
+        "[tool.hatch.build.targets.wheel.hooks.custom]\ncompiler = []\n"
     )
     variables = {"CC": str(compiler), "LDSHARED": str(compiler), "LOADBALANCER_COMPILE": choice}
     command = [sys.executable, "-m", "hatchling", "build", "-t", "wheel"]
@@ -178,4 +179,4 @@ def test_installation_has_build_context_of_image(python: Path, tmp_path: Path) -
     with open(tmp_path / "context.tar", "wb") as file:
         subprocess.run([str(python), "-c", program], cwd=tmp_path, stdout=file, check=True)
     with tarfile.open(tmp_path / "context.tar") as context:
-        assert {"Dockerfile", "docker-entrypoint.sh", "requirements.lock"} < set(context.getnames())
+        assert {"Dockerfile", "docker-entrypoint.sh", "requirements/runtime.lock"} < set(context.getnames())

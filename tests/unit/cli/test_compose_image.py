@@ -38,7 +38,9 @@ def package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     clear_caches()
 
 
-@pytest.mark.parametrize("name", ["app.py", "admin/static/new.js", "_bundled/image/requirements.lock"])
+@pytest.mark.parametrize(
+    "name", ["app.py", "admin/static/new.js", "_bundled/image/requirements/runtime.lock"]
+)
 def test_tag_changes_with_content(package: Path, name: str) -> None:
     before = image.choose_image(None)
     write(package / name, b"changed\n")
