@@ -27,6 +27,7 @@ from loadbalancer.backends.procfs import iter_processes
 pytest.register_assert_rewrite("tests.support")
 
 from tests.support.fuzzing import EXAMPLES, FUZZ_FACTOR  # noqa: E402
+from tests.support.time_limit import pytest_exception_interact, pytest_timeout_set_timer  # noqa: E402, F401
 
 Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 
