@@ -118,6 +118,7 @@ class KnownVersion(TypedDict):
         changes: Differences from the version `compared_with`, without the values of environment variables.
         folder: The working directory of its processes, or None if it has no folder of its own.
         cause: What created the version, `config` or `deploy`, or None if it is unknown.
+        commit_subject: The first line of the message of the Git commit, or None if it is unknown.
         rejected: Whether a user rolled it back. If so, `rollback` returns to it only when given its number.
         compared_with: The version that it was built on, or the next older one if that is no longer known.
     """
@@ -135,14 +136,48 @@ class KnownVersion(TypedDict):
     cause: str | None
     created_at: str | None
     commit: str | None
+    commit_subject: str | None
     rejected: bool
     compared_with: int | None
 
 
+class DeploymentSummary(TypedDict):
+    """One of a service's recent deployments. It stays listed after its version has been deleted.
+
+    Args:
+        version: The version that it deploys.
+        from_version: The version that it replaces, or None if there was none.
+        cause: The stable code for the cause of a rollback. It is `manual` in two cases: a user has reversed
+            this deployment, which is then `rolled-back`, or this deployment returns to an earlier version.
+        has_failed: Whether it has failed or was superseded. A rollback by a user is no failure.
+        since: When `state` began (RFC 3339).
+        started_at: When it started, or None if an earlier release did not record that.
+        ended_at: When it first ended, or None if it has not or the time is unknown.
+        changes: Differences from `from_version`, without the values of environment variables.
+    """
+
+    id: int
+    version: int
+    from_version: int | None
+    state: Stage
+    cause: str | None
+    has_failed: bool
+    reason: str | None
+    since: str
+    started_at: str | None
+    ended_at: str | None
+    commit: str | None
+    commit_subject: str | None
+    changes: list[str]
+
+
 class VersionList(TypedDict):
-    """The versions, newest first, and the fields in which the current one differs from the configuration."""
+    """The versions and the recent deployments, newest first, and the fields in which the current version
+    differs from the configuration.
+    """
 
     versions: list[KnownVersion]
+    deployments: list[DeploymentSummary]
     current: int | None
     rollback_target: int | None
     drift: list[str]

@@ -314,6 +314,8 @@ class ServiceVersion(BaseModel):
     created_at: datetime | None = None
     commit: str | None = None
     """The Git commit given in the deployment request, or None if it had none."""
+    commit_subject: str | None = None
+    """The first line of that commit's message, or None if the client did not send it."""
     based_on: int | None = None
     """The number of the version that this one was built on, if that is not the preceding number, as after a
     rollback.

@@ -12,6 +12,8 @@ FOLDER_NAME_PATTERN = r"^[0-9]{8}-[0-9]{6}-[0-9a-f]{8}$"
 
 COMMIT_PATTERN = r"^[0-9a-f]{7,64}(-dirty)?$"
 
+MAX_COMMIT_SUBJECT_LENGTH = 120
+
 
 class UploadedCode(BaseModel):
     """A service's code. It has neither `folder` nor `image` until it has been uploaded.
@@ -21,6 +23,7 @@ class UploadedCode(BaseModel):
         folder: The name of the version folder.
         image: The name of the image.
         commit: The Git commit of the code.
+        commit_subject: The first line of that commit's message.
         is_static: Whether the code consists of static files, although the server runs containers.
     """
 
@@ -30,6 +33,7 @@ class UploadedCode(BaseModel):
     folder: str | None = Field(default=None, pattern=FOLDER_NAME_PATTERN)
     image: Annotated[str, AfterValidator(validators.check_image)] | None = None
     commit: str | None = Field(default=None, pattern=COMMIT_PATTERN)
+    commit_subject: str | None = Field(default=None, max_length=MAX_COMMIT_SUBJECT_LENGTH)
     is_static: bool = False
 
 

@@ -117,7 +117,11 @@ def find_deployed_code(desired: DesiredFleet, digest: str) -> UploadedCode | Non
         spec = version.spec
         if spec.code == digest and not spec.awaits_upload:
             return UploadedCode(
-                digest=digest, folder=spec.files or None, image=spec.image or None, commit=version.commit
+                digest=digest,
+                folder=spec.files or None,
+                image=spec.image or None,
+                commit=version.commit,
+                commit_subject=version.commit_subject,
             )
     return None
 

@@ -67,6 +67,7 @@ def build_fleet_options(settings: Settings, rng: random.Random) -> FleetOptions:
         start_first=settings.start_first_types,
         log_size=parse_size(settings.log_size),
         commit=settings.code.commit if settings.code else None,
+        commit_subject=settings.code.commit_subject if settings.code else None,
         request_headers=settings.request_header,
     )
 

@@ -171,6 +171,7 @@ class KnownVersion:
     commit: str | None = None
     rejected: bool = False
     compared_with: int | None = None
+    commit_subject: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

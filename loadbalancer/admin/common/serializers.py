@@ -4,6 +4,8 @@ Each field is spelled out, so that mypy reports a field that is renamed on one s
 internal field is not published by accident.
 """
 
+from typing import cast
+
 from loadbalancer.api import deployments, jobs, replicas, status, uploads
 from loadbalancer.artifacts.folder_manager import FolderUploadResult
 from loadbalancer.artifacts.image import ImageUploadResult
@@ -13,10 +15,12 @@ from loadbalancer.fleet.api_views import (
     ProcessTypeState,
     ReplicaState,
     ScalingState,
+    format_timestamp,
 )
 from loadbalancer.fleet.cron import CronJobView, CronRunView
 from loadbalancer.fleet.jobs import Job, JobState
 from loadbalancer.fleet.resource_usage import ResourceUsage
+from loadbalancer.fleet.state.desired import Deployment
 from loadbalancer.fleet.state.variables import Variable
 from loadbalancer.status.summary import BufferingSummary, MiddlewareSummary, ServiceSummary, StatusProblem
 from loadbalancer.telemetry.rates import TrafficStats
@@ -93,8 +97,27 @@ def serialize_version(version: KnownVersion) -> deployments.KnownVersion:
         "cause": version.cause,
         "created_at": version.created_at,
         "commit": version.commit,
+        "commit_subject": version.commit_subject,
         "rejected": version.rejected,
         "compared_with": version.compared_with,
+    }
+
+
+def serialize_deployment(record: Deployment) -> deployments.DeploymentSummary:
+    return {
+        "id": record.id,
+        "version": record.new,
+        "from_version": record.old,
+        "state": cast("deployments.Stage", record.reported_stage.value),
+        "cause": record.cause,
+        "has_failed": record.has_failed,
+        "reason": record.reason,
+        "since": format_timestamp(record.since),
+        "started_at": format_timestamp(record.started_at) if record.started_at else None,
+        "ended_at": format_timestamp(record.ended_at) if record.ended_at else None,
+        "commit": record.commit,
+        "commit_subject": record.commit_subject,
+        "changes": list(record.changes),
     }
 
 

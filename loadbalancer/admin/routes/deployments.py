@@ -14,7 +14,7 @@ from loadbalancer.admin.common.json_parsing import parse_json_object
 from loadbalancer.admin.common.query_parsing import QueryInt, parse_query
 from loadbalancer.admin.common.response_schemas import DeploymentResponse, FailureResponse, VersionsResponse
 from loadbalancer.admin.common.responses import success_response
-from loadbalancer.admin.common.serializers import serialize_version
+from loadbalancer.admin.common.serializers import serialize_deployment, serialize_version
 from loadbalancer.admin.common.service_context import current_service
 from loadbalancer.admin.common.validation import allow_null, code_for, format_validation_error
 from loadbalancer.admin.idempotency import KEY_HEADER, fingerprint_request
@@ -25,7 +25,11 @@ from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS, DEFAULT_BATCH_SIZ
 from loadbalancer.config.option_types import Seconds
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.config.services import list_unversioned_keys
-from loadbalancer.config.uploaded_options import COMMIT_PATTERN, FOLDER_NAME_PATTERN
+from loadbalancer.config.uploaded_options import (
+    COMMIT_PATTERN,
+    FOLDER_NAME_PATTERN,
+    MAX_COMMIT_SUBJECT_LENGTH,
+)
 from loadbalancer.config.validators import RESERVED_VARIABLES, check_image, is_valid_text, is_variable_name
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError, UnknownDeploymentError
@@ -162,6 +166,12 @@ class DeployRequest(BaseModel):
     commit: str | None = Field(
         None, strict=True, pattern=COMMIT_PATTERN, description="Git commit of the new version"
     )
+    commit_subject: str | None = Field(
+        None,
+        strict=True,
+        max_length=MAX_COMMIT_SUBJECT_LENGTH,
+        description="first line of the commit's message",
+    )
 
 
 _SECONDS_FORMAT = f"a number of seconds above 0, and at most {MAX_BAKE_SECONDS:.0f}"
@@ -169,6 +179,7 @@ _FIELD_FORMATS = {
     "image_id": "an image id, sha256:…",
     "folder": "the name of a folder uploaded by `loadbalancer deploy --folder`",
     "commit": "a Git commit id in hexadecimal, optionally followed by -dirty",
+    "commit_subject": f"a string of at most {MAX_COMMIT_SUBJECT_LENGTH} characters",
     "version": "a version number",
     "start_timeout": _SECONDS_FORMAT,
     "before_timeout": _SECONDS_FORMAT,
@@ -209,6 +220,10 @@ def parse_deploy_request(body: bytes) -> DeploymentRequest | int:
         raise BadRequestError(
             "image_id requires image; pass the image name too",
             code=ErrorCode.MISSING_PARAMETER,
+        )
+    if parsed.commit_subject is not None and parsed.commit is None:
+        raise BadRequestError(
+            "commit_subject requires commit; pass the commit's hash too", code=ErrorCode.MISSING_PARAMETER
         )
     return DeploymentRequest(**parsed.model_dump(exclude={"version"}))
 
@@ -334,12 +349,13 @@ def add_deployment_routes(app: Quart) -> None:
     @app.get("/lb/versions")
     @document_response(VersionsResponse)
     async def versions() -> Response:
-        """List the versions that are running or available for a rollback."""
+        """List the versions that are running or available for a rollback, and the recent deployments."""
         fleet = current_service().fleet
         drift = await fleet.find_drift()
         return success_response(
             VersionList(
                 versions=[serialize_version(version) for version in fleet.history.list_versions()],
+                deployments=[serialize_deployment(record) for record in reversed(fleet.desired.deployments)],
                 current=fleet.desired.current,
                 rollback_target=fleet.desired.rollback_target,
                 drift=drift,

@@ -8,6 +8,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import re
 import shlex
 import subprocess
 import tarfile
@@ -38,6 +39,7 @@ from loadbalancer.cli.output.steps import Step
 from loadbalancer.cli.shared_options import ArtifactOptions as ArtifactOptions
 from loadbalancer.cli.shared_options import ImageBuild
 from loadbalancer.config.image_record import compute_content_digest
+from loadbalancer.config.uploaded_options import COMMIT_PATTERN, MAX_COMMIT_SUBJECT_LENGTH
 from loadbalancer.config.validators import check_image
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
@@ -110,17 +112,41 @@ def upload_artifact(client: AdminClient, options: ArtifactOptions) -> Artifact |
 
 
 def describe_commit(client: AdminClient, options: ArtifactOptions, commit: str | None) -> DeployFields:
-    """Return `{"commit": HASH}` for a deployment request. The hash is `commit`, or else the Git commit of the
-    `--folder` or `--build` directory.
-
-    Return an empty dict if there is no commit, or if the load balancer is too old to record one.
+    """Return the fields of a deployment request that name its Git commit, as far as the load balancer records
+    them. The commit is `commit`, or else that of the `--folder` or `--build` directory.
     """
-    if commit is None and (source := options.folder or options.build):
+    source = options.folder or options.build
+    if commit is None and source:
         commit = file_selection.find_commit(source)
-    # A release that does not record commits would reject the field. It does not report `current` either.
-    if commit is None or "current" not in client.list_versions():
+    if commit is None:
         return {}
-    return {"commit": commit}
+
+    # An earlier release rejects a field that it does not know. The release that first recorded commits also
+    # added `current` to its list of versions, and the one that first recorded subjects added `deployments`.
+    history = client.list_versions()
+    if "current" not in history:
+        return {}
+
+    fields = {"commit": commit}
+    if "deployments" in history and (subject := find_commit_subject(source or Path(), commit)):
+        fields["commit_subject"] = subject
+    return fields
+
+
+def find_commit_subject(folder: Path, commit: str) -> str | None:
+    """Return the first line of a commit's message, or None if the folder's repository lacks that commit."""
+    if not re.fullmatch(COMMIT_PATTERN, commit):
+        return None
+
+    revision = commit.removesuffix("-dirty") + "^{commit}"
+    output = file_selection.query_git(
+        folder, "log", "-1", "--no-show-signature", "--encoding=UTF-8", "--format=%s", revision, "--"
+    )
+
+    subject = make_printable(output.strip())
+    if len(subject) > MAX_COMMIT_SUBJECT_LENGTH:
+        subject = subject[: MAX_COMMIT_SUBJECT_LENGTH - 1] + "…"
+    return subject or None
 
 
 def print_selected_files(folder: Path, options: ArtifactOptions) -> None:

@@ -94,6 +94,10 @@ class Code(ABC):
         """Send the service of `client` whatever it lacks of the code."""
         self._uploaded = {**self._send(client), "commit": self.commit}
 
+        # A load balancer of an earlier release ignores this field.
+        if self.commit:
+            self._uploaded["commit_subject"] = upload.find_commit_subject(self.directory, self.commit)
+
     @abstractmethod
     def _send(self, client: AdminClient) -> dict[str, str]: ...
 

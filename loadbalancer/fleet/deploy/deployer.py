@@ -294,9 +294,6 @@ class Deployer:
                 None,
                 checks=self._runner.initial_checks,
             )
-        stage = record.stage
-        if stage is DeploymentStage.PREPARING:
-            stage = DeploymentStage.ROLLING_BACK if record.cause else DeploymentStage.REPLACING
         known = {version.number: version for version in desired.versions}
 
         def describe_version(number: int) -> VersionState:
@@ -305,7 +302,7 @@ class Deployer:
         preparation = self._preparation if self._preparation.deployment_id == record.id else None
         return DeploymentState(
             id=record.id,
-            state=stage.value,
+            state=record.reported_stage.value,
             old=describe_version(record.old) if record.old else None,
             new=describe_version(record.new),
             replaced=sum(replica.version.number == record.new for replica in members),

@@ -63,6 +63,7 @@ class VersionHistory:
                 version.commit,
                 version.number in desired.rejected,
                 base.number if base else None,
+                commit_subject=version.commit_subject,
             )
             for version, base in zip(known, bases, strict=True)
         ]

@@ -28,6 +28,7 @@ class DeploymentRequest:
         canary: Percentage of the replicas that is replaced first. These replicas are the canaries.
         bake: Seconds that the canaries serve before the rollout continues.
         commit: The Git commit to record with the version.
+        commit_subject: The first line of that commit's message.
     """
 
     image: str | None = None
@@ -42,6 +43,7 @@ class DeploymentRequest:
     image_id: str | None = None
     folder: str | None = None
     commit: str | None = None
+    commit_subject: str | None = None
 
     def to_version_request(self, spec: ServiceSpec) -> VersionRequest:
         """Return a request for the running `spec` with these changes. The image tag is looked up again,
@@ -82,5 +84,6 @@ class DeploymentRequest:
             resolves_image=self.image is not None or not (self.command or self.env),
             image_id=self.image_id,
             commit=self.commit,
+            commit_subject=self.commit_subject,
             deployed_variables=self.env.keys(),
         )

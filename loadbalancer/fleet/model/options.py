@@ -42,6 +42,7 @@ class FleetOptions:
         is_leaving: Whether the configuration has dropped the service, so that it begins no change.
         project: The project whose `up` has set the options, or empty.
         commit: The Git commit of the code that `up` has uploaded.
+        commit_subject: The first line of that commit's message.
         page_requests: The requests with which a new version is checked before it gets traffic.
         canary: `Deployment.canary` for configuration changes.
         bake: `Deployment.bake` for configuration changes, or None to let it depend on the traffic.
@@ -69,6 +70,7 @@ class FleetOptions:
     is_leaving: bool = False
     project: str = ""
     commit: str | None = None
+    commit_subject: str | None = None
     page_requests: tuple[PageRequest, ...] = ()
     canary: int = DEFAULT_CANARY_PERCENT
     bake: float | None = None

@@ -107,7 +107,10 @@ def inherit_commit(new: ServiceVersion, base: ServiceVersion) -> ServiceVersion:
     same image or stored folder.
     """
     is_same_build = bool(new.image_id or new.spec.files) and new.has_same_build(base)
-    return new.model_copy(update={"commit": new.commit or base.commit}) if is_same_build else new
+    if new.commit or not is_same_build:
+        return new
+
+    return new.model_copy(update={"commit": base.commit, "commit_subject": base.commit_subject})
 
 
 def describe_version_changes(older: ServiceVersion, newer: ServiceVersion) -> list[str]:

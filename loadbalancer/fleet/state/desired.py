@@ -67,6 +67,9 @@ MAX_DEPLOYMENTS = 20
 the deployment that it started.
 """
 
+MAX_RECORDED_CHANGES = 12
+"""The number of changes that a deployment record names. A backend limits the size of the saved state."""
+
 _OptionalNumber = Annotated[
     int | None,
     AfterValidator(lambda number: number or None),
@@ -106,6 +109,11 @@ class Deployment(BaseModel):
         included_in: The id of a later deployment that took this one's place and includes its changes.
         checks: The results for the `check-paths`, once all are known.
         page_baseline: The old version's status for each of those paths, if it may stop before the check.
+        started_at: None if an earlier release has written the record, which also lacks the fields below.
+        ended_at: When the deployment first ended. A later rollback reopens the record, and keeps this time.
+        commit: The Git commit of version `new`. The record has its own copy of this, `commit_subject` and
+            `changes`, because it outlives a version that has failed or has become too old to keep.
+        changes: How version `new` differs from version `old`, in short phrases.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -128,6 +136,11 @@ class Deployment(BaseModel):
     included_in: int | None = None
     checks: tuple[PageCheck, ...] = ()
     page_baseline: dict[str, int] = {}
+    started_at: datetime | None = None
+    ended_at: datetime | None = None
+    commit: str | None = None
+    commit_subject: str | None = None
+    changes: tuple[str, ...] = ()
 
     @property
     def is_manual_rollback(self) -> bool:
@@ -156,6 +169,13 @@ class Deployment(BaseModel):
         is_aborted = self.stage is DeploymentStage.PREPARING and self.cause is not None
         return self.old if is_aborted or self.stage is DeploymentStage.ROLLING_BACK else self.new
 
+    @property
+    def reported_stage(self) -> DeploymentStage:
+        """The stage in the admin API, whose clients do not know `PREPARING`."""
+        if self.stage is not DeploymentStage.PREPARING:
+            return self.stage
+        return DeploymentStage.ROLLING_BACK if self.cause else DeploymentStage.REPLACING
+
     def count_canaries(self, replicas: int) -> int:
         """Return the number of canaries for a fleet of the given size."""
         return min(replicas, max(1, -(-replicas * self.canary // 100)))
@@ -177,6 +197,22 @@ class Deployment(BaseModel):
         """
         since = self.since if fields.get("stage", self.stage) is self.stage else now
         return self.model_copy(update={**fields, "since": since})
+
+    def with_summary(self, old: ServiceVersion | None, new: ServiceVersion) -> Self:
+        """Return a copy of this record with the commit of `new`, and with its changes from `old`."""
+        changes = []
+        if old is not None:
+            # Before the preparation has looked up the tag, nothing says that the image is another one.
+            if new.image_record is None:
+                new = new.with_image(old.image_record)
+            changes = config_merge.describe_version_changes(old, new)
+
+        if len(changes) > MAX_RECORDED_CHANGES:
+            omitted = len(changes) - MAX_RECORDED_CHANGES
+            changes = [*changes[:MAX_RECORDED_CHANGES], f"{omitted} more"]
+
+        summary = {"commit": new.commit, "commit_subject": new.commit_subject, "changes": tuple(changes)}
+        return self.model_copy(update=summary)
 
     def interrupt(self, now: datetime) -> Self:
         """Return a copy of this record marked as rolled back, for a deployment that ended during its
@@ -446,7 +482,11 @@ class DesiredFleet(StoredState):
     def begin(self, new: ServiceVersion, stage: DeploymentStage, now: datetime, **fields: Any) -> Self:
         """Return a copy of this state with a new deployment from the current version to `new`."""
         id = self.deployments[-1].id + 1 if self.deployments else 1
-        record = Deployment(id=id, stage=stage, since=now, old=self.current, new=new.number, **fields)
+        record = Deployment(
+            id=id, stage=stage, since=now, started_at=now, old=self.current, new=new.number, **fields
+        )
+        record = record.with_summary(self.current_version, new)
+
         records = (*self.deployments, record)
         if record.is_config and self._retries_interrupted_change(new):
             records = (*records[:-2], records[-2].update(now, included_in=id), record)
@@ -499,6 +539,7 @@ class DesiredFleet(StoredState):
                 ending.update(reason=f"superseded by version {record.new}", cause=RollbackCause.SUPERSEDED)
             desired = self.record(running.update(now, **ending))
         record = record.update(now, stage=DeploymentStage.REPLACING, old=desired.current)
+        record = record.with_summary(desired.current_version, new)
         controls = desired.controls.inherit(new, filter(None, (self.baseline[1], desired.current_version)))
         return desired.copy_with([new], controls=controls).record(record)
 
@@ -523,6 +564,8 @@ class DesiredFleet(StoredState):
                 if record.is_manual_rollback and former in self.served and former not in self.rejected:
                     changes.update(rejected=(*self.rejected, former))
             record = record.update(record.since, options=None)
+            if record.started_at and not record.ended_at:
+                record = record.update(record.since, ended_at=record.since)
         deployments = tuple(record if other.id == record.id else other for other in self.deployments)
         desired = self.copy_with(deployments=deployments, **changes)
         if record.get_outcome() != "pending":

@@ -30,6 +30,7 @@ class ConfigRequest:
     persist: tuple[str, ...] = ()
     project: str = ""
     commit: str | None = None
+    commit_subject: str | None = None
     is_leaving: bool = False
     force: bool = False
     has_other_code: bool = False
@@ -43,6 +44,7 @@ class ConfigRequest:
             persist=options.persist,
             project=options.project,
             commit=options.commit,
+            commit_subject=options.commit_subject,
             is_leaving=options.is_leaving,
         )
 
@@ -54,6 +56,7 @@ class ConfigRequest:
             resolves_image=self.has_other_code,
             copies_folder=self.has_other_code,
             commit=self.commit,
+            commit_subject=self.commit_subject,
         )
 
 

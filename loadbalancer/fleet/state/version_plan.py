@@ -27,6 +27,7 @@ class VersionRequest:
         copies_folder: Whether to copy `folder` again although its path is unchanged, or to use the
             uploaded folder although its digest is.
         commit: The Git commit of the code in `spec`.
+        commit_subject: The first line of that commit's message.
         deployed_variables: The names of the variables that this `deploy` sets or removes.
     """
 
@@ -38,6 +39,7 @@ class VersionRequest:
     image_id: str | None = None
     copies_folder: bool = False
     commit: str | None = None
+    commit_subject: str | None = None
     deployed_variables: Collection[str] = ()
 
 
@@ -77,11 +79,14 @@ def plan_version(desired: DesiredFleet, request: VersionRequest) -> VersionPlan:
             fields.append("code")
         if not fields and request.cause == "config":
             return VersionPlan(base, is_new=False)
+
+    has_requested_code = spec.code == request.spec.code
     version = ServiceVersion(
         spec=spec,
         cause=request.cause,
         image_id=_choose_image(spec, base, request),
-        commit=request.commit if spec.code == request.spec.code else None,
+        commit=request.commit if has_requested_code else None,
+        commit_subject=request.commit_subject if has_requested_code else None,
         configured_env=_list_configured_variables(spec, base, request),
     )
     return VersionPlan(version, is_new=True, fields=tuple(fields))

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from loadbalancer.artifacts.file_selection import find_commit
+from loadbalancer.artifacts.file_selection import find_commit, query_git
 from loadbalancer.log_codes import LogCode
 from tests.support.deployments import FILE_SERVER, assert_succeeds, deploy, url_of, versions
 from tests.support.folders import commit_all, write_files
@@ -21,6 +21,8 @@ def test_records_the_commit_and_keeps_only_the_latest_versions(tmp_path: Path) -
             assert_succeeds(deploy(url_of(lb), site, *arguments))
         commit = find_commit(site)
         assert [version["commit"] for version in versions(lb)] == [commit, "abcdef0", commit]
+        subject = query_git(site, "log", "--format=%s").strip()
+        assert [version["commit_subject"] for version in versions(lb)] == [subject, None, subject]
         folders = [Path(version["folder"]) for version in versions(lb)]
 
         assert_succeeds(loadbalancer("apply", write_config(2), "--url", url_of(lb)))

@@ -34,7 +34,7 @@ def test_every_field_of_a_version_is_compared_or_derived() -> None:
 
 
 def test_every_setting_of_deploy_is_tested() -> None:
-    of_one_deployment = {"before", "before_timeout", "batch", "canary", "bake", "commit"}
+    of_one_deployment = {"before", "before_timeout", "batch", "canary", "bake", "commit", "commit_subject"}
     uploads = {"folder", "image_id"}  # See `test_applied_directories` and `test_mixed_commands`.
     assert {field.name for field in fields(DeploymentRequest)} == {*OVERRIDES, *of_one_deployment, *uploads}
 

@@ -11,7 +11,7 @@ from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.state.desired import RollbackCause
+from loadbalancer.fleet.state.desired import MAX_RECORDED_CHANGES, RollbackCause
 from loadbalancer.log_codes import LogCode
 from tests.support.control.rig import ControlPlaneRig, ServiceBackend, scenario, service_table
 from tests.support.control.versions import SHOP, deploy, get_history, get_outcome, roll_back
@@ -72,6 +72,28 @@ async def test_rollback_skips_rejected_and_failed_versions(world: ControlPlaneRi
     ]
     await roll_back(world)
     assert world.running_images() == {"shop": ["shop:1"]}
+
+
+@scenario
+async def test_deployments_outlive_their_versions(world: ControlPlaneRig) -> None:
+    await world.start(SHOP)
+    await deploy(world, image="bad", commit="0123abc", commit_subject="Add a cart")
+    await deploy(world, env={f"NAME_{index}": "secret" for index in range(MAX_RECORDED_CHANGES + 3)})
+    ended_at = (await get_history(world))["deployments"][0]["ended_at"]
+    await roll_back(world)
+    await world.restart("reboot")
+
+    history = await get_history(world)
+    reversed_by_user, failed = history["deployments"]
+    assert 2 not in [row["version"] for row in history["versions"]]
+    assert (failed["version"], failed["from_version"], failed["has_failed"]) == (2, 1, True)
+    assert (failed["commit"], failed["commit_subject"]) == ("0123abc", "Add a cart")
+    assert failed["started_at"] <= failed["ended_at"]
+
+    assert (reversed_by_user["state"], reversed_by_user["has_failed"]) == ("rolled-back", False)
+    assert reversed_by_user["ended_at"] == ended_at
+    assert len(reversed_by_user["changes"]) == MAX_RECORDED_CHANGES + 1
+    assert "secret" not in str(history)
 
 
 @scenario

@@ -52,15 +52,15 @@ async def test_new_build_of_same_tag_succeeds_only_if_it_serves(
 @scenario
 async def test_commit_follows_the_build(world: ControlPlaneRig, tags: dict[str, str]) -> None:
     await world.start(SHOP)
-    await deploy(world, image="shop:2", commit="0123abc")
+    await deploy(world, image="shop:2", commit="0123abc", commit_subject="Add a cart")
     await deploy(world, env={"A": "1"})
     await deploy(world)
     await world.apply(service_table("shop", env=["B=1"]))
     await world.settle()
     tags["shop:2"] = image_id(3)
     await deploy(world)
-    commits = [row["commit"] for row in (await get_history(world))["versions"]]
-    assert commits == [None, *["0123abc"] * 4, None]
+    commits = [(row["commit"], row["commit_subject"]) for row in (await get_history(world))["versions"]]
+    assert commits == [(None, None), *[("0123abc", "Add a cart")] * 4, (None, None)]
 
 
 @pytest.mark.slow
