@@ -4,6 +4,7 @@ The modules, in reading order:
 
 - `services`: registry of the services that `python -m server NAME` can run.
 - `serving`: runs an ASGI app until SIGTERM or SIGINT.
+- `h2c`: passes HTTP/2 connections from Uvicorn to Hypercorn.
 - `app`: the default sample app, with `/home` and `/heartbeat`.
 - `greeting`: display names and the greeting at `GET /`.
 - `background`: supervised background tasks.

@@ -5,7 +5,7 @@ port.
 
 The replica does not depend on the load balancer. `PORT` (default 5000) and `HOST` (default 127.0.0.1) set its
 listen address, and `SERVER_ID` (default: the machine's hostname) sets its name. Each service may read
-additional environment variables.
+additional environment variables. A replica prints its address, unless the load balancer has started it.
 """
 
 import os
@@ -39,8 +39,19 @@ def main() -> int:
     except ServiceConfigError as error:
         print(f"server: {error}", file=sys.stderr)
         return 2
-    serve_app(app, host, int(port), use_uvicorn=SERVICES[names[0]].uses_uvicorn)
+
+    serve_app(app, host, int(port), on_listening=lambda: _print_address(name, host, port))
     return 0
+
+
+def _print_address(name: str, host: str, port: str) -> None:
+    # The load balancer sets this variable for its replicas. Clients must use its address instead of theirs.
+    if "SERVER_VERSION" in os.environ:
+        return
+
+    if ":" in host:
+        host = f"[{host}]"
+    print(f"{name} serves on http://{host}:{port}", file=sys.stderr)
 
 
 def _pop_option(args: list[str], name: str) -> str:
@@ -70,7 +81,6 @@ def _join_cluster(service: str, url: str, port: int) -> str:
     from server.replicated.standalone_cluster import join_cluster
 
     name, os.environ["FLEET_TOKEN"] = join_cluster(url, port)
-    print(f"{name} serves on http://127.0.0.1:{port}", file=sys.stderr)
     return name
 
 

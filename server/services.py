@@ -25,11 +25,6 @@ class SampleService:
     module: str
     extra: str = ""
 
-    @property
-    def uses_uvicorn(self) -> bool:
-        """Whether the service runs on Uvicorn instead of Hypercorn. Every extra installs Uvicorn."""
-        return bool(self.extra)
-
 
 SERVICES = {
     "home": SampleService("server.app"),
@@ -53,8 +48,6 @@ def create_service_app(name: str, server_id: str) -> Quart:
         raise ServiceConfigError(f"there is no service {name!r}: choose one of {', '.join(SERVICES)}")
     service = SERVICES[name]
     try:
-        if service.uses_uvicorn:
-            import_module("uvicorn")
         create = cast(Callable[[str], Quart], import_module(service.module).create_app)
     except ModuleNotFoundError as error:
         if not service.extra:

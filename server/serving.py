@@ -1,57 +1,47 @@
-"""Runs a replica's ASGI app until SIGTERM or SIGINT.
-
-Hypercorn serves the apps that need HTTP/2 without TLS. The stateful services run on Uvicorn, which parses
-with llhttp, because Hypercorn's overhead would dominate their short requests.
-"""
+"""Runs a replica's Quart app on Uvicorn until SIGTERM or SIGINT. `server.h2c` adds HTTP/2 without TLS."""
 
 import asyncio
+import gc
 import signal
+import socket
 import sys
+from collections.abc import Callable
 
-import hypercorn.asyncio
+import uvicorn
 import uvloop
-from hypercorn.config import Config
 from quart import Quart
+
+from server.h2c import H2cCapableProtocol
 
 GRACE_PERIOD_SECONDS = 3
 """Time that in-flight requests get to finish after a stop signal."""
 BACKLOG = 4096
 KEEP_ALIVE_SECONDS = 75
-"""Uvicorn's idle timeout. It is long so that the load balancer and peers rarely have to reconnect."""
+"""The idle timeout. It is long so that the load balancer and peers rarely have to reconnect."""
+GC_THRESHOLD = 50_000
+"""The number of new objects that starts a garbage collection."""
 
 
-def serve_app(app: Quart, host: str, port: int, *, use_uvicorn: bool) -> None:
-    """Serve `app` until SIGTERM or SIGINT, then give in-flight requests `GRACE_PERIOD_SECONDS` to finish."""
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.run((_serve_with_uvicorn if use_uvicorn else _serve_with_hypercorn)(app, host, port))
+def serve_app(
+    app: Quart,
+    host: str,
+    port: int,
+    *,
+    on_listening: Callable[[], None] = lambda: None,
+    use_uvicorn: bool = True,
+) -> None:
+    """Serve `app` until SIGTERM or SIGINT, then give in-flight requests `GRACE_PERIOD_SECONDS` to finish.
 
-
-def _install_stop_signal() -> asyncio.Event:
-    """Return an event that is set on SIGTERM or SIGINT."""
-    stop = asyncio.Event()
-    loop = asyncio.get_running_loop()
-    for signum in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(signum, stop.set)
-    return stop
-
-
-async def _serve_with_hypercorn(app: Quart, host: str, port: int) -> None:
-    config = Config()
-    config.bind = [f"[{host}]:{port}" if ":" in host else f"{host}:{port}"]
-    config.graceful_timeout = GRACE_PERIOD_SECONDS
-    config.backlog = BACKLOG
-    config.include_server_header = False
-    await hypercorn.asyncio.serve(app, config, shutdown_trigger=_install_stop_signal().wait)
-
-
-async def _serve_with_uvicorn(app: Quart, host: str, port: int) -> None:
-    import uvicorn  # Imported lazily because the default app does not depend on it.
-
+    Args:
+        on_listening: Called once the port accepts connections.
+        use_uvicorn: Accepted for compatibility. It has no effect, because each connection selects its server.
+    """
+    del use_uvicorn
     config = uvicorn.Config(
         app,
         host=host,
         port=port,
-        http="httptools",
+        http=H2cCapableProtocol,
         ws="none",
         lifespan="on",
         log_config=None,
@@ -61,8 +51,29 @@ async def _serve_with_uvicorn(app: Quart, host: str, port: int) -> None:
         timeout_keep_alive=KEEP_ALIVE_SECONDS,
         timeout_graceful_shutdown=GRACE_PERIOD_SECONDS,
     )
+
+    # With thousands of requests in flight, Python's default threshold makes the collector scan their objects
+    # again and again. The modules and the app are never freed, so it need not scan them at all.
+    gc.freeze()
+    gc.set_threshold(GC_THRESHOLD)
+
     # Uvicorn handles these signals while it serves, and raises them again after its shutdown. With the
     # default handlers, a requested stop would look like a crash.
     for signum in (signal.SIGTERM, signal.SIGINT):
         signal.signal(signum, lambda *_: sys.exit(0))
-    await uvicorn.Server(config).serve()
+
+    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        runner.run(_NotifyingServer(config, on_listening).serve())
+
+
+class _NotifyingServer(uvicorn.Server):
+    """A Uvicorn server that calls a function once it listens."""
+
+    def __init__(self, config: uvicorn.Config, on_listening: Callable[[], None]) -> None:
+        super().__init__(config)
+        self._on_listening = on_listening
+
+    async def startup(self, sockets: list[socket.socket] | None = None) -> None:
+        await super().startup(sockets)
+        if self.started:
+            self._on_listening()

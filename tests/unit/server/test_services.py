@@ -71,7 +71,7 @@ def test_invalid_arguments_exit_with_one_line_error(
     ("service", "library", "pattern"),
     [
         ("bookings", "sqlalchemy", "'bookings'.*'bookings'"),
-        ("ratings", "uvicorn", "'ratings'.*'cluster'"),
+        ("ratings", "msgspec", "'ratings'.*'cluster'"),
         ("home", "quart", "Python"),
     ],
 )
