@@ -33,13 +33,16 @@ export UV_SYSTEM_CERTS := true
 # Allow bytecode caching, so that replicas do not each recompile every module.
 unexport PYTHONDONTWRITEBYTECODE
 
-.DEFAULT_GOAL := help
-.PHONY: help run load quick test test-extended test-all long test-long coverage fuzz fuzz-compiled fuzz-speedups fuzz-history fuzz-changes
+.DEFAULT_GOAL := overview
+.PHONY: overview help run load quick test test-extended test-all long test-long coverage fuzz fuzz-compiled fuzz-speedups fuzz-history fuzz-changes
 .PHONY: test-unlocked test-newest test-lowest
 .PHONY: chaos soak compiled compile test-compiled wheels release bench analysis docs check hooks format lock clean
 
-help: ## list all targets
-	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## /\t/' | expand -t 16
+overview: TARGETS = run|load|test|docs
+help: TARGETS = [a-z-]+
+overview help:
+	@grep -hE '^($(TARGETS)):.*##' $(MAKEFILE_LIST) | sed -E 's/^/make /; s/:[^#]*## /\t/' | expand -t 21
+	@[ $@ = help ] || echo "make help            list all targets, including those for contributors"
 
 # The sample has its own fleet, so that it neither resumes nor replaces what you have deployed with `loadbalancer serve`.
 OWN_SERVICE_OPTIONS := --config% --command% --image% --folder% --static% --procfile% --upstream --upstream=% --empty
@@ -48,10 +51,10 @@ ifeq ($(filter $(OWN_SERVICE_OPTIONS),$(ARGS))$(filter $(OWN_SERVICE_VARIABLES),
 run: export LB_FLEET ?= sample
 endif
 # The stateful sample services need more packages than the sample replica.
-run: $(VENV)/.installed$(if $(findstring server/,$(ARGS) $(LB_CONFIG)),-server) ## serve on http://127.0.0.1:5000 with three local replicas (ARGS="--replicas 5")
+run: $(VENV)/.installed$(if $(findstring server/,$(ARGS) $(LB_CONFIG)),-server) ## serve three local replicas on http://127.0.0.1:5000 (ARGS="--replicas 5")
 	@PATH="$(abspath $(BIN)):$$PATH" exec $(BIN)/loadbalancer serve $(ARGS)
 
-load: $(VENV)/.installed ## send 10,000 requests to the running load balancer, and print the count for each replica (ARGS=URL)
+load: $(VENV)/.installed ## send 10,000 requests, and count them by replica (ARGS=URL)
 	@$(BIN)/python -m analysis requests-per-replica $(ARGS)
 
 quick: $(VENV)/.installed-dev ## run the quick unit tests and the contract test
@@ -62,13 +65,13 @@ test: TEST_PROCESSES = logical --maxprocesses 4
 test: $(VENV)/.installed-dev ## run the main test tier (needs only Python and Git)
 	$(PYTEST_PARALLEL) $(MAIN_TIER) -o testpaths="$(MAIN_TESTS)" $(ARGS)
 
-test-extended: $(VENV)/.installed-dev ## run the extended test tier; tests are skipped if Docker or another program is missing
+test-extended: $(VENV)/.installed-dev ## run the extended test tier, which needs Docker and other programs
 	$(PYTEST_PARALLEL) -m 'slow and not long' $(ARGS)
 
 test-all: $(VENV)/.installed-dev ## run both test tiers
 	$(PYTEST_PARALLEL) $(ARGS)
 
-long: $(VENV)/.installed-dev ## run long tests, coverage, fuzzing, chaos and soak tests, continuing after failures (takes hours)
+long: $(VENV)/.installed-dev ## run long tests, coverage, fuzzing, chaos and soak tests (takes hours)
 	$(MAKE) test-long || failed=1; \
 	$(MAKE) --keep-going --jobs=1 coverage fuzz chaos soak fuzz-compiled fuzz-speedups ARGS= && [ -z "$$failed" ]
 
@@ -84,22 +87,22 @@ fuzz-compiled: $(VENV)/.installed-dev
 fuzz: $(VENV)/.installed-dev ## run the property-based tests with 25 times as many examples
 	FUZZ=$(or $(FUZZ),25) $(PYTEST) --timeout 3600 --show-capture=no $$(grep -rlE "^from (hypothesis|tests.support.fuzzing) " tests --include='test_*.py') $(ARGS)
 
-fuzz-history: $(VENV)/.installed-dev ## compare the version history with its model in 20,000 sequences (for 1,000: SEEDS="1 10")
+fuzz-history: $(VENV)/.installed-dev ## compare the version history with its model (a short run: SEEDS="1 10")
 	$(BIN)/python -m tests.support.control.history_fuzz run $(or $(SEEDS),1 200) build/fuzz-history
 
-fuzz-changes: $(VENV)/.installed-dev ## compare configuration changes with their model in 10,000 sequences (for 1,000: SEEDS="1 10")
+fuzz-changes: $(VENV)/.installed-dev ## compare configuration changes with their model (a short run: SEEDS="1 10")
 	$(BIN)/python -m tests.support.control.history_fuzz --machine changes run $(or $(SEEDS),1 100) build/fuzz-changes
 
-fuzz-speedups: $(VENV)/.installed-dev ## fuzz the C extension for 30 minutes (needs clang; for one minute: ARGS=-max_total_time=60)
+fuzz-speedups: $(VENV)/.installed-dev ## fuzz the C extension for 30 minutes with clang (ARGS=-max_total_time=60)
 	$(BIN)/python -m tests.speedups.fuzz -max_total_time=1800 $(ARGS)
 
-chaos: $(VENV)/.installed-dev ## inject each fault five times under load, and count the requests that fail (about 35 minutes)
+chaos: $(VENV)/.installed-dev ## inject faults under load, and count the failed requests (about 35 minutes)
 	$(BIN)/python -m analysis.chaos $(ARGS)
 
 soak: $(VENV)/.installed-dev ## run ten minutes of full load, and check memory and open files (needs wrk)
 	$(BIN)/python -m analysis.bench.soak $(ARGS)
 
-test-unlocked: test-newest test-lowest ## install without the lock files, as users do, and test the newest and the lowest dependencies
+test-unlocked: test-newest test-lowest ## install without the lock files, and test the newest and lowest dependencies
 
 # The newest installation is compiled, as pip does by default. `make compiled` already covers that on the oldest Python.
 test-newest: UNLOCKED = LOADBALANCER_COMPILE=1 UV_PYTHON="$(NEWEST_PYTHON)" UV_RESOLUTION=highest
@@ -130,13 +133,13 @@ wheels: $(VENV)/.installed-dev ## build compiled wheels in dist/ for each instal
 	done; \
 	[ -z "$$absent" ] || echo "Skipped CPython$$absent: not found on the PATH."
 
-release: wheels ## build the wheels, the source archive and the image of a release, and test them (for one Python: WHEEL_PYTHONS=3.13)
+release: wheels ## build and test the wheels, the source archive and the image of a release
 	UV="$(UV)" PYTHON="$(BIN)/python" sh tools/release.sh $(WHEEL_PYTHONS)
 
 bench: $(VENV)/.installed-dev ## benchmark against nginx and HAProxy (needs wrk; for one scenario: ARGS="--only varied")
 	$(BIN)/python -m analysis.bench $(ARGS)
 
-analysis: $(VENV)/.installed-dev ## run the experiments, and write analysis/results/report/README.md and its plots (up to 30 minutes; only one: ARGS=a3)
+analysis: $(VENV)/.installed-dev ## run the experiments, and write their report (30 minutes; only one: ARGS=a3)
 	$(BIN)/python -m analysis report $(ARGS)
 
 docs: $(DOCS_VENV)/.installed ## build the manual as a site in build/site; a warning is an error
@@ -144,7 +147,7 @@ docs: $(DOCS_VENV)/.installed ## build the manual as a site in build/site; a war
 	$(DOCS_VENV)/bin/sphinx-build --quiet --fail-on-warning --fresh-env --conf-dir docs --doctree-dir build/doctrees . build/site
 	@echo "Open build/site/index.html in a browser."
 
-check: $(VENV)/.installed-dev ## run the static checks: format, lint, types, imports, project rules, unused code, dependencies, wheel
+check: $(VENV)/.installed-dev ## check format, lint, types, imports, unused code, dependencies and the wheel
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/mypy
