@@ -53,11 +53,11 @@ def parse_scale_argument(argument: str, client: AdminClient) -> tuple[ProcessTar
         return ProcessTarget(client.service, name), int(number)
     if (scope := get_scope()) is None:
         return ProcessTarget(service, process), int(number)
-    if target := find_process_target(name, client):
+    if target := _find_other_target(name, client) or find_process_target(name, client):
         return target, int(number)
     raise CommandError(
         f"the project {scope.project.name} has no service or process type '{name}'; its services are "
-        f"{', '.join(scope.services)}, and --service selects any other",
+        f"{', '.join(scope.services)}, and `loadbalancer services` lists all others",
         code=ErrorCode.UNKNOWN_SERVICE,
     )
 
@@ -70,6 +70,8 @@ def find_process_target(argument: str, client: AdminClient) -> ProcessTarget | N
     service, _, process = argument.partition(".")
     scope = get_scope()
     if scope is not None:
+        if process and (target := _find_other_target(argument, client)):
+            return target
         if (name := scope.project.resolve_service(service)) in scope.services:
             return ProcessTarget(name, process)
     elif process:
@@ -90,6 +92,27 @@ def find_process_target(argument: str, client: AdminClient) -> ProcessTarget | N
             code=ErrorCode.SERVICE_REQUIRED,
         )
     return ProcessTarget(matches[0], argument) if matches else None
+
+
+def _find_other_target(argument: str, client: AdminClient) -> ProcessTarget | None:
+    """Return the target that `SERVICE[.TYPE]` names, if that service is outside the directory's project."""
+    scope = get_scope()
+    if scope is None:
+        return None
+
+    name, _, process = argument.partition(".")
+    service = scope.find_other_service(name)
+    if service is None:
+        return None
+
+    # In `scale worker=2`, the project's own process type comes before another project's service `worker`.
+    own_clients = [client.for_service(own) for own in scope.list_running_services()]
+    if not process and any(_has_process_type(own_client, name) for own_client in own_clients):
+        return None
+
+    if owner := scope.find_other_owner(service):
+        click.echo(f"warning: the service {service} belongs to the project {owner}", err=True)
+    return ProcessTarget(service, process)
 
 
 def find_replica_service(hostname: str, client: AdminClient) -> str:

@@ -22,8 +22,7 @@ MAX_REPOSITORY_IDS = 12
 
 
 def read_origin(project: Project) -> ProjectOrigin:
-    file = project.file.parent.resolve() / project.file.name
-    directory = file.parent
+    directory = project.file.parent.resolve()
     repository: list[str] = []
     commits: list[str] = []
     prefix = ""
@@ -42,12 +41,18 @@ def read_origin(project: Project) -> ProjectOrigin:
                 roots = query_git(source, "rev-list", "--first-parent", "--max-parents=0", "HEAD")
                 repository += roots.split()
     return {
-        "file": file.name,
-        "checkout": _hash(socket.gethostname(), str(file), project.destination),
+        "file": project.file.name,
+        "checkout": identify_checkout(project, project.file.name),
         "repository": [_hash(prefix, value) for value in repository],
         "commits": [_hash(prefix, value) for value in commits],
         "hosts": [_hash(host) for host in _list_hosts(project)][:MAX_REPOSITORY_IDS],
     }
+
+
+def identify_checkout(project: Project, file_name: str) -> str:
+    """Return the `checkout` that `up` records for a file in the project's directory on this machine."""
+    file = project.file.parent.resolve() / file_name
+    return _hash(socket.gethostname(), str(file), project.destination)
 
 
 def is_related(ours: ProjectOrigin, theirs: ProjectOrigin) -> bool:

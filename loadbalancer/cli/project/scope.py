@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.project.lookup import TOP_LEVEL_KEYS, Project
-from loadbalancer.cli.project.origin import extend_origin, is_related, read_origin
+from loadbalancer.cli.project.origin import extend_origin, identify_checkout, is_related, read_origin
 from loadbalancer.config.defaults import DEFAULT_SERVICE
 from loadbalancer.error_codes import ErrorCode
 
@@ -48,18 +48,58 @@ class ProjectScope:
     @cached_property
     def services(self) -> list[str]:
         """The project's running services. Raises `CommandError` if it has none."""
-        project = self.project
         self.check_repository()
-        names = [name for name in self._running if self.owns(name)]
-        if not (names or project.is_named or project.destination):
-            names = [name for name in self._running if self._is_deployed_from_file(name)]
+
+        names = self.list_running_services()
         if not names:
             raise CommandError(
-                f"the project {project.name} is not deployed on {self._server}; run "
+                f"the project {self.project.name} is not deployed on {self._server}; run "
                 "`loadbalancer up`, or select another service with --service",
                 code=ErrorCode.UNKNOWN_SERVICE,
             )
         return names
+
+    def list_running_services(self) -> list[str]:
+        """Like `services`, but return an empty list if the project is not deployed."""
+        if self._is_name_taken():
+            return []
+
+        names = [name for name in self._running if self.owns(name)]
+        if names or self.project.is_named or self.project.destination:
+            return names
+        return [name for name in self._running if self._is_deployed_from_file(name)]
+
+    def find_other_service(self, name: str) -> str | None:
+        """Return the running service outside the project that the user means by `name`, if there is one."""
+        service = self.project.resolve_service(name)
+        if service not in self._running or service in self.list_running_services():
+            return None
+
+        # Many projects call a service `web` or `db`. Before the first `up`, such a name still means this
+        # project's service or process type, even if another repository has deployed one of that name.
+        is_own_name = service in self.project.services or name == "web"
+        if is_own_name and self._is_from_other_repository(service):
+            return None
+        return service
+
+    def find_other_owner(self, service: str) -> str | None:
+        """Return the project of a service, unless the service is known to come from this repository."""
+        if self._is_from_this_repository(service):
+            return None
+        return self._projects.get(service) or None
+
+    def _is_from_this_repository(self, service: str) -> bool:
+        """Return whether `up` has deployed a service from any file in this directory, or in a clone of it."""
+        origin = self._origins.get(service)
+        if origin is None:
+            return False
+
+        is_same_directory = origin["checkout"] == identify_checkout(self.project, origin["file"])
+        return is_same_directory or is_related(self._origin, origin)
+
+    def _is_from_other_repository(self, service: str) -> bool:
+        # Release 1.1.0 recorded no origins, so what it has deployed may come from anywhere.
+        return service in self._origins and not self._is_from_this_repository(service)
 
     def owns(self, service: str) -> bool:
         """Return whether a service is the project's, and does not come from another file beside its own."""
@@ -95,10 +135,10 @@ class ProjectScope:
 
     def check_repository(self) -> None:
         """Raise `CommandError` if the name comes from the directory, and another repository uses it."""
-        project = self.project
-        origins = self._list_origins()
-        if project.is_named or not origins or any(is_related(self._origin, origin) for origin in origins):
+        if not self._is_name_taken():
             return
+
+        project = self.project
         name = project.name.removesuffix(f".{project.destination}")
         raise CommandError(
             f"the project {project.name} on {self._server} was deployed from another repository in a "
@@ -107,12 +147,21 @@ class ProjectScope:
             code=ErrorCode.SERVICE_IN_USE,
         )
 
+    def _is_name_taken(self) -> bool:
+        origins = self._list_origins()
+        if self.project.is_named or not origins:
+            return False
+        return not any(is_related(self._origin, origin) for origin in origins)
+
     def check_owner(self, service: str) -> None:
-        """Raise `CommandError` if a running or removed service belongs to another project."""
+        """Raise `CommandError` if a running or removed service belongs to another repository's project.
+
+        One repository may deploy several projects, such as a preview of each branch.
+        """
         owner = self._projects.get(service)
         if owner == self.project.name:
             self.check_repository()
-        elif owner and not self._is_deployed_from_file(service):
+        elif owner and self._is_from_other_repository(service):
             raise CommandError(
                 f"the service {service} belongs to the project {owner}, not to {self.project.name}; run the "
                 "command in the directory of that project, or outside any project",

@@ -137,6 +137,7 @@ def test_secrets_from_a_password_manager(reader: Reader) -> None:
 
 
 def test_preview_for_each_branch(reader: Reader) -> None:
+    reader.write_project_with_env_file()  # The previews are not part of this project.
     reader.write("preview.toml", find_block("# preview.toml"))
     reader.write("preview", find_block("# preview up|down"))
     reader.write(".env.preview", "SECRET_KEY=preview")
