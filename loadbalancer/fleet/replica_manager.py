@@ -86,11 +86,14 @@ class ReplicaManager:
         """Start `n` replicas, and make them members once all are ready. If one fails, none is kept."""
         self.check_scalable(WEB)
         joining: list[Replica] = []
+
         try:
             # `/rm` reaches the lock from a task of the store. Without a task here, `/add` would overtake it.
             await self._reservations.start(self._reserve(n, hostnames, joining), f"reserve {n}")
+
             # The lock is free while the reconciler starts the instances.
             await self._wait_for_all(joining, _has_ready_instance)
+
             # The store takes the lock again. The reconciler then puts the new members into rotation.
             await self._store.update(lambda desired: self._admit(desired, joining))
             await self._wait_for_all(joining, lambda replica: replica.serving_instance is not None)

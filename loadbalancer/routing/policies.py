@@ -83,11 +83,19 @@ class ConsistentHash:
         """
         if tried or not self._by_number:
             return self._pick_untried(key, tried)
+
         owner = self._by_number[self._ring.owner(key)]
+
+        # The owner takes the request if it is below the load bound. The comparison is multiplied out, so that
+        # it needs only integers.
         if owner.in_flight * self._spread < self._factor * (self._load.in_flight + 1):
             return owner
+
+        # On a quiet fleet that bound is 1, which would separate two overlapping requests of one client.
         if owner.in_flight < MIN_CLIENT_KEY_BOUND and isinstance(key, ClientKey):
             return owner
+
+        # The owner is full, so walk on clockwise to the first upstream that is not.
         return self._pick_untried(key, ())
 
     def _pick_untried(self, key: str, tried: Collection[Upstream]) -> Upstream | None:

@@ -198,6 +198,8 @@ class Ring:
         preset = self.preset
         hash_key = preset.hash_key
         slot = hash_key(key) % preset.slots
+
+        # `_owners` has 0 for a free slot, unless an earlier search has cached the result there.
         return self._owners[slot] or self._search(slot)
 
     def slot_of(self, key: str) -> int:
@@ -238,16 +240,19 @@ class Ring:
         cache the result in the free slots before it.
         """
         self._write(slot)
-        owners, held = self._owners, self._held.find(_MARK, slot)
-        if held < 0:  # Wrap around to the first occupied slot.
+        owners = self._owners
+
+        occupied = self._held.find(_MARK, slot)
+        if occupied < 0:  # Wrap around to the first occupied slot.
             return owners[self._held.find(_MARK)]
+
         # Owners are not cached in an `array`, because `changed_to` copies it and needs its free slots to be
         # 0.
         if not isinstance(owners, array):
             block = slot - slot % Unshared.BLOCK  # The previous block may not be computed yet.
             first = max(block, self._held.rfind(_MARK, block, slot) + 1)
-            owners[first:held] = owners[held : held + 1] * (held - first)
-        return owners[held]
+            owners[first:occupied] = owners[occupied : occupied + 1] * (occupied - first)
+        return owners[occupied]
 
     def slot_share(self) -> dict[int, Fraction]:
         """Return a mapping from each member's number to the exact fraction of the ring's slots whose keys it

@@ -403,39 +403,56 @@ class DockerBackend(Backend):
         self._watch(instance, details, address)
 
     async def _start_new_container(self, instance: Instance) -> None:
-        identity, version, start_id = instance.identity, instance.version, new_token(6)
+        """Create an instance's container, start it and watch it. A failure leaves no container behind."""
+        identity, spec = instance.identity, instance.version.spec
+        start_id = new_token(6)
         is_alone = instance.has_hostname
+        explain = partial(explain_api_error, spec=spec, command_option=identity.command_option)
+
         if identity.is_job:
             await self._job_cleanups.join()  # Two migrations must not run concurrently.
+
+        # The engine may create the container even if the call is cancelled. The call therefore runs in a
+        # task of its own, and the cleanup waits for that task before it looks for the container.
         create_task = asyncio.ensure_future(self._create_container(instance, start_id))
         try:
-            async with engine_call(
-                f"start {identity.hostname}",
-                timeout=None,
-                explain=lambda message: explain_api_error(
-                    message, version.spec, command_option=identity.command_option
-                ),
-            ):
-                # A cancelled call may still create a container.
+            async with engine_call(f"start {identity.hostname}", timeout=None, explain=explain):
                 container = await asyncio.shield(create_task)
-                if is_alone and not identity.is_job:  # Otherwise the other instance's volumes still count.
-                    await self._anonymous_volumes.record(instance, await container.show())
-                for extra_network in version.spec.networks[1:]:
-                    endpoint = build_endpoint(identity, version.spec, self._service, extra_network)
-                    await network.connect_container(self._docker, extra_network, container.id, endpoint)
-                if (attachment := instance.attachment) is not None:
-                    attachment.streams = streams = ContainerStreams(container)
-                    await streams.open()
+                await self._prepare_container(instance, container, is_alone=is_alone)
+
                 await container.start()
-                if attachment and attachment.streams and attachment.terminal:  # Before Engine 23.
-                    await attachment.streams.resize(attachment.terminal)
+                await _resize_terminal(instance)
+
                 details = await container.show()
             address = await self._find_address(instance, details)
         except BaseException:
             self._stale_networks.update(self._networks)
             await self._start_cleanup.clean_up(create_task, start_id, identity.hostname)
             raise
+
         self._watch(instance, details, address)
+
+    async def _prepare_container(
+        self, instance: Instance, container: DockerContainer, *, is_alone: bool
+    ) -> None:
+        """Record a new container's volumes, and connect its further networks and its streams.
+
+        Args:
+            is_alone: Whether the replica has no other instance. If it has one, the volumes of that instance
+                still count as the replica's.
+        """
+        identity, spec = instance.identity, instance.version.spec
+        if is_alone and not identity.is_job:
+            await self._anonymous_volumes.record(instance, await container.show())
+
+        for extra_network in spec.networks[1:]:
+            endpoint = build_endpoint(identity, spec, self._service, extra_network)
+            await network.connect_container(self._docker, extra_network, container.id, endpoint)
+
+        if instance.attachment is not None:
+            streams = ContainerStreams(container)
+            instance.attachment.streams = streams
+            await streams.open()
 
     async def _find_address(self, instance: Instance, details: dict[str, Any]) -> str:
         """Return the address of a container that was just started. One that has exited may have none."""
@@ -660,30 +677,51 @@ class DockerBackend(Backend):
         """Create an instance's container without starting it. The container is named after the replica's
         hostname; `container_names` describes the alternatives if that name is taken.
         """
+        hostname = instance.identity.hostname
+        config = await self._build_config(instance, start_id)
+
+        if instance.has_hostname:
+            container = await self._create_with_hostname(config, instance)
+            if container is not None:
+                return container
+
+        # The name is not free, usually because the container that this one replaces still has it. The new
+        # container gets a temporary name, until `assign_hostname` renames it.
+        instance.set_has_hostname(False)
+        name = f"{hostname}{NEXT_MARKER}{start_id}"
+        container = await self._create_with_name(name, config, instance)
+        if container is None:
+            raise BackendError(
+                f"cannot start {hostname}: the container name {name} is already in use",
+                code=ErrorCode.CONTAINER_NAME_IN_USE,
+            )
+        return container
+
+    async def _build_config(self, instance: Instance, start_id: str) -> dict[str, Any]:
+        """Return the Engine API request body that creates an instance's container."""
         identity, version = instance.identity, instance.version
         image = await read_image_config(self._docker, version.image_id or version.spec.image)
+        replica_network = await self._get_network(version.spec)
         config = build_container_config(
-            identity,
-            version,
-            self._fleet,
-            await self._get_network(version.spec),
-            self.token,
-            self._service,
-            image,
+            identity, version, self._fleet, replica_network, self.token, self._service, image
         )
+
         config["Labels"][LABEL_START_ID] = start_id
         if instance.is_resumable and self._own_container is not None:
             own_labels = get_labels(self._own_container.details)
             config["Labels"] |= build_compose_labels(
                 own_labels, identity.number, version.spec.compose_service
             )
+
         binds = await self._volumes.resolve_binds(version.spec)
         binds += await self._anonymous_volumes.list_binds(instance, image.get("Volumes") or ())
         add_binds(config["HostConfig"], binds)
+
         if instance.job_label:
             config["Labels"][LABEL_JOB] = instance.job_label
         if identity.is_job:
             config["StopTimeout"] = math.ceil(instance.grace)
+
         if (cloned := config["HostConfig"].get("LogConfig")) is not None:
             cloned["Config"] = build_log_options(cloned.get("Config") or {}, cloned)
         else:
@@ -691,31 +729,33 @@ class DockerBackend(Backend):
             options = build_log_options(dict(version.spec.log_options), defaults.log_config)
             config["HostConfig"]["LogConfig"] = {"Type": "", "Config": options}
             raise_open_files(config["HostConfig"], defaults.open_files)
+
         if instance.attachment is not None:
             configure_attachment(config, instance.attachment)
-        names = candidate_names(identity.hostname, self._fleet)
-        for name in names if instance.has_hostname else ():
-            if (created := await self._create_with_name(name, config, instance)) is not None:
-                if name != names[0]:
+        return config
+
+    async def _create_with_hostname(
+        self, config: dict[str, Any], instance: Instance
+    ) -> DockerContainer | None:
+        """Create a container that is named after its replica, or return None if no such name is free."""
+        hostname = instance.identity.hostname
+        for name in candidate_names(hostname, self._fleet):
+            container = await self._create_with_name(name, config, instance)
+            if container is not None:
+                if name != hostname:
                     log.info(
                         "container name taken",
                         code=LogCode.CONTAINER_NAME_IN_USE,
-                        replica=identity.hostname,
-                        name=names[0],
+                        replica=hostname,
+                        name=hostname,
                         instead=name,
                     )
-                return created
+                return container
+
             holder = await self._inspect(self._docker.containers.container(name))
             if holder is None or self._belongs_to_fleet(holder):
                 break  # The name belongs, or just belonged, to another container of this replica.
-        instance.set_has_hostname(False)
-        name = f"{names[0]}{NEXT_MARKER}{start_id}"
-        if (created := await self._create_with_name(name, config, instance)) is None:
-            raise BackendError(
-                f"cannot start {identity.hostname}: the container name {name} is already in use",
-                code=ErrorCode.CONTAINER_NAME_IN_USE,
-            )
-        return created
+        return None
 
     async def _create_with_name(
         self, name: str, config: dict[str, Any], instance: Instance
@@ -729,8 +769,10 @@ class DockerBackend(Backend):
                 raise BackendError(
                     f"cannot start {instance.identity.hostname}: {message}", code=ErrorCode.IMAGE_NOT_FOUND
                 ) from None
+
             if error.status == CONFLICT:
                 return None
+
             # Podman has no status of its own for a name that is taken.
             if error.status == INTERNAL_ERROR and await self._inspect(
                 self._docker.containers.container(name)
@@ -774,6 +816,15 @@ class DockerBackend(Backend):
         with ignore_not_found():
             return await container.show()
         return None
+
+
+async def _resize_terminal(instance: Instance) -> None:
+    """Size the terminal of a job that has just started. Engines before 23 ignore the size that a container is
+    created with.
+    """
+    attachment = instance.attachment
+    if attachment and attachment.streams and attachment.terminal:
+        await attachment.streams.resize(attachment.terminal)
 
 
 def _find_adoption_problem(details: dict[str, Any], healthy_images: Container[str]) -> str:

@@ -131,29 +131,37 @@ class HealthMonitor:
         interrupted = self._interruption.future
         if instance.is_paused:  # The instance was already paused when it was adopted.
             self._interruption.interrupt()
+
         while True:
             self._detect_outlier()
+
             # After the first miss, only heartbeats decide whether the replica recovers.
-            outcome = await self._wait_for_outcome(
-                ticker, () if instance.missed_heartbeats else (interrupted,)
-            )
+            interrupts = () if instance.missed_heartbeats else (interrupted,)
+            outcome = await self._wait_for_outcome(ticker, interrupts)
             interrupted = self._interruption.future  # Discard earlier interruptions.
-            if instance.is_paused and not isinstance(
-                outcome, HeartbeatMiss | HeartbeatNotReady | HeartbeatUnsent
-            ):
-                self._interruption.interrupt()  # The response predates the pause.
+
             if isinstance(outcome, HeartbeatUnsent):
                 continue  # A local failure says nothing about the replica.
+
             if isinstance(outcome, HeartbeatMiss):
                 await self._record_miss(outcome)
-            elif (reason := await self._record_response(outcome)) is not None:
+                continue
+
+            if instance.is_paused and not isinstance(outcome, HeartbeatNotReady):
+                self._interruption.interrupt()  # The response predates the pause.
+            reason = await self._record_response(outcome)
+            if reason is not None:
                 return reason
 
     async def _record_miss(self, miss: HeartbeatMiss) -> None:
-        instance, history = self._instance, await self._history_after_miss(miss)
+        """Count a missed heartbeat, and wake the reconciler if it has something to decide."""
+        instance = self._instance
+        history = await self._history_after_miss(miss)
+
         async with self._replica_set.lock.write():
             if not instance.has_served:
                 return  # The reconciler stopped the instance while this task waited for the lock.
+
             self._replica_set.record_missed_heartbeat(self._replica, instance, history, refused=miss.refused)
             if history.missed >= self._timing.max_fail_count or self._awaits_reconciler():
                 self._replica_set.request_reconcile()
@@ -207,31 +215,38 @@ class HealthMonitor:
     async def _wait_for_outcome(
         self, ticker: FixedRateTicker, interrupts: Sequence["asyncio.Future[None]"]
     ) -> HeartbeatOutcome:
-        """Send heartbeats until one fails, reports a load, or succeeds while the instance is not yet
-        considered healthy. Return the outcome of that heartbeat.
+        """Return the outcome of the next heartbeat that has to be recorded.
 
         If one of the `interrupts` resolves first, return immediately: `HeartbeatNotReady` if the instance's
         container was paused, or `HeartbeatMiss` if the instance refused a connection.
         """
-        instance = self._instance
         outcomes: list[HeartbeatOutcome] = []
 
         async def next_heartbeat() -> None:
-            await ticker.tick(self._timing.interval)
-            while (outcome := await self._send_heartbeat()) is None and self._is_healthy():
-                # Fast path: most heartbeats change nothing and need neither the lock nor a new task.
-                instance.mark_alive(self._clock())
-                self._detect_outlier()
-                await ticker.tick(self._timing.interval)
-            outcomes.append(outcome)
+            outcomes.append(await self._send_heartbeats(ticker))
 
         if await wait_for_first(*interrupts, work=next_heartbeat()):
             return outcomes[0]
+
         ticker.restart()
-        if instance.is_paused:
+        if self._instance.is_paused:
             # Later heartbeats decide whether the pause lasts too long.
             return HeartbeatNotReady(Reason("its container is paused", ReasonCode.CONTAINER_PAUSED))
         return HeartbeatMiss(Reason("it refused a connection", ReasonCode.HEALTH_CHECK_REFUSED), refused=True)
+
+    async def _send_heartbeats(self, ticker: FixedRateTicker) -> HeartbeatOutcome:
+        """Send heartbeats until one fails, reports a load, or succeeds while the instance is not yet
+        considered healthy. Return the outcome of that heartbeat.
+        """
+        while True:
+            await ticker.tick(self._timing.interval)
+            outcome = await self._send_heartbeat()
+            if outcome is not None or not self._is_healthy():
+                return outcome
+
+            # A healthy replica has passed again. No count changes, so the lock is not needed.
+            self._instance.mark_alive(self._clock())
+            self._detect_outlier()
 
     def _is_healthy(self) -> bool:
         """Return whether the instance is serving normally, so that a successful heartbeat needs no further
@@ -253,12 +268,12 @@ class HealthMonitor:
         alive, and replacing it would only shift its load to the others.
         """
         upstream = self._upstream
-        successes, abandoned, self._had_work = (
-            upstream.successes,
-            upstream.work.abandoned,
-            self._may_be_working(),
-        )
+        successes = upstream.successes
+        abandoned = upstream.work.abandoned
+        self._had_work = self._may_be_working()
+
         outcome = await self._probe.probe(self._instance.host, self._instance.port, self._instance.probe_spec)
+
         if not isinstance(outcome, HeartbeatMiss | HeartbeatUnsent):
             self._instance.confirm_abandoned(abandoned)
         elif isinstance(outcome, HeartbeatMiss) and outcome.timed_out and upstream.successes > successes:

@@ -34,10 +34,13 @@ class HostnameGenerator:
         for attempt in range(1_000_000):
             # Move on to the next millisecond after every 1,000 collisions.
             millisecond = (start_ms + attempt // 1000) % 1000
-            name = f"{self._prefix}-{self._rng.randrange(1000):03}-{millisecond:03}"
+            digits = self._rng.randrange(1000)
+            name = f"{self._prefix}-{digits:03}-{millisecond:03}"
+
             if name not in self._generated and name.lower() not in taken:
                 self._generated.add(name)
                 return name
+
         raise RuntimeError(f"every name of the form {self._prefix}-XXX-YYY has been used")
 
 
