@@ -56,6 +56,8 @@ def test_links_resolve(page: Path) -> None:
             continue
         path, _, anchor = link.partition("#")
         target = (page.parent / path).resolve() if path else page
+        if target.suffix == ".py":
+            anchor = ""  # The line numbers are checked by `test_core_walkthrough.py`.
         if not target.exists() or (anchor and anchor not in anchors(target)):
             wrong.append(link)
     assert not wrong
