@@ -13,12 +13,19 @@ from tests.support.docker.engine import list_containers
 from tests.support.election import extend_election_timeouts
 from tests.support.harness import eventually
 from tests.support.hot_restart import hot_restart
-from tests.support.releases import BEFORE_1_0, WITH_HOT_RESTART, WITH_SERVICES, Installation, extract_release
+from tests.support.releases import (
+    BEFORE_1_0,
+    WITH_HOT_RESTART,
+    WITH_SERVICES,
+    Installation,
+    extract_release,
+    sample_releases,
+)
 
 pytestmark = pytest.mark.usefixtures("images")
 
 
-@pytest.mark.parametrize("commit", [BEFORE_1_0, *WITH_SERVICES])
+@pytest.mark.parametrize("commit", sample_releases([BEFORE_1_0, *WITH_SERVICES]))
 def test_adopts_and_rolls_back_fleet_of_earlier_release(fleet: str, tmp_path: Path, commit: str) -> None:
     def environment(name: str) -> list[str]:
         found: list[str] = json.loads(docker("inspect", "--format", "{{json .Config.Env}}", name))
@@ -74,7 +81,7 @@ def test_deploys_options_changed_during_upgrade(fleet: str, tmp_path: Path) -> N
 
 @pytest.mark.parametrize(
     ("commit", "deploys"),
-    [(BEFORE_1_0, True), (BEFORE_1_0, False), *((commit, True) for commit in WITH_SERVICES)],
+    [(BEFORE_1_0, False), *sample_releases([BEFORE_1_0, *WITH_SERVICES], True)],
 )
 def test_keeps_changes_made_during_downgrade(fleet: str, tmp_path: Path, commit: str, deploys: bool) -> None:
     with DockerBalancer(fleet) as first:
@@ -96,7 +103,7 @@ def test_keeps_changes_made_during_downgrade(fleet: str, tmp_path: Path, commit:
                 )
 
 
-@pytest.mark.parametrize("commit", WITH_HOT_RESTART)
+@pytest.mark.parametrize("commit", sample_releases(WITH_HOT_RESTART))
 @pytest.mark.parametrize("earlier", ["leader", "standby"])
 def test_standby_follows_and_replaces_leader_of_another_release(
     fleet: str, tmp_path: Path, commit: str, earlier: str
@@ -123,7 +130,7 @@ def test_standby_follows_and_replaces_leader_of_another_release(
         assert [replica["version"] for replica in standby.state().values()] == [1]
 
 
-@pytest.mark.parametrize("commit", WITH_HOT_RESTART)
+@pytest.mark.parametrize("commit", sample_releases(WITH_HOT_RESTART))
 def test_hot_restart_from_earlier_release_keeps_containers(fleet: str, tmp_path: Path, commit: str) -> None:
     installation = Installation(commit, tmp_path)
     with DockerBalancer(fleet, replicas=1, env=installation.env) as lb:

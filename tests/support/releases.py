@@ -5,6 +5,7 @@ import shutil
 import subprocess
 import sys
 import tarfile
+from collections.abc import Sequence
 from io import BytesIO
 from pathlib import Path
 
@@ -30,7 +31,10 @@ WITH_PROCESS_TYPES = "6d56b850"
 WITH_PROJECTS = "5d67778d"
 """1.1.0, the first release with `up` and hot restarts."""
 
-WITH_HOT_RESTART = (WITH_PROJECTS,)
+WITH_BACKUPS = "f959da8e"
+"""1.2.0, the first release with `backup` and buffering."""
+
+WITH_HOT_RESTART = (WITH_PROJECTS, WITH_BACKUPS)
 """The releases that a hot restart can replace, oldest first. Append the commit of each new release."""
 
 WITH_IMPORT_ALIASES = (WITH_MIDDLEWARE, WITH_PROCESS_TYPES, *WITH_HOT_RESTART)
@@ -38,6 +42,27 @@ WITH_IMPORT_ALIASES = (WITH_MIDDLEWARE, WITH_PROCESS_TYPES, *WITH_HOT_RESTART)
 
 WITH_SERVICES = (BEFORE_GLOBAL_STATE, *WITH_IMPORT_ALIASES)
 """The releases that run several services, oldest first."""
+
+
+RELEASES = (FIRST_RELEASE, BEFORE_1_0, *WITH_SERVICES)
+"""All releases, oldest first."""
+
+
+def list_releases_since(commit: str) -> tuple[str, ...]:
+    """Return a release and all later ones, oldest first."""
+    return RELEASES[RELEASES.index(commit) :]
+
+
+def sample_releases(commits: Sequence[str], *values: object) -> list[object]:
+    """Return a test case for each release, with `values` as its further parameters.
+
+    CI runs the oldest release, which differs most from the current code, and the latest, which most users
+    upgrade from. The releases in between are marked `long`, so a new release does not make CI slower.
+    """
+    in_ci = (commits[0], commits[-1])
+    return [
+        pytest.param(commit, *values, marks=() if commit in in_ci else pytest.mark.long) for commit in commits
+    ]
 
 
 def extract_release(commit: str, folder: Path, paths: tuple[str, ...] = ("loadbalancer", "server")) -> Path:

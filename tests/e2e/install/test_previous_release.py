@@ -16,10 +16,13 @@ from tests.support.harness import LoadBalancer
 from tests.support.releases import (
     BEFORE_1_0,
     FIRST_RELEASE,
+    WITH_BACKUPS,
     WITH_HOT_RESTART,
     WITH_SERVICES,
     Installation,
     extract_release,
+    list_releases_since,
+    sample_releases,
 )
 from tests.support.shop_project import assert_shop_serves, write_shop
 
@@ -37,6 +40,12 @@ DEPLOYMENTS = (
     ("resume", ""),
     ("logs --tail 1", ""),
 )
+OUTPUT_SINCE_1_2 = {
+    "deploy --env MARK=1 --bake 0": "replaced 2 of 2 replicas",
+    "rollback": "is back at version",
+}
+"""The client words these results itself, and does so differently since 1.2.0."""
+
 SINCE_1_0 = (("versions", "current"), ("services", "default"), ("get /lb/scaling", '"state": "off"'))
 SINCE_1_1 = (
     ("run echo marker", "marker"),
@@ -105,9 +114,9 @@ def lb() -> Iterator[LoadBalancer]:
     ("commit", "script"),
     [
         (FIRST_RELEASE, CHANGES),
-        (BEFORE_1_0, CHANGES + DEPLOYMENTS),
-        *((commit, CHANGES + DEPLOYMENTS + SINCE_1_0) for commit in WITH_SERVICES),
-        *((commit, SINCE_1_1) for commit in WITH_HOT_RESTART),
+        pytest.param(BEFORE_1_0, CHANGES + DEPLOYMENTS, marks=pytest.mark.long),
+        *sample_releases(WITH_SERVICES, CHANGES + DEPLOYMENTS + SINCE_1_0),
+        *sample_releases(WITH_HOT_RESTART, SINCE_1_1),
     ],
 )
 def test_cli_of_earlier_release_works(
@@ -121,11 +130,12 @@ def test_cli_of_earlier_release_works(
     result = subprocess.run(argv, cwd=folder, env=env, capture_output=True, text=True)
     assert result.returncode == 0, result.stderr
     outputs = zip(result.stdout.split(OUTPUT_SEPARATOR), result.stderr.split(OUTPUT_SEPARATOR), strict=True)
+    reworded = OUTPUT_SINCE_1_2 if commit in list_releases_since(WITH_BACKUPS) else {}
     for (command, expected), output in zip(script, outputs, strict=False):
-        assert expected in "".join(output), command
+        assert reworded.get(command, expected) in "".join(output), command
 
 
-@pytest.mark.parametrize("commit", WITH_HOT_RESTART)
+@pytest.mark.parametrize("commit", sample_releases(WITH_HOT_RESTART))
 def test_cli_of_earlier_release_manages_a_project(tmp_path: Path, commit: str) -> None:
     client = Installation(commit, tmp_path / "release")
     shop = write_shop(tmp_path / "shop", 1)

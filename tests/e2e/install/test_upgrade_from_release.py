@@ -37,6 +37,7 @@ from tests.support.releases import (
     WITH_SERVICES,
     Installation,
     extract_release,
+    sample_releases,
 )
 from tests.support.shop_project import assert_shop_serves, run_in, write_shop
 
@@ -177,7 +178,7 @@ def get_replicas(lb: LoadBalancer) -> dict[str, tuple[int, dict[str, str]]]:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the environment of replicas is read from /proc")
-@pytest.mark.parametrize("commit", WITH_SERVICES)
+@pytest.mark.parametrize("commit", sample_releases(WITH_SERVICES))
 def test_an_upgrade_keeps_the_stored_state_and_deploys_nothing(tmp_path: Path, commit: str) -> None:
     (tmp_path / "shop.env").write_text(ENV_FILE + ENV_LINES.get(commit, ""))
     (tmp_path / "lb.toml").write_text(
@@ -212,7 +213,7 @@ def test_an_upgrade_keeps_the_stored_state_and_deploys_nothing(tmp_path: Path, c
         assert get_replicas(lb) == dict.fromkeys(replicas, (1, version_1))
 
 
-@pytest.mark.parametrize("commit", WITH_HOT_RESTART)
+@pytest.mark.parametrize("commit", sample_releases(WITH_HOT_RESTART))
 def test_an_upgrade_keeps_a_project_and_its_history(tmp_path: Path, commit: str) -> None:
     installation = Installation(commit, tmp_path / "release")
     shop = tmp_path / "shop"
@@ -235,7 +236,7 @@ def test_an_upgrade_keeps_a_project_and_its_history(tmp_path: Path, commit: str)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="a hot restart needs Linux")
-@pytest.mark.parametrize("commit", WITH_HOT_RESTART)
+@pytest.mark.parametrize("commit", sample_releases(WITH_HOT_RESTART))
 def test_a_hot_restart_from_a_release_disturbs_nothing(tmp_path: Path, commit: str) -> None:
     installation = Installation(commit, tmp_path / "release")
     with run_application(tmp_path, **installation.env) as lb:
@@ -265,7 +266,7 @@ def simulate(program: Path, *options: str) -> tuple[int, str]:
 
 # The copies use old names. For users that is a warning, which pytest would turn into an error.
 @pytest.mark.filterwarnings(r"ignore:\S+ is deprecated; use \S+$:DeprecationWarning")
-@pytest.mark.parametrize("commit", WITH_SERVICES)
+@pytest.mark.parametrize("commit", sample_releases(WITH_SERVICES))
 def test_copies_of_shipped_simulator_programs_still_pass(tmp_path: Path, commit: str) -> None:
     simulation = extract_release(commit, tmp_path, ("analysis/simulation",)) / "analysis/simulation"
     programs = [*simulation.glob("algorithms/[!_]*.py"), *simulation.glob("exercises/solutions/[!_]*.py")]
