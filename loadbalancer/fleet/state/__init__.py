@@ -15,5 +15,6 @@ The modules, in reading order:
 - `store`: persists each update before it takes effect.
 - `config_merge`: merges changed options into the running version. No I/O.
 - `shared_replicas`: keeps the replicas when a change does not affect them. No I/O.
+- `start_timeouts`: carries the newest `start-timeout` through a rollback. No I/O.
 - `adoption`: merges the saved state with the instances found at startup. No I/O.
 """

@@ -9,6 +9,7 @@ from datetime import datetime
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
 from loadbalancer.fleet.state.desired import DeploymentStage, DesiredFleet
+from loadbalancer.fleet.state.start_timeouts import copy_start_timeouts
 
 _RESUMED_STAGES = {
     DeploymentStage.DONE: DeploymentStage.REPLACING,
@@ -21,7 +22,8 @@ run another version.
 
 def restore_process_types(instance: Instance, desired: DesiredFleet) -> ServiceVersion:
     """Return the version of an instance that was found at startup, with the environment and the container
-    templates of its process types, which a label does not include.
+    templates of its process types, which a label does not include. It also gets the stored start timeouts,
+    because a rollback may have changed them since the label was written.
     """
     version = instance.version
     stored = next((known for known in desired.versions if known.number == version.number), None)
@@ -31,7 +33,8 @@ def restore_process_types(instance: Instance, desired: DesiredFleet) -> ServiceV
     secrets: dict[str, object] = {"container_template": own.container_template}
     if version.spec.processes and not instance.identity.is_worker:
         secrets["processes"] = own.processes
-    return version.model_copy(update={"spec": version.spec.model_copy(update=secrets)})
+    version = version.model_copy(update={"spec": version.spec.model_copy(update=secrets)})
+    return copy_start_timeouts(version, own)
 
 
 def find_surviving_instance(
