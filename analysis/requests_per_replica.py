@@ -4,17 +4,24 @@ To try other keys or another kind of request, change `send_request`.
 """
 
 import asyncio
+import gc
+import os
 import random
 import socket
 import sys
 import time
+from collections.abc import Callable
 
 import aiohttp
 import click
+from yarl import URL
 
+from analysis.load.cpu_time import fetch_cpu_seconds
 from analysis.load.generator import LoadTarget
 from analysis.load.record import LoadRecord, percentile
+from loadbalancer.cli.client.address import redact_url, strip_service
 
+DEFAULT_ADDRESS = "http://127.0.0.1:5000"
 BAR_WIDTH = 40
 CONNECT_TIMEOUT = 5.0
 REQUEST_TIMEOUT = 60.0
@@ -87,8 +94,42 @@ def format_report(record: LoadRecord) -> str:
     return "\n".join([*lines, summary, *errors])
 
 
+async def run_benchmark(url: str, requests: int, concurrency: int) -> LoadRecord:
+    """Send the requests, and print the report and the CPU time that they took."""
+    load_balancer_before = await fetch_cpu_seconds(url)
+    client_before = time.process_time()
+
+    # The garbage collector would scan the objects of all requests in flight again and again, and its pauses
+    # would count as latency.
+    gc.disable()
+    try:
+        record = await send_requests(url, requests, concurrency)
+        client_seconds = time.process_time() - client_before
+    finally:
+        gc.enable()
+    click.echo(format_report(record))
+
+    times = [f"this client {client_seconds:.1f} s"]
+    load_balancer_after = await fetch_cpu_seconds(url)
+    if load_balancer_before is not None and load_balancer_after is not None:
+        times.insert(0, f"load balancer {load_balancer_after - load_balancer_before:.1f} s")
+    click.echo(f"CPU time: {', '.join(times)}")
+    return record
+
+
+def get_default_url() -> str:
+    """Return the URL of `/home` at the load balancer that `LB_URL` names, or else at the default address."""
+    address = strip_service(os.environ.get("LB_URL") or DEFAULT_ADDRESS)
+    if not address.startswith(("http://", "https://")):
+        raise click.UsageError(
+            f"LB_URL is {redact_url(address)}, which is not an HTTP address; "
+            f"pass the URL to load, such as {DEFAULT_ADDRESS}/home"
+        )
+    return f"{address.rstrip('/')}/home"
+
+
 @click.command()
-@click.argument("url", default="http://127.0.0.1:5000/home")
+@click.argument("url", default=get_default_url)
 @click.option(
     "--requests", type=click.IntRange(1), default=10_000, show_default=True, help="Number of requests."
 )
@@ -102,13 +143,14 @@ def format_report(record: LoadRecord) -> str:
 def requests_per_replica(url: str, requests: int, concurrency: int) -> None:
     """Send requests to a running load balancer and count them by replica.
 
-    URL defaults to http://127.0.0.1:5000/home. Replicas are identified by the greeting of the sample replica.
-    The exit status is 1 if a request fails.
+    URL defaults to /home at LB_URL, or at http://127.0.0.1:5000. Replicas are identified by the greeting of
+    the sample replica. The exit status is 1 if a request fails.
     """
     try:
         target = LoadTarget.parse(url)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="URL") from None
+
     try:
         socket.create_connection((target.host, target.port), timeout=CONNECT_TIMEOUT).close()
     except OSError as error:
@@ -117,12 +159,21 @@ def requests_per_replica(url: str, requests: int, concurrency: int) -> None:
             "start the load balancer with `make run` in another terminal, or pass its URL. "
             "If an earlier load test has closed the port of Compose, run `docker compose restart lb`"
         ) from None
+
+    loop_factory: Callable[[], asyncio.AbstractEventLoop] = asyncio.new_event_loop
     if sys.platform != "win32":
+        import uvloop
+
         from loadbalancer.net.fd_limit import raise_fd_limit
 
         raise_fd_limit()  # Each client needs an open file, and the usual limit is 1,024.
-    record = asyncio.run(send_requests(url, requests, concurrency))
-    click.echo(format_report(record))
+        loop_factory = uvloop.new_event_loop
+
+    shown_url = URL(url).with_user(None)
+    click.echo(f"Sending {requests:,} requests to {shown_url}, {min(concurrency, requests):,} at a time")
+    with asyncio.Runner(loop_factory=loop_factory) as runner:
+        record = runner.run(run_benchmark(url, requests, concurrency))
+
     if record.status.count(0) > record.errors[TimeoutError.__name__]:  # Some connections broke.
         click.echo(LOST_CONNECTIONS_HINT, err=True)
     if record.errors:
