@@ -46,6 +46,7 @@ from loadbalancer.errors import (
     LoadBalancerError,
     ShuttingDownError,
 )
+from loadbalancer.fleet.adapters import adapt_backend
 from loadbalancer.fleet.autoscaler import RequestDemand
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.model.backend import Backend
@@ -104,7 +105,7 @@ class ControlPlane:
     ) -> None:
         settings, registry = context.settings, context.registry
         self._context = context
-        self._make_backend = make_backend
+        self._make_backend = lambda service: adapt_backend(make_backend(service))
         self._standby_demand = standby_demand
         self._stack, self._reload_subscription = AsyncExitStack(), ExitStack()
         self._commands = BackgroundTasks(LoadBalancerError)

@@ -29,4 +29,5 @@ The modules, in reading order:
 - `event_recorder`: writes events to the log, the event stream and the metrics.
 - `logs`: stores and reads the output of replicas and jobs.
 - `resource_usage`: measures the memory and CPU of replicas on demand.
+- `adapters`: runs backends and probers that were written against an earlier release.
 """

@@ -27,4 +27,5 @@ The modules, in reading order:
 - `member_list_delivery`: tracks the delivery of the member list to each replica.
 - `shared_secret`: the secret shared by the replicas and the load balancer.
 - `backup_driver`: how a backup reaches the images and volumes of a backend.
+- `deprecated`: members that `Backend` and `Instance` had in earlier releases.
 """

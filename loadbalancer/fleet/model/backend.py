@@ -14,6 +14,7 @@ from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.fleet.model.backup_driver import BackupDriver
+from loadbalancer.fleet.model.deprecated import add_state_methods
 from loadbalancer.fleet.model.external import drop_own_replicas
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
 from loadbalancer.fleet.model.shared_secret import FleetToken
@@ -52,10 +53,12 @@ class FoundJob(NamedTuple):
     skipped_lines: int = 0
 
 
+@add_state_methods
 class Backend(Protocol):
     """Interface for starting and stopping instances as processes, containers or Swarm services.
 
-    A method that fails raises a `BackendError` whose message says what to do.
+    A method that fails raises a `BackendError` whose message says what to do. Users may implement this
+    interface, so a new member needs a default, and a changed one needs an adapter in `fleet.adapters`.
     """
 
     storage: StateStorage = NullStorage()

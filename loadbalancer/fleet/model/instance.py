@@ -18,6 +18,7 @@ import structlog
 from loadbalancer.config.service_spec import FIRST_VERSION, WEB, ProcessSpec, ServiceSpec, ServiceVersion
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.busy_detection import ProbeHistory
+from loadbalancer.fleet.model.deprecated import add_spec_alias
 from loadbalancer.fleet.model.exit_reasons import append_log_tail
 from loadbalancer.fleet.model.job_streams import Attachment
 from loadbalancer.fleet.model.output_feed import OutputFeed
@@ -156,6 +157,7 @@ class InstanceInspector:
     has_remote_address: bool = False
 
 
+@add_spec_alias
 @dataclass(eq=False)
 class Instance:
     """One container or process of a replica, from the decision to start it until its removal.
