@@ -64,7 +64,10 @@ class HealthProbe(Protocol):
         """Send the heartbeat configured for `spec` and return its outcome."""
 
     async def identify(self, host: str, port: int, spec: ServiceSpec) -> ServerKind:
-        """Find out what kind of server a replica is that has just passed a heartbeat."""
+        """Find out what kind of server a replica is that has just passed a heartbeat. A prober may leave
+        this method out. The replica's first response to a client then decides.
+        """
+        return ServerKind.UNKNOWN
 
 
 class HealthMonitor:
