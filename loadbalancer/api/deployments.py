@@ -150,6 +150,7 @@ class DeploymentSummary(TypedDict):
         cause: The stable code for the cause of a rollback. It is `manual` in two cases: a user has reversed
             this deployment, which is then `rolled-back`, or this deployment returns to an earlier version.
         has_failed: Whether it has failed or was superseded. A rollback by a user is no failure.
+        output: The last output of the program that has failed, or an empty string. It may contain secrets.
         since: When `state` began (RFC 3339).
         started_at: When it started, or None if an earlier release did not record that.
         ended_at: When it first ended, or None if it has not or the time is unknown.
@@ -163,6 +164,7 @@ class DeploymentSummary(TypedDict):
     cause: str | None
     has_failed: bool
     reason: str | None
+    output: str
     since: str
     started_at: str | None
     ended_at: str | None

@@ -104,6 +104,10 @@ class StatusProblem(TypedDict):
     services: list[str]
     logs: NotRequired[str | None]
     """The path in the admin API of the output that explains the problem."""
+    replica: NotRequired[str | None]
+    """The hostname of the replica whose failure reason `trouble` quotes."""
+    deployment: NotRequired[int | None]
+    """The ID of the service's deployment whose failure `trouble` describes."""
 
 
 class BufferingSummary(TypedDict):
@@ -166,6 +170,8 @@ class StatusReport(TypedDict):
     certificates: list[CertificateState]
     service: str
     replicas: dict[str, TrafficStats]
+    release: str
+    """The version of the load balancer's program."""
 
 
 class HotRestartResult(TypedDict):

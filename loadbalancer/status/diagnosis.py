@@ -67,6 +67,7 @@ class Diagnosis:
         hint: The suggested fix.
         affected_replica: The hostname of a replica that has the problem, or an empty string.
         output: The last meaningful lines of that replica's output.
+        quotes_replica: Whether `problem` quotes that replica's own failure reason.
     """
 
     state: ServiceStatus
@@ -74,6 +75,7 @@ class Diagnosis:
     hint: str = ""
     affected_replica: str = ""
     output: str = ""
+    quotes_replica: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -248,9 +250,8 @@ def diagnose(inputs: DiagnosisInputs) -> Diagnosis:
     state = ServiceStatus.IMPAIRED if inputs.has_web or inputs.workers_up else ServiceStatus.DOWN
     if problem.is_waiting_for_user:
         hint = "run `loadbalancer up` to start it again"
-        return Diagnosis(
-            state, f"{problem.hostname} is not running: {problem.reason}", hint, problem.hostname
-        )
+        message = f"{problem.hostname} is not running: {problem.reason}"
+        return Diagnosis(state, message, hint, problem.hostname, quotes_replica=True)
     return _diagnose_replica(state, "a worker is failing: ", problem, inputs)
 
 
@@ -349,7 +350,7 @@ def _diagnose_replica(
         )
     elif problem.hostname not in summary:
         summary = f"{problem.hostname}: {summary}"
-    return Diagnosis(state, prefix + summary, hint, problem.hostname, output)
+    return Diagnosis(state, prefix + summary, hint, problem.hostname, output, quotes_replica=True)
 
 
 def _diagnose_requests(inputs: DiagnosisInputs) -> Diagnosis | None:

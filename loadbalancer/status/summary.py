@@ -71,6 +71,10 @@ class StatusProblem:
     output: str = ""
     services: tuple[str, ...] = ()
     logs: str | None = None
+    replica: str | None = None
+    """The hostname of the replica whose failure reason `trouble` quotes."""
+    deployment: int | None = None
+    """The ID of the deployment whose failure `trouble` describes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -225,9 +229,20 @@ def list_problems(
         project_services: The names of the services that `up` has configured.
         failed_deployments: The result of `find_failed_change` for each service that has one.
     """
+    failed_deployments = failed_deployments or {}
+    reasons_by_service = {service.name: diagnosis.problem for service, diagnosis in services}
+
+    # A service whose first deployment has failed is down for that reason, so its diagnosis tells the failure.
+    failed_first = {
+        name: record
+        for name, record in failed_deployments.items()
+        if record.old is None and reasons_by_service.get(name)
+    }
+
     problems = []
     for service, diagnosis in services:
         if diagnosis.problem:
+            first = failed_first.get(service.name)
             title = f"{service.name if len(services) > 1 else 'the service'} is {diagnosis.state.label}"
             problems.append(
                 StatusProblem(
@@ -237,11 +252,15 @@ def list_problems(
                     diagnosis.hint,
                     diagnosis.output,
                     (service.name,),
+                    replica=diagnosis.affected_replica if diagnosis.quotes_replica else None,
+                    deployment=first.id if first else None,
+                    logs=_format_logs_path(service.name, first) if first else None,
                 )
             )
+
     all_services = [service for service, _ in services]
     problems += _find_certificate_problems(certificates, all_services)
-    reasons_by_service = {service.name: diagnosis.problem for service, diagnosis in services}
+
     for error in config_errors:
         hint = "fix the configuration, then run `loadbalancer apply FILE` or send SIGHUP"
         if isinstance(error, ServiceConfigProblem):
@@ -249,12 +268,14 @@ def list_problems(
                 continue  # The service's diagnosis reports it.
             if error.service in project_services:  # An `apply` would take the service from its project.
                 hint = "fix the project's code or configuration, then run `loadbalancer up` in its directory"
-            failed = (failed_deployments or {}).get(error.service)
+            failed = failed_deployments.get(error.service)
             # The service may have further errors, such as an unreadable file.
             if failed and Reason.from_source(failed.reason or "").summary in error.reason:
-                problems.append(_describe_failed_deployment(error.service, failed, hint))
+                if error.service not in failed_first:
+                    problems.append(_describe_failed_deployment(error.service, failed, hint))
                 continue
         problems.append(StatusProblem(Severity.BAD, "the configuration is not fully applied", error, hint))
+
     if unmatched:
         problems.append(_describe_unmatched(unmatched, all_services))
     return sorted([*problems, *warnings], key=lambda problem: _severity_rank(problem.level))
@@ -273,8 +294,22 @@ def _describe_failed_deployment(service: str, deployment: Deployment, hint: str)
     name = "" if service == DEFAULT_SERVICE else service
     title = f"version {deployment.new} of {name or 'the service'} was not deployed"
     hint = f"read `{cli_hint(f'logs --version {deployment.new}', name)}`, {hint}"
-    logs = f"/lb/services/{service}/logs?version={deployment.new}"
-    return StatusProblem(Severity.BAD, title, reason.summary, hint, reason.output, logs=logs)
+
+    # The earlier version still serves. If it does not, the service's diagnosis reports that outage.
+    return StatusProblem(
+        Severity.WARN,
+        title,
+        reason.summary,
+        hint,
+        reason.output,
+        services=(service,),
+        logs=_format_logs_path(service, deployment),
+        deployment=deployment.id,
+    )
+
+
+def _format_logs_path(service: str, deployment: Deployment) -> str:
+    return f"/lb/services/{service}/logs?version={deployment.new}"
 
 
 def describe_config_warning(warning: ConfigWarning) -> StatusProblem:
@@ -309,7 +344,7 @@ def describe_failed_rollback(service: str, fleet_name: str, deployment: Deployme
     title = f"the rollback of {fleet_name or 'the service'} has failed"
     message = f"version {deployment.old} did not replace version {deployment.new}: {deployment.reason}"
     hint = f"fix the cause and run `{cli_hint('rollback', fleet_name)}` again, or deploy another version"
-    return StatusProblem(Severity.WARN, title, message, hint, services=(service,))
+    return StatusProblem(Severity.WARN, title, message, hint, services=(service,), deployment=deployment.id)
 
 
 def describe_held_controls(service: str, fleet_name: str, controls: Sequence[str]) -> StatusProblem:
@@ -334,7 +369,7 @@ def describe_reverted_rollback(service: str, fleet_name: str, deployment: Deploy
     message = f"version {deployment.new} did not replace version {deployment.old}: {deployment.reason}"
     command = cli_hint(f"rollback {deployment.new}", fleet_name)
     hint = f"fix the cause and run `{command}` again, or deploy another version"
-    return StatusProblem(Severity.WARN, title, message, hint, services=(service,))
+    return StatusProblem(Severity.WARN, title, message, hint, services=(service,), deployment=deployment.id)
 
 
 def describe_exposure(service: str, exposed: Sequence[tuple[str, Sequence[str]]]) -> StatusProblem:

@@ -19,6 +19,7 @@ from loadbalancer.fleet.api_views import (
 )
 from loadbalancer.fleet.cron import CronJobView, CronRunView
 from loadbalancer.fleet.jobs import Job, JobState
+from loadbalancer.fleet.model.reason_codes import Reason
 from loadbalancer.fleet.resource_usage import ResourceUsage
 from loadbalancer.fleet.state.desired import Deployment
 from loadbalancer.fleet.state.variables import Variable
@@ -104,6 +105,7 @@ def serialize_version(version: KnownVersion) -> deployments.KnownVersion:
 
 
 def serialize_deployment(record: Deployment) -> deployments.DeploymentSummary:
+    reason = Reason.from_source(record.reason or "")
     return {
         "id": record.id,
         "version": record.new,
@@ -111,7 +113,8 @@ def serialize_deployment(record: Deployment) -> deployments.DeploymentSummary:
         "state": cast("deployments.Stage", record.reported_stage.value),
         "cause": record.cause,
         "has_failed": record.has_failed,
-        "reason": record.reason,
+        "reason": reason.summary or None,
+        "output": reason.output,
         "since": format_timestamp(record.since),
         "started_at": format_timestamp(record.started_at) if record.started_at else None,
         "ended_at": format_timestamp(record.ended_at) if record.ended_at else None,
@@ -215,6 +218,8 @@ def serialize_problem(problem: StatusProblem) -> status.StatusProblem:
         "output": problem.output,
         "services": [*problem.services],
         "logs": problem.logs,
+        "replica": problem.replica,
+        "deployment": problem.deployment,
     }
 
 

@@ -10,6 +10,7 @@ from typing import Literal
 from quart import Quart, Response, request
 from quart_schema import document_response
 
+from loadbalancer import __version__
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.serializers import (
     serialize_certificate,
@@ -136,6 +137,7 @@ def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None
                 certificates=[*map(serialize_certificate, inputs.certificates)],
                 service=name,
                 replicas=_get_replica_traffic(),
+                release=__version__,
             )
         )
 

@@ -14,7 +14,7 @@ from loadbalancer.error_codes import ErrorCode
 from loadbalancer.util.printable import make_printable
 
 
-@click.command(short_help="Save the server's services, versions and certificates to a file.")
+@click.command(short_help="Save the services, versions and certificates to a file.")
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
 @click.option("--force", is_flag=True, help="Replace FILE if it exists.")
 @add_load_balancer_options

@@ -35,7 +35,7 @@ def list_cron_jobs(as_json: bool, client: AdminClient) -> None:
     elif not message["jobs"]:
         print("the current version has no cron jobs", file=sys.stderr)
     else:
-        headings = ("name", "schedule", "last run", "result", "next run", "problem")
+        headings = ("Name", "Schedule", "Last run", "Result", "Next run", "Problem")
         terminal.print_table("cron jobs", headings, [*map(_format_row, message["jobs"])])
 
 

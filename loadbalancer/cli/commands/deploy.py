@@ -41,7 +41,7 @@ _YES_OPTION = click.option(
 )
 
 
-@click.command(short_help="Roll out a new version with zero downtime.")
+@click.command(short_help="Roll out an image, a folder or a variable by hand.")
 @click.argument("image", required=False)
 @click.option("--image", "named", metavar="IMAGE", help="Image of the replicas; default: unchanged.")
 @click.option(
@@ -290,35 +290,18 @@ def print_drift(drift: dict[str, list[str]], *, is_project: bool = False) -> Non
             print(line, file=sys.stderr)
 
 
-@click.command(short_help="List the versions and their changes.")
+@click.command(short_help="List the versions with their commits and results.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 @add_service_options
 def versions(as_json: bool, client: AdminClient) -> None:
-    """List the versions that are running or available for `rollback`, newest first."""
-    from rich.console import Console
+    """List the versions, newest first: those that `rollback` can restore, and those that recently failed."""
+    from loadbalancer.cli.output.versions import print_versions
 
-    from loadbalancer.cli.output import status_render, terminal
-
-    message = client.list_versions()
+    history = client.list_versions()
     if as_json:
-        print(json.dumps(message))
-        return
-    if sys.stdout.isatty():
-        Console().print(*map(status_render.render_version, message["versions"]))
-        return
-    rows: list[tuple[str, ...]] = [
-        (
-            str(version["version"]),
-            version["image"] or "",
-            version["command"],
-            str(version["replicas"]),
-            version["since"] or "",
-            "current" if version["current"] else "rejected" if version.get("rejected") else "",
-            ", ".join(version.get("changes", ())),
-        )
-        for version in message["versions"]
-    ]
-    terminal.print_tsv(rows)
+        print(json.dumps(history))
+    else:
+        print_versions(history)
 
 
 def _read_env_files(paths: tuple[str, ...]) -> dict[str, str | None]:

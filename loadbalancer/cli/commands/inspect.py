@@ -157,7 +157,7 @@ def services(client: AdminClient) -> None:
         )
         for service in message["services"]
     ]
-    terminal.print_table("services", ("service", "hosts", "paths", "up", "trouble"), rows)
+    terminal.print_table("services", ("Service", "Hosts", "Paths", "Up", "Trouble"), rows)
 
 
 @click.command()
@@ -176,7 +176,7 @@ def certificates(retry: bool, client: AdminClient) -> int:
         console.print(terminal.make_text(status_render.describe_certificate(certificate)), soft_wrap=True)
         if certificate["trouble"]:
             remedy = add_destination(certificate["remedy"] or "")
-            console.print(terminal.make_labeled_grid(("why:", certificate["trouble"]), ("fix:", remedy)))
+            console.print(terminal.make_labeled_grid(("Why:", certificate["trouble"]), ("To do:", remedy)))
     if not states:
         print("no certificates are configured; run `loadbalancer help https` to see the HTTPS options")
     return int(any(certificate["trouble"] for certificate in states))

@@ -230,7 +230,7 @@ def list_jobs(as_json: bool, client: AdminClient) -> None:
         (job["id"], str(job["version"]), job["started"] or "", job["state"], job["reason"] or "")
         for job in message["jobs"]
     ]
-    terminal.print_table("jobs", ("id", "version", "started", "state", "reason"), rows)
+    terminal.print_table("jobs", ("ID", "Version", "Started", "State", "Reason"), rows)
 
 
 @jobs.command("logs")

@@ -105,7 +105,7 @@ def _is_compose_project() -> bool:
     return is_compose
 
 
-@click.command(short_help="Make the server match a project's directory.")
+@click.command(short_help="Deploy this directory, without downtime.")
 @click.option("--dry-run", is_flag=True, help="Only print the plan. Nothing is built, pulled or uploaded.")
 @click.option(
     "--yes", "-y", is_flag=True, help="Accept a plan that discards, detaches or shares data as a side effect."

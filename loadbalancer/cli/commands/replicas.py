@@ -126,4 +126,4 @@ def _print_members(message: MemberList) -> None:
     from loadbalancer.cli.output import terminal
 
     names = message["replicas"]
-    terminal.print_table(f"{message['N']} replicas", ("hostname",), [(name,) for name in names])
+    terminal.print_table(f"{message['N']} replicas", ("Hostname",), [(name,) for name in names])

@@ -21,7 +21,7 @@ under such a name.
 """
 
 
-@click.command()
+@click.command(short_help="Show how a ring distributes requests among replicas.")
 @click.option(
     "--ring",
     "name",
@@ -87,6 +87,6 @@ def ring(
     terminal.print_table(
         f"{result.ring}: {result.slots} slots, {result.virtual_servers} virtual servers each, "
         f"{requests} requests, peak-to-mean {result.peak_to_mean:.3f}",
-        ("replica", "requests", "share of slots"),
+        ("Replica", "Requests", "Share of slots"),
         [(name, str(count), f"{result.slot_share[name]:.2%}") for name, count in result.counts.items()],
     )

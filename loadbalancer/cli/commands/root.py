@@ -31,12 +31,21 @@ if TYPE_CHECKING:
     from loadbalancer.cli.early_bind import PreboundPort
 
 COMMAND_GROUPS = {
-    "Deploy": ("init", "up", "down", "rollback", "deploy"),
+    "Deploy": ("up", "init", "rollback", "down"),
     "Inspect": ("status", "dashboard", "logs", "services", "versions", "env", "certificates"),
     "Operate": ("restart", "scale", "run", "exec", "jobs", "cron", "pause", "resume"),
-    "Server": ("setup", "serve", "unit", "apply", "hot-restart", "backup", "restore", "forget", "destroy"),
+    "Server": ("setup", "serve", "unit", "hot-restart", "backup", "restore", "forget", "destroy"),
+    "Without a project": ("deploy", "apply"),
+    "Samples and coursework": ("rep", "add", "rm", "get", "ring", "client"),
 }
 """The commands by their heading in `--help`. All other commands follow them."""
+
+EXAMPLES = (
+    ("loadbalancer serve", "Try it here, with the sample."),
+    ("loadbalancer setup USER@HOST", "Prepare a server, once."),
+    ("loadbalancer init --server USER@HOST", "Describe your application in lb.toml."),
+    ("loadbalancer up", "Deploy it, and again after each edit."),
+)
 
 
 def group_commands(names: list[str]) -> dict[str, tuple[str, ...]]:
@@ -139,16 +148,20 @@ class _LazyGroup(click.Group):
             raise type(error)(message, code=error.code) from None
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the command list of `--help`, with one line for each command."""
+        """Write the body of `--help`: the examples, and then the commands in their groups."""
+        with formatter.section("Examples"):
+            formatter.write_dl(EXAMPLES, col_max=max(len(example) for example, _ in EXAMPLES))
+
         by_name = {
             name: command for name in self.list_commands(ctx) if (command := self.get_command(ctx, name))
         }
-        formatter.write_paragraph()
+
+        # Click would give each group its own column width.
+        width = max(map(len, by_name))
         for title, names in group_commands(list(by_name)).items():
-            for name in names:
-                label = f"{title if name == names[0] else '':8}{name:13}"
-                description = by_name[name].get_short_help_str(limit=200)
-                formatter.write(click.wrap_text(description, formatter.width, label, " " * len(label)) + "\n")
+            rows = [(name.ljust(width), by_name[name].get_short_help_str(limit=200)) for name in names]
+            with formatter.section(title):
+                formatter.write_dl(rows)
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return sorted([*super().list_commands(ctx), *operator_commands.list_commands(ctx)])
@@ -158,8 +171,7 @@ class _LazyGroup(click.Group):
     cls=_LazyGroup,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110},
     epilog="The directory's project selects the server and the service; --url and --service override it. "
-    "Run `loadbalancer help "
-    "COMMAND` for details, and `loadbalancer status` to troubleshoot.",
+    "Run `loadbalancer help COMMAND` for details, and `loadbalancer status` to troubleshoot.",
 )
 @click.option(
     "--version",
@@ -222,7 +234,7 @@ def unit(config: Path | None, **options: Any) -> None:
         print(f"loadbalancer unit: {note}", file=sys.stderr)
 
 
-@commands.command()
+@commands.command(short_help="Hash a user's password for --basic-auth.")
 @click.argument("name")
 def password(name: str) -> None:
     """Prompt for the password of user NAME, and print the entry for --basic-auth.
@@ -242,7 +254,11 @@ def password(name: str) -> None:
         raise click.UsageError(str(error)) from None
 
 
-@commands.command("help", context_settings={"ignore_unknown_options": True})
+@commands.command(
+    "help",
+    short_help="Explain a command, an option of serve, or a topic.",
+    context_settings={"ignore_unknown_options": True},
+)
 @click.argument("subject", required=False)
 @click.pass_context
 def show_help(ctx: click.Context, subject: str | None) -> None:

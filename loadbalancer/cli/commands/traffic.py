@@ -48,7 +48,7 @@ def client(service: str, url: str) -> None:
     bundled.main()
 
 
-@click.command()
+@click.command(short_help="Queue all requests until `resume`.")
 @click.option("--seconds", type=float, help="Duration of the pause in seconds.  [default: 30]")
 @click.option("--maintenance", is_flag=True, help="Respond with 503 and maintenance.html until `resume`.")
 @add_service_options

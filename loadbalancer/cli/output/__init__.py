@@ -13,6 +13,7 @@ The modules, in reading order:
 - `steps`: prints steps with their times, and a spinner on a terminal.
 - `status`: prints the status, once or live.
 - `status_render`: renders the status for a terminal.
+- `versions`: prints the versions of a service.
 - `stdout`: writes raw output, and reports its failures.
 - `terminal`: tables and text for 80-column terminals.
 - `ring_chart`: draws the hash ring as an SVG chart.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, NotRequired, TypedDict
 
 from rich.console import Group, RenderableType
@@ -12,10 +12,17 @@ from loadbalancer.api.status import BufferingSummary
 from loadbalancer.cli.output import deploy_progress
 from loadbalancer.cli.output.hints import add_destination
 from loadbalancer.cli.output.outcome import shorten_commit
-from loadbalancer.cli.output.terminal import LEVEL_STYLES, Cell, make_labeled_grid, make_table, make_text
+from loadbalancer.cli.output.terminal import (
+    LEVEL_STYLES,
+    Cell,
+    format_minute,
+    make_labeled_grid,
+    make_table,
+    make_text,
+)
 
 if TYPE_CHECKING:
-    from loadbalancer.api.deployments import DeploymentSchema, KnownVersion
+    from loadbalancer.api.deployments import DeploymentSchema
     from loadbalancer.api.jobs import CronJobView
     from loadbalancer.api.replicas import (
         FleetState,
@@ -24,20 +31,26 @@ if TYPE_CHECKING:
         ResourceUsage,
         ScalingState,
     )
-    from loadbalancer.api.status import CertificateState, ServiceSummary, StatusReport, TrafficStats
+    from loadbalancer.api.status import (
+        CertificateState,
+        ServiceSummary,
+        StatusProblem,
+        StatusReport,
+        TrafficStats,
+    )
 
 
 NUMERIC_COLUMNS = (
-    "up",
-    "ver.",
-    "open",
-    "req/s",
-    "requests",
-    "errors",
-    "p50",
+    "Up",
+    "Version",
+    "In flight",
+    "Req/s",
+    "Requests",
+    "Errors",
+    "Median",
     "p99",
-    "restarts",
-    "memory",
+    "Restarts",
+    "Memory",
     "CPU",
 )
 
@@ -48,6 +61,21 @@ URGENCY_SORT_THRESHOLD = 12
 """If a service has more replicas than this, the status table lists unavailable, failing and slow replicas
 first.
 """
+
+_REPLICA_COLUMNS = (
+    "Replica",
+    "State",
+    "Version",
+    "In flight",
+    "Req/s",
+    "Requests",
+    "Errors",
+    "Median",
+    "p99",
+    "Memory",
+    "CPU",
+    "Node",
+)
 
 _LEVELS_BY_STATE = {"up": "good", "down": "bad"}
 
@@ -87,7 +115,7 @@ def render_status(
         return render_services(status)
     selected = list_selected(status)
     lines = [
-        f"service {service['service']} at {_format_routes(service)}"
+        f"service {service['service']} {'at' if service['addresses'] else 'has'} {_format_routes(service)}"
         for service in selected
         if is_service_named
     ]
@@ -97,9 +125,11 @@ def render_status(
         for service in selected
         if (commit := service.get("commit"))
     ]
-    lines += [
-        _describe_buffering(buffering) for service in selected if (buffering := service.get("buffering"))
-    ]
+    for service in selected:
+        # Most services need no buffering and never set the option, so that case is not worth a line.
+        buffering = service.get("buffering")
+        if buffering and (buffering["is_active"] or buffering["option"] != "auto"):
+            lines.append(_describe_buffering(buffering))
     lines += list_drift(selected)
     cron_jobs = [job for service in selected for job in service.get("cron", ())]
     return Group(
@@ -107,6 +137,13 @@ def render_status(
         *_render_service(state, status["replicas"], rates, _list_worker_types(status), cron_jobs),
         *map(make_text, lines),
     )
+
+
+def _list_own_problems(status: StatusReport | None) -> list[StatusProblem]:
+    """Return the problems of the service that a `/lb/status` report addresses."""
+    if status is None:
+        return []
+    return [problem for problem in status["problems"] if status["service"] in problem["services"]]
 
 
 def _describe_buffering(buffering: BufferingSummary) -> str:
@@ -140,7 +177,7 @@ def render_summary(status: StatusReport) -> Group:
         )
         remedy = add_destination(problem["remedy"] or "", problem["services"])
         lines = make_labeled_grid(
-            ("why:", problem["trouble"]), ("output:", problem["output"]), ("fix:", remedy)
+            ("Why:", problem["trouble"]), ("Output:", problem["output"]), ("To do:", remedy)
         )
         parts += ["", title, lines]
     return Group(*parts)
@@ -168,7 +205,7 @@ def render_services(status: StatusReport) -> Group:
         render_summary(status),
         "",
         make_table(
-            ("service", "state", "up", "workers", "cron", "ver.", "requests", "errors", "address"),
+            ("Service", "State", "Up", "Workers", "Cron", "Version", "Requests", "Errors", "Address"),
             rows,
             NUMERIC_COLUMNS,
         ),
@@ -185,40 +222,18 @@ def list_drift(services: Sequence[ServiceSummary]) -> list[str]:
     """Return lines that describe how each service's running version differs from its configuration.
     `services` are entries from `/lb/status`.
     """
-    return [
-        line
-        for row in services
-        if row.get("deploying") is None
-        for line in deploy_progress.describe_drift(
-            "" if row["service"] == "default" else row["service"],
-            row.get("drift", ()),
-            is_project=bool(row.get("project")),
+    lines = []
+    for row in services:
+        # The load balancer gives no advice while a deployment is removing the difference, or if a failed one
+        # has caused it. That failure is among the problems, with advice of its own.
+        if row.get("deploying") is not None or row.get("drift_advice") == []:
+            continue
+
+        name = "" if row["service"] == "default" else row["service"]
+        lines += deploy_progress.describe_drift(
+            name, row.get("drift", ()), is_project=bool(row.get("project"))
         )
-    ]
-
-
-def render_version(info: KnownVersion) -> Group:
-    """Render one version from `/lb/versions` as a heading, followed by its image, folder, commit, command and
-    changes.
-    """
-    details = (
-        f"version {info['version']}",
-        info["current"] and "current",
-        info.get("rejected") and "rolled back",
-        info["replicas"] and f"{info['replicas']} replica{'s' * (info['replicas'] > 1)}",
-        info["since"] and f"since {_format_minute(info['since'])} UTC",
-    )
-    changes = ", ".join(info.get("changes", ()))
-    if changes and info.get("compared_with") not in (None, info["version"] - 1):
-        changes += f" (compared with version {info['compared_with']})"
-    lines = make_labeled_grid(
-        ("image:", deploy_progress.get_image_name(info["image"])),
-        ("folder:", info.get("folder", "")),
-        ("commit:", info.get("commit") or ""),
-        ("command:", info["command"]),
-        ("changes:", changes),
-    )
-    return Group(make_text(", ".join(detail for detail in details if detail), "bold"), lines)
+    return lines
 
 
 def describe_certificate(certificate: CertificateState) -> str:
@@ -278,29 +293,21 @@ def _render_service(
     ]
     yield ""
     if rows:
-        yield make_table(
-            (
-                "replica",
-                "state",
-                "ver.",
-                "open",
-                "req/s",
-                "requests",
-                "errors",
-                "p50",
-                "p99",
-                "memory",
-                "CPU",
-                "node",
-            ),
-            rows,
-            NUMERIC_COLUMNS,
-        )
-        yield make_text("open: requests in flight. Counts and latencies cover the last minute.", "dim")
+        yield make_table(_REPLICA_COLUMNS, rows, NUMERIC_COLUMNS)
+        yield make_text("Counts and latencies cover the last minute.", "dim")
         yield ""
     workers = [worker for process in worker_types for worker in process["replicas"]]
     if workers:
-        headings: Sequence[str] = ("worker", "process", "state", "ver.", "restarts", "memory", "CPU", "node")
+        headings: Sequence[str] = (
+            "Worker",
+            "Process",
+            "State",
+            "Version",
+            "Restarts",
+            "Memory",
+            "CPU",
+            "Node",
+        )
         rows = [
             (
                 *_build_worker_cells(one, process["name"]),
@@ -313,11 +320,17 @@ def _render_service(
         yield make_table(headings, rows, NUMERIC_COLUMNS)
         yield ""
     if cron_jobs:
-        headings = ("cron job", "schedule", "last run (UTC)", "result", "next run (UTC)")
+        headings = ("Cron job", "Schedule", "Last run (UTC)", "Result", "Next run (UTC)")
         yield make_table(headings, [*map(_build_cron_cells, cron_jobs)])
         yield ""
-    yield from map(make_text, _group_reasons([*replicas, *workers]))
-    if state["deployment"]:
+
+    # The problems above the tables have already told the failures that they name.
+    problems = _list_own_problems(state.get("status"))
+    told_replicas = {problem.get("replica") for problem in problems}
+    told_deployments = {problem.get("deployment") for problem in problems} - {None}
+
+    yield from map(make_text, _group_reasons([*replicas, *workers], told_replicas))
+    if state["deployment"] and state["deployment"].get("id") not in told_deployments:
         yield make_text(deploy_progress.describe_deployment(state["deployment"]))
     if state["scaling"] and state["scaling"]["state"] != "off":
         yield make_text(describe_scaling(state["scaling"]))
@@ -376,8 +389,8 @@ def _build_usage_cells(usage: ResourceUsage | None) -> Sequence[Cell]:
 def _build_cron_cells(job: CronJobView) -> Sequence[Cell]:
     last = job["last_run"]
     style = LEVEL_STYLES["warn"] if job["problem"] else LEVEL_STYLES["good"] if job["last_success"] else ""
-    last_time = _format_minute(last["time"]) if last else ""
-    next_time = _format_minute(job["next_time"] or "")
+    last_time = format_minute(last["time"]) if last else ""
+    next_time = format_minute(job["next_time"] or "")
     schedule = job["schedule"] + ("" if job["timezone"] == "UTC" else f" ({job['timezone']})")
     return (
         job["name"],
@@ -388,10 +401,6 @@ def _build_cron_cells(job: CronJobView) -> Sequence[Cell]:
     )
 
 
-def _format_minute(timestamp: str) -> str:
-    return timestamp[:16].replace("T", " ")
-
-
 def _format_duration(milliseconds: float | None) -> str:
     if milliseconds is None:
         return ""
@@ -400,10 +409,13 @@ def _format_duration(milliseconds: float | None) -> str:
     return f"{milliseconds:.{int(milliseconds < 10)}f}ms"
 
 
-def _group_reasons(replicas: Sequence[ReplicaState]) -> Iterator[str]:
+def _group_reasons(replicas: Sequence[ReplicaState], told: Collection[str | None]) -> Iterator[str]:
     """Yield one line for each distinct failure reason, naming the replicas that it affects.
 
     Reasons that differ only in hostnames, ports or times count as the same.
+
+    Args:
+        told: The hostnames of the replicas whose reason is already on the screen.
     """
     groups: dict[tuple[bool, str], list[ReplicaState]] = {}
     for replica in replicas:
@@ -415,5 +427,9 @@ def _group_reasons(replicas: Sequence[ReplicaState]) -> Iterator[str]:
         others = f" and {len(group) - MAX_NAMED_REPLICAS} more" if len(group) > MAX_NAMED_REPLICAS else ""
         restarts = sum(replica["restarts"] for replica in group)
         count = f" ({restarts} restart{'s' * (restarts > 1)})" if restarts else ""
-        reason = (group[0]["reason"] or "").removeprefix(f"{group[0]['hostname']} ")
-        yield f"{names}{others}{count}{', earlier' if is_resolved else ''}: {reason}"
+
+        if not any(replica["hostname"] in told for replica in group):
+            reason = (group[0]["reason"] or "").removeprefix(f"{group[0]['hostname']} ")
+            yield f"{names}{others}{count}{', earlier' if is_resolved else ''}: {reason}"
+        elif len(group) > 1:
+            yield f"{names}{others}{count}: the same failure as above"

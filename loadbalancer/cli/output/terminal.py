@@ -5,7 +5,7 @@ characters are made printable.
 import sys
 from collections.abc import Collection, Sequence
 
-from rich.console import Console
+from rich.console import Console, ConsoleOptions, RenderResult
 from rich.table import Table
 from rich.text import Text
 
@@ -25,12 +25,23 @@ def make_text(content: str, style: str = "") -> Text:
     return Text(make_printable(content), style, overflow="fold")
 
 
+class _FittingTable(Table):
+    """A table that narrows the gaps between its columns if it would otherwise have to cut their cells."""
+
+    def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
+        if all(column.no_wrap for column in self.columns):
+            width = console.measure(self, options=options.update_width(sys.maxsize)).maximum
+            if width > options.max_width:
+                self.padding = (0, 1, 0, 0)
+        return super().__rich_console__(console, options)
+
+
 def make_table(
     headings: Sequence[str], rows: Sequence[Sequence[Cell]], numeric_columns: Collection[str] = ()
 ) -> Table:
     """Create a table, omitting empty columns. The columns named in `numeric_columns` are right-aligned."""
     used = [index for index in range(len(headings)) if any(row[index] for row in rows)]
-    result = Table(box=None, pad_edge=False)
+    result = _FittingTable(box=None, pad_edge=False)
     for index in used:
         is_short = all(len(row[index]) <= MAX_UNWRAPPED_LENGTH for row in rows)
         result.add_column(
@@ -48,12 +59,17 @@ def make_table(
 def make_labeled_grid(*lines: tuple[str, str | None]) -> Table:
     """Create an indented two-column grid from (label, content) pairs, omitting those with empty content."""
     grid = Table.grid(padding=(0, 1))
-    grid.add_column(no_wrap=True, min_width=9)
+    grid.add_column(no_wrap=True, min_width=10)
     grid.add_column(overflow="fold")
     for label, content in lines:
         if content:
             grid.add_row(make_text(f"  {label}"), make_text(content))
     return grid
+
+
+def format_minute(timestamp: str) -> str:
+    """Shorten an RFC 3339 timestamp to its date, hour and minute."""
+    return timestamp[:16].replace("T", " ")
 
 
 def print_table(title: str, headings: Sequence[str], rows: Sequence[Sequence[str]]) -> None:

@@ -73,7 +73,7 @@ def test_help_describes_every_command_in_80_columns() -> None:
         loadbalancer(*words, env={"COLUMNS": "80"}).stdout for words in (["help"], ["serve", "-h"])
     )
     for name in commands.list_commands(click.Context(commands)):
-        assert re.search(rf"(?m)^.{{8}}{name} +[A-Z]", first), name
+        assert re.search(rf"(?m)^  {name} +[A-Z]", first), name
     assert max(map(len, (first + serve).splitlines())) <= 80
     assert all(option in "".join(serve.splitlines()[:16]) for option in COMMON_OPTIONS)
     assert {*map(to_option_name, FLAG_OPTIONS)} <= {*serve.split()}

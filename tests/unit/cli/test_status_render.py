@@ -5,9 +5,10 @@ from typing import Any
 from tests.support.cli.responses import make_row, render_status
 
 NORMAL_TRAFFIC = {"requests": 123_456, "errors": 0, "p50": 2.0, "p99": 120.0}
+PROBLEM = {"level": "bad", "title": "down", "remedy": "", "output": "", "services": ["shop"]}
 
 
-def render_replicas(replicas: list[dict[str, Any]], slow: str = "") -> str:
+def render_replicas(replicas: list[dict[str, Any]], slow: str = "", **problem: Any) -> str:
     traffic = {each["hostname"]: NORMAL_TRAFFIC for each in replicas} | {
         slow: {**NORMAL_TRAFFIC, "p50": 2500.0}
     }
@@ -19,7 +20,7 @@ def render_replicas(replicas: list[dict[str, Any]], slow: str = "") -> str:
             "status": {
                 "level": "good",
                 "verdict": "Serving",
-                "problems": [],
+                "problems": [PROBLEM | problem] if problem else [],
                 "service": "shop",
                 "services": [{"service": "shop", "certificate": None}],
                 "replicas": traffic,
@@ -47,3 +48,26 @@ def test_wraps_long_names_and_escapes_reasons() -> None:
     assert text.count("z") == 63
     assert text.count("123456") == 2
     assert r"\x1b[2J[/red]\r" in text
+
+
+def test_does_not_repeat_the_reason_that_a_problem_quotes() -> None:
+    reasons = {"a": "exited", "b": "exited", "c": "timed out"}
+    replicas = [make_row(name, 0) | {"state": "down", "reason": reason} for name, reason in reasons.items()]
+    text = render_replicas(replicas, trouble="b exited", replica="b")
+    assert (text.count("exited"), text.count("timed out")) == (1, 1)
+
+
+def test_narrows_the_gaps_before_it_cuts_a_cell() -> None:
+    replicas = [make_row("storefront-123-456", 0) | {"version": 1}, make_row("b", 0) | {"state": "starting"}]
+    text = render_replicas(replicas)
+    assert "…" not in text
+    assert text.splitlines()[3].split() == [
+        "storefront-123-456",
+        "up",
+        "1",
+        "3",
+        "2057",
+        "123456",
+        "2.0ms",
+        "120ms",
+    ]

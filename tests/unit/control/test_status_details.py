@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from typing import Any
 from unittest.mock import AsyncMock
 
+import pytest
 from rich.console import Console
 
 from loadbalancer.backends.process.output_buffer import OutputBuffer
@@ -121,3 +122,44 @@ async def test_version_is_compared_with_the_one_it_was_built_on(world: ControlPl
     assert ("GOOD" in change, "BAD" in change) == (True, False)
     stored = world.controllers["shop"].fleet.desired.model_dump_json(exclude_defaults=True)
     assert stored.count("based_on") == 1
+
+
+async def show_status(world: ControlPlaneRig) -> str:
+    """Return what `status` shows on a terminal, as one line."""
+    paths = {"fleet": "replicas", "deployment": "deploy", "scaling": "scaling", "status": "status"}
+    state: Any = {key: await world.call("GET", f"/shop/{path}") for key, path in paths.items()}
+    console = Console(width=1000)
+    with console.capture() as capture:
+        console.print(render_status(state, {}))
+    return " ".join(capture.get().split())
+
+
+@pytest.mark.parametrize("command", ["apply", "deploy"])
+@scenario
+async def test_status_tells_a_failed_deployment_once(world: ControlPlaneRig, command: str) -> None:
+    await start(world, service_table("shop"))
+    if command == "apply":
+        await world.apply(service_table("shop", image="bad"))
+    else:
+        await world.call("POST", "/shop/deploy", {"image": "bad", "bake": 0})
+    await world.settle()
+
+    (failed,) = (await world.call("GET", "/shop/versions"))["deployments"]
+    text = await show_status(world)
+    assert text.count(failed["reason"]) == 1
+    assert "buffering" not in text
+    assert (await world.call("GET", "/shop/status"))["level"] != "bad", "the earlier version serves"
+
+
+@scenario
+async def test_status_tells_a_failed_first_deployment_once(world: ControlPlaneRig) -> None:
+    await start(world, service_table("blog"))
+    project = {"services": {"shop": {"options": {"image": "bad", "path": "/shop"}}}}
+    await world.admin_request("PUT", "/lb/projects/shop", project)
+    await advance_time(120)
+
+    (failed,) = (await world.call("GET", "/shop/versions"))["deployments"]
+    (problem,) = (await world.call("GET", "/shop/status"))["problems"]
+    assert (problem["level"], problem["deployment"]) == ("bad", failed["id"])
+    assert problem["logs"].endswith("version=1")
+    assert failed["reason"] in problem["trouble"]

@@ -1,0 +1,85 @@
+"""What `loadbalancer versions` prints."""
+
+import re
+from typing import Any
+
+import pytest
+from rich.console import Console
+
+from loadbalancer.cli.output.versions import find_unserved, print_versions, render_versions
+
+COMMIT = "0123456789abcdef" * 2 + "01234567"
+
+
+def make_version(number: int, **fields: Any) -> Any:
+    """Return a version with the fields that every release lists."""
+    since = "2026-03-02T09:12:00Z"
+    defaults = {"image": None, "command": "serve", "since": since, "current": False, "good": True}
+    return {"version": number, "replicas": 0, **defaults, **fields}
+
+
+def make_record(number: int, previous: int, state: str, cause: str | None = None, **fields: Any) -> Any:
+    return {
+        "version": number,
+        "from_version": previous,
+        "state": state,
+        "cause": cause,
+        "has_failed": cause not in (None, "manual"),
+        "reason": cause and "it exited",
+        "output": "",
+        "since": "2026-03-02T09:41:00Z",
+        "started_at": None,
+        "commit": None,
+        "commit_subject": None,
+        "changes": [],
+        **fields,
+    }
+
+
+HISTORY: Any = {
+    "versions": [
+        make_version(3, current=True, commit=COMMIT, commit_subject="Add a [b]cart", folder="/state/3"),
+        make_version(1),
+    ],
+    "deployments": [
+        make_record(3, 1, "done"),
+        make_record(2, 1, "rolled-back", "start_failed", commit=COMMIT, commit_subject="Take payments"),
+    ],
+}
+
+
+def render(history: Any) -> str:
+    console = Console(width=80, color_system=None)
+    with console.capture() as capture:
+        console.print(render_versions(history))
+    return capture.get()
+
+
+def test_shows_subjects_and_failed_versions_in_order() -> None:
+    text = render(HISTORY)
+    assert re.findall(r"(?m)^Version (\d)", text) == ["3", "2", "1"]
+    assert all(words in text for words in ("Add a [b]cart", "Take payments", "it exited", COMMIT[:8]))
+    assert COMMIT not in text
+    assert "/state" not in text
+
+
+def test_reads_the_response_of_an_earlier_release() -> None:
+    assert "serve" in render({"versions": [make_version(1)]})
+
+
+def test_pipe_gets_only_versions_that_exist(capsys: pytest.CaptureFixture[str]) -> None:
+    print_versions(HISTORY)
+    output = capsys.readouterr()
+    assert [line.split("\t")[0] for line in output.out.splitlines()] == ["3", "1"]
+    assert "it exited" in output.err
+
+
+def test_version_that_has_served_is_not_listed_as_failed() -> None:
+    deployments = [
+        make_record(6, 5, "replacing"),
+        make_record(5, 4, "done"),
+        make_record(3, 4, "rolled-back", "start_failed"),  # A rollback to version 3 has failed.
+        make_record(4, 3, "done"),
+    ]
+    history: Any = {"versions": [make_version(6, good=False), make_version(5)], "deployments": deployments}
+    assert list(find_unserved(history)) == [6]
