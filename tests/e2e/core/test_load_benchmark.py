@@ -1,6 +1,7 @@
 """`make load` counts the requests of each replica, using only the packages that `make run` installs."""
 
 import asyncio
+import os
 import re
 import socket
 import subprocess
@@ -10,6 +11,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from analysis.load.cpu_time import parse_cpu_seconds
 from analysis.load.record import LoadRecord
 from analysis.requests_per_replica import format_report, requests_per_replica, send_requests
 from tests.support.harness import LoadBalancer
@@ -26,10 +28,11 @@ main()
 def test_counts_add_up_without_the_optional_packages() -> None:
     with LoadBalancer(replicas=2) as lb:
         url = f"http://127.0.0.1:{lb.port}"
-        arguments = ["requests-per-replica", f"{url}/home", "--requests", "200", "--concurrency", "4"]
+        arguments = ["requests-per-replica", "--requests", "200", "--concurrency", "4"]
         result = subprocess.run(
             [sys.executable, "-c", WITHOUT_OPTIONAL_PACKAGES, *arguments],
             cwd=Path(__file__).parents[3],
+            env={**os.environ, "LB_URL": f"{url}/lb/services/default"},
             capture_output=True,
             text=True,
             timeout=60,
@@ -39,6 +42,8 @@ def test_counts_add_up_without_the_optional_packages() -> None:
     counts = dict(re.findall(r"^(Server-\d) +(\d+) ", result.stdout, re.MULTILINE))
     assert list(counts) == ["Server-1", "Server-2"]
     assert sum(map(int, counts.values())) == 200
+    assert f"{url}/home" in result.stdout.splitlines()[0]
+    assert re.search(r"load balancer \d+\.\d s", result.stdout)
     assert failing.exit_code == 1
     assert "5 x status 400" in failing.output
 
@@ -63,6 +68,18 @@ def test_an_invalid_url_is_a_usage_error(url: str) -> None:
     result = CliRunner().invoke(requests_per_replica, [url])
     assert result.exit_code == 2
     assert url in result.output
+
+
+def test_an_admin_address_in_lb_url_is_a_usage_error() -> None:
+    result = CliRunner().invoke(requests_per_replica, [], env={"LB_URL": "unix:admin.sock"})
+    assert result.exit_code == 2
+    assert "unix:admin.sock" in result.output
+
+
+@pytest.mark.parametrize(("worker_samples", "expected"), [(0, 1.5), (7, None)])
+def test_cpu_time_is_unknown_if_other_processes_forward(worker_samples: int, expected: float | None) -> None:
+    lag = f'lb_event_loop_lag_seconds_count{{process="worker"}} {worker_samples}\n'
+    assert parse_cpu_seconds(f"process_cpu_seconds_total 1.5\n{lag}") == expected
 
 
 async def test_all_clients_have_a_request_in_flight_at_once() -> None:
