@@ -19,7 +19,10 @@ services:
       file: tools/compose-variables.yml
       service: lb
     environment:
-      LB_FLEET: ${COMPOSE_PROJECT_NAME}
+      # The env files in server/ set the suffix, so that each sample has its own saved state.
+      LB_FLEET: ${COMPOSE_PROJECT_NAME}${FLEET_SUFFIX:-}
+      # The log is text while only the samples run, and JSON for your own application. LB_LOG_FORMAT overrides both.
+      LOADBALANCER_TEXT_FOR_SAMPLES: "1"
     volumes:
       - /var/run/docker.sock:/var/run/docker.sock
       - certificates:/var/lib/loadbalancer # ACME certificates, static files, logs, and image layers during an upload

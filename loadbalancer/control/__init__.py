@@ -12,6 +12,7 @@ The modules, in reading order:
 - `change_plan`: turns the stored state and a change request into a plan. No I/O.
 - `config_commands`: carries out `apply`, `up` and `down`.
 - `control_plane`: reloads configurations and serves the admin API for one leadership term.
+- `former_fleet`: finds the state that a sample service saved before it had a fleet of its own.
 - `service_manager`: the loop that runs a controller for each service and assigns the routes.
 - `service_controller`: manages one service's replicas, and applies option changes to them.
 - `dependencies`: what a service waits for, and which services it must outlive.

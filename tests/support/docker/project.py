@@ -21,6 +21,7 @@ class ComposeProject:
 
     def __init__(self, service: str = "", **variables: str) -> None:
         self.name = f"lbtest{uuid.uuid4().hex[:8]}"
+        self.fleet = f"{self.name}-{service}" if service else self.name
         self.port = free_port()
         self._file = ("--env-file", str(ROOT / "server" / service / "fleet.env")) if service else ()
         self._variables = variables
@@ -43,10 +44,10 @@ class ComposeProject:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.run("down", "--volumes")
-        if left := list_containers(self.name):
+        if left := list_containers(self.fleet):
             docker("rm", "--force", *left)
         networks = docker("network", "ls", "--quiet", "--filter", f"name={self.name}").split()
-        remove_fleet_state(self.name)
+        remove_fleet_state(self.fleet)
         assert (left, remove_networks(*networks)) == ([], []), "down leaves nothing behind"
 
     def call(self, method: str, path: str, body: Any = None, **headers: str) -> HttpResponse:
