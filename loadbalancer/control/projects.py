@@ -8,7 +8,7 @@ from collections.abc import Collection, Sequence
 
 from loadbalancer.api.plan import list_keys
 from loadbalancer.config.image_record import ImageRecord
-from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
+from loadbalancer.config.service_spec import HEARTBEAT_FIELDS, ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.services import DEFAULT_SERVICE, format_route
 from loadbalancer.config.uploaded_options import UploadedCode
 from loadbalancer.control.desired_state import DesiredServices, ServiceEntry, check_routes, index_by_name
@@ -64,6 +64,13 @@ def update_project(
 def reserve(entry: ServiceEntry) -> ServiceEntry:
     """Return the entry with which a new service waits for its code. It has no route and starts nothing."""
     options = {"code": entry.options["code"], "replicas": 0}
+
+    # A service that returns after `down` loads its stored versions under this entry. If an earlier release
+    # has stored them, they lack some settings, and take those from the entry for good.
+    for name in (*HEARTBEAT_FIELDS, "upstream_protocol", "start_timeout"):
+        if name in entry.options:
+            options[name] = entry.options[name]
+
     return entry.model_copy(update={"options": options, "without": (*entry.without, *entry.routes)})
 
 

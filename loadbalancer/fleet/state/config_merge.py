@@ -19,6 +19,7 @@ from loadbalancer.config.service_spec import (
     get_spec,
 )
 from loadbalancer.config.settings import FILE_ONLY_OPTIONS, VERSION_OPTIONS, to_option_name
+from loadbalancer.fleet.state.start_timeouts import copy_start_timeouts
 
 OPTION_BY_FIELD = {
     trait.field: name.replace("_", "-") if name in FILE_ONLY_OPTIONS else to_option_name(name)
@@ -117,6 +118,12 @@ def describe_version_changes(older: ServiceVersion, newer: ServiceVersion) -> li
     """Return a short phrase for each difference between two versions, such as "another --image". The values
     of environment variables are left out.
     """
+    # A rollback replaces the start timeouts of a stored version, so they no longer tell what a deployment has
+    # changed. They are named only if nothing else explains the version.
+    stored = older
+    older = copy_start_timeouts(stored, newer.spec)
+    has_new_timeout = older != stored or newer.replicas_of is not None
+
     options = diff_options(older.spec, newer.spec)
     described = ["--env", "web", "process", "cron", "code", "container-template"]
     # An uploaded image is named after its contents, so the user has not changed the option.
@@ -145,7 +152,9 @@ def describe_version_changes(older: ServiceVersion, newer: ServiceVersion) -> li
     )
     variables = _diff_entries(old_spec, new_spec, "env")
     changes += [f"variable {name} {change}" for name, change in variables.items()]
-    return changes or ["a restart"]
+    if changes:
+        return changes
+    return ["another --start-timeout" if has_new_timeout else "a restart"]
 
 
 def select_deployed_variables(version: ServiceVersion, applied: ServiceSpec | None) -> NameValuePairs:

@@ -26,6 +26,7 @@ from loadbalancer.fleet.model.page_check import PageCheck
 from loadbalancer.fleet.state import config_merge, migration
 from loadbalancer.fleet.state.changes import ChangeStage, ConfigChange
 from loadbalancer.fleet.state.cron import CronState
+from loadbalancer.fleet.state.start_timeouts import copy_start_timeouts
 from loadbalancer.fleet.state.store import StoredState
 from loadbalancer.fleet.state.version_controls import VersionControls, get_code_field
 
@@ -606,7 +607,7 @@ class DesiredFleet(StoredState):
             last = last.update(now, rollback_keys=(*last.rollback_keys, key))
             if last.stage is DeploymentStage.ROLLING_BACK:  # The command joins that rollback.
                 return self.record(last)
-            desired, last = self._abort_change(last)
+            desired, last = self._keep_start_timeouts(last.old)._abort_change(last)
             if last.stage is DeploymentStage.PREPARING:  # It ends once its command has stopped.
                 return desired.record(last.update(now, **manual))
             return desired.record(last.update(now, stage=DeploymentStage.ROLLING_BACK, **manual))
@@ -616,9 +617,18 @@ class DesiredFleet(StoredState):
                 f"the deployment of version {last.new} is running; {advice}",
                 code=ErrorCode.DEPLOYMENT_IN_PROGRESS,
             )
-        target = self.get_version(self._check_rollback_target(to, service))
+        number = self._check_rollback_target(to, service)
+        desired = self._keep_start_timeouts(number)
+        target = desired.get_version(number)
         pace = {"batch": last.batch if last else DEFAULT_BATCH_SIZE, "canary": 100, "bake": 0.0}
-        return self.begin(target, DeploymentStage.REPLACING, now, keys=(key,), **manual, **pace)
+        return desired.begin(target, DeploymentStage.REPLACING, now, keys=(key,), **manual, **pace)
+
+    def _keep_start_timeouts(self, number: int | None) -> Self:
+        """Return a copy of this state in which version `number` has the timeouts of the current version."""
+        current = self.current_version
+        if number is None or current is None:
+            return self
+        return self.copy_with([copy_start_timeouts(self.get_version(number), current.spec)])
 
     def _check_rollback_target(self, to: int | None, service: str) -> int:
         """Return the number of the version to roll back to, or raise `BadRequestError`."""

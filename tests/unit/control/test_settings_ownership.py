@@ -69,7 +69,7 @@ async def test_an_edited_start_timeout_restarts_no_replica(world: ControlPlaneRi
     assert get_running_spec(world).start_timeout == 120
     await world.call("DELETE", "/shop/deploy")
     await world.settle()
-    assert get_running_spec(world).start_timeout == 30
+    assert get_running_spec(world).start_timeout == 120  # A rollback keeps the newest value.
     assert {*world.engines["shop"].running} == containers
 
 
