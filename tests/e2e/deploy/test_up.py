@@ -1,6 +1,5 @@
 """`up`, `down` and `env` with processes. `tests/support/control/change_machine.py` interrupts them."""
 
-import json
 import signal
 import subprocess
 import sys
@@ -199,8 +198,9 @@ def test_status_explains_a_first_version_that_crashes(tmp_path: Path) -> None:
     (shop / "app.py").write_text("print('MISSING_SECRET'); raise SystemExit(3)")
     with LoadBalancer("--backend", "process", "--empty", replicas=None) as lb:
         assert run_in(shop, lb, "up").returncode == 1
-        problems = json.dumps(describe(lb, "status")["problems"])
-        assert ("MISSING_SECRET" in problems, "code 3" in problems) == (True, True), problems
+        (problem,) = describe(lb, "status")["problems"]
+        assert ("MISSING_SECRET" in problem["output"], "code 3" in problem["trouble"]) == (True, True)
+        assert problem["logs"].endswith("version=1")
         assert b"MISSING_SECRET" not in lb.call("GET", "/lb/health").body
         assert_succeeds(run_in(write_shop(shop, 2), lb, "up"))
         assert describe(lb, "status")["problems"] == []

@@ -149,17 +149,3 @@ async def test_status_tells_a_failed_deployment_once(world: ControlPlaneRig, com
     assert text.count(failed["reason"]) == 1
     assert "buffering" not in text
     assert (await world.call("GET", "/shop/status"))["level"] != "bad", "the earlier version serves"
-
-
-@scenario
-async def test_status_tells_a_failed_first_deployment_once(world: ControlPlaneRig) -> None:
-    await start(world, service_table("blog"))
-    project = {"services": {"shop": {"options": {"image": "bad", "path": "/shop"}}}}
-    await world.admin_request("PUT", "/lb/projects/shop", project)
-    await advance_time(120)
-
-    (failed,) = (await world.call("GET", "/shop/versions"))["deployments"]
-    (problem,) = (await world.call("GET", "/shop/status"))["problems"]
-    assert (problem["level"], problem["deployment"]) == ("bad", failed["id"])
-    assert problem["logs"].endswith("version=1")
-    assert failed["reason"] in problem["trouble"]
