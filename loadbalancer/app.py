@@ -27,7 +27,11 @@ import structlog
 import uvloop
 
 from loadbalancer.admin.auth.exposure_warning import ADMIN_TOKEN_HINT, describe_admin_exposure
-from loadbalancer.backends.docker.own_container import find_published_hosts, wait_until_engine_hangs
+from loadbalancer.backends.docker.own_container import (
+    find_published_addresses,
+    find_published_hosts,
+    wait_until_engine_hangs,
+)
 from loadbalancer.config.global_options import GlobalOptions
 from loadbalancer.config.option_types import format_listen_url, parse_listen
 from loadbalancer.config.services import Configuration
@@ -56,6 +60,7 @@ from loadbalancer.proxy.services.registry import ServiceRegistry
 from loadbalancer.proxy.services.telemetry_setup import LogFileError, open_request_recorder
 from loadbalancer.proxy.transport.lingering_close import LINGER_SECONDS
 from loadbalancer.routing.upstream import authority
+from loadbalancer.status.ready_announcement import PublicUrls, announce_ready
 from loadbalancer.telemetry.log_stream import get_stderr_stream
 from loadbalancer.telemetry.logs import configure as configure_logs
 from loadbalancer.tls.context import CertificateError
@@ -80,6 +85,9 @@ STARTUP_QUEUE_SECONDS = 5.0
 them.
 """
 
+_LOOPBACK_FOR_WILDCARD = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104
+"""A browser cannot open the address that stands for all interfaces."""
+
 
 def run(configuration: Configuration, port: ListeningPort, warnings: Sequence[str] = ()) -> int:
     """Serve until SIGTERM or SIGINT, and return the exit status.
@@ -96,7 +104,7 @@ def run(configuration: Configuration, port: ListeningPort, warnings: Sequence[st
     settings = configuration.settings
     if (inheritance := get_inheritance()) is not None:
         inheritance.restore_stderr()
-    configure_logs(settings.log_format, settings.log_level)
+    configure_logs(settings.log_format, settings.log_level, runs_samples=configuration.runs_only_samples)
     for warning in warnings:
         log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=warning)
     fd_limit.raise_fd_limit()
@@ -354,10 +362,16 @@ async def _serve_clients(
     """Run the proxy until a shutdown or a hot restart has drained it."""
     settings = context.settings
     shutdown = context.shutdown
+    is_serving = asyncio.Event()
 
     async def on_serving() -> None:
         await lifecycle.mark_serving()
         role.is_current = not shutdown.is_replaced
+        is_serving.set()
+
+    async def announce() -> None:
+        await is_serving.wait()
+        await announce_ready(lifecycle.get_fleets, context.registry, urls)
 
     frontend = Frontend(
         settings,
@@ -369,11 +383,13 @@ async def _serve_clients(
         context.certificates.selector,
     )
     published_hosts = await _find_published_hosts(settings)
+    published_addresses = await find_published_addresses() if _is_in_docker_container(settings) else {}
+    urls = _build_public_urls(settings, published_addresses)
     if shutdown.requested.is_set():
         return
     _save_last_good_config(context.configuration)
-    _log_serving(settings, published_hosts)
-    async with run_renewal(settings, context.certificates):
+    _log_serving(settings, published_hosts, urls.site if settings.port in published_addresses else None)
+    async with run_renewal(settings, context.certificates), run_supervised(announce, "ready announcement"):
         await frontend.serve(port.listeners, port.lock, shutdown, admin_listener, udp)
     await lifecycle.wait_for_predecessor()
 
@@ -385,10 +401,28 @@ async def _find_published_hosts(settings: Settings) -> dict[int, list[str]]:
     return {}
 
 
-def _log_serving(settings: Settings, published_hosts: dict[int, list[str]]) -> None:
+def _build_public_urls(settings: Settings, published: dict[int, tuple[str, int]]) -> PublicUrls:
+    """Return the URLs that work on this machine or, from a container with `published` ports, on its host."""
+
+    def build_origin(scheme: str, host: str, port: int) -> str:
+        host, port = published.get(port, (host, port))
+        return f"{scheme}://{authority(_LOOPBACK_FOR_WILDCARD.get(host, host), port)}"
+
+    site = build_origin("https" if settings.uses_https else "http", settings.host, settings.port)
+    if settings.serves_admin_publicly:
+        return PublicUrls(site, admin=site)
+
+    host, port = parse_listen(settings.admin_listen)
+    return PublicUrls(site, admin=build_origin("http", host, port) if port else None)
+
+
+def _log_serving(
+    settings: Settings, published_hosts: dict[int, list[str]], published_url: str | None = None
+) -> None:
     scheme = "https" if settings.uses_https else "http"
     url = f"{scheme}://{authority(settings.host, settings.port)}"
-    log.info("serving", code=LogCode.SERVING, url=url, backend=settings.effective_backend())
+    fields = {"published_url": published_url} if published_url else {}
+    log.info("serving", code=LogCode.SERVING, url=url, backend=settings.effective_backend(), **fields)
     if settings.admin_listen:
         url = format_listen_url(settings.admin_listen)
         log.info("admin API listening", code=LogCode.ADMIN_API_LISTENING, url=url)

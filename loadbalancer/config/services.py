@@ -146,6 +146,12 @@ class Configuration:
     """The configuration file, and the secret files that any option names."""
 
     @property
+    def runs_only_samples(self) -> bool:
+        """Whether a sample is configured, and nothing else."""
+        specs = [service.settings.service_spec() for service in self.services if service.has_replicas]
+        return bool(specs) and all(map(is_any_sample, specs))
+
+    @property
     def dependencies(self) -> dict[str, tuple[str, ...]]:
         """The `depends-on` of each service that has replicas."""
         return {
@@ -172,6 +178,13 @@ def is_sample(spec: ServiceSpec) -> bool:
     has_own_image = spec.image not in ("", Settings.model_fields["image"].default)
     has_own_code = spec.command or spec.folder or spec.files or spec.static or spec.procfile
     return not (has_own_image or has_own_code or spec.upstream or spec.processes or spec.cron)
+
+
+def is_any_sample(spec: ServiceSpec) -> bool:
+    """Like `is_sample`, but also accept a sample that a command selects, as in `python -m server likes`."""
+    if spec.command.split()[:3] == ["python", "-m", "server"]:
+        spec = spec.model_copy(update={"command": ""})
+    return is_sample(spec)
 
 
 def list_certificate_hosts(settings: GlobalOptions, services: Iterable[ServiceSettings]) -> list[str]:

@@ -14,7 +14,7 @@ from loadbalancer.fleet.api_views import DeploymentState, ScalingState
 from loadbalancer.fleet.cron import CronRunView
 from loadbalancer.fleet.model.exit_reasons import strip_log_tail
 from loadbalancer.fleet.model.reason_codes import Reason
-from loadbalancer.fleet.model.replica import Replica
+from loadbalancer.fleet.model.replica import MembershipState, Replica
 from loadbalancer.fleet.state.cron import CronStatus
 from loadbalancer.fleet.state.desired import DeploymentStage
 from loadbalancer.log_codes import LogCode
@@ -77,6 +77,10 @@ class EventRecorder:
         """The last failure reason of each replica, by hostname. The replica's output and all numbers, such as
         ports, are removed so that repeated failures compare equal.
         """
+        self._transition_starts: dict[str, float] = {}
+        """The Unix time since which each replica has been on its way up or out, by hostname."""
+        self._staying: set[str] = set()
+        """The hostnames of the draining replicas whose instances are left running."""
 
     def on_replica_event(self, event: str, replica: Replica, reason: str | None = None) -> None:
         """Record a replica event.
@@ -108,8 +112,12 @@ class EventRecorder:
         if replica.is_worker:
             record["process"] = replica.identity.process
         self._publish({"event": event, **record})
+
+        record |= self._track_transition(event, replica)
         if self._is_repetition(event, replica, reason):
             return
+        if event in ("starting", "up") and replica.restarts:
+            record["restarts"] = replica.restarts
         if event == "down" and replica.down_count > 1:
             record["in_a_row"] = replica.down_count
         record["reason_code"] = Reason.from_source(reason or "").code
@@ -119,6 +127,24 @@ class EventRecorder:
             _REPLICA_CODES[event],
             **{key: value for key, value in record.items() if value is not None},
         )
+
+    def _track_transition(self, event: str, replica: Replica) -> dict[str, object]:
+        """Return the log fields for an event that ends a start, a recovery or a removal."""
+        hostname, now = replica.hostname, replica.wall_clock()
+        if event in _RESTART_EVENTS:  # A recovery counts from the first failure.
+            self._transition_starts.setdefault(hostname, now)
+        elif event == "draining":
+            self._transition_starts[hostname] = now
+            if replica.membership is MembershipState.STAYING:
+                self._staying.add(hostname)
+
+        fields: dict[str, object] = {}
+        if event in ("up", "gone") and hostname in self._transition_starts:
+            fields["seconds"] = round(max(now - self._transition_starts.pop(hostname), 0.0), 3)
+        if event == "gone" and hostname in self._staying:
+            self._staying.remove(hostname)
+            fields["keeps_running"] = True
+        return fields
 
     def _is_repetition(self, event: str, replica: Replica, reason: str | None) -> bool:
         """Return whether the event repeats an earlier failure and should be left out of the log."""

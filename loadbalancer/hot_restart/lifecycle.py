@@ -1,12 +1,13 @@
 """Takes one load balancer process from its start to its end, either of which may be a hot restart."""
 
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 
 from loadbalancer.admin.auth.token_auth import AdminAuth
 from loadbalancer.control.process_context import BalancerProcessContext
 from loadbalancer.fleet.autoscaler import RequestDemand
+from loadbalancer.fleet.view import FleetView
 from loadbalancer.hot_restart.control_switch import ControlSession, ControlSwitch
 from loadbalancer.hot_restart.endpoint import add_hot_restart_endpoint
 from loadbalancer.hot_restart.inheritance import get_inheritance
@@ -53,6 +54,12 @@ class ProcessLifecycle:
     def relay(self) -> socket.socket | None:
         """See `HotRestarter.relay`."""
         return self._restarter.relay
+
+    def get_fleets(self) -> Mapping[str, FleetView] | None:
+        """Return the fleet of each service, or None if this process does not manage them."""
+        session = self._switch.session
+        control_plane = session.get_control_plane() if session else None
+        return control_plane.fleets if control_plane else None
 
     async def open(self) -> None:
         """Start the control plane once the previous process has closed its own. May raise `BackendError`."""

@@ -3,6 +3,7 @@
 The modules, in reading order:
 
 - `logs`: structured logging setup.
+- `text_log`: words a log record for people. No I/O.
 - `log_stream`: non-blocking output to standard error.
 - `throttled_log`: rate limiting for log lines that clients can trigger.
 - `request_record`: the per-request data behind the access log and traces.

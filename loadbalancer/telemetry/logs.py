@@ -1,74 +1,109 @@
-"""Structured logging to standard error: text on a terminal, and JSON lines otherwise."""
+"""Structured logging to standard error: text for people, or JSON lines for programs."""
 
 import logging
 import os
+import sys
+from contextlib import suppress
+from dataclasses import replace
 from typing import Literal, TextIO, cast
 
 import structlog
+from structlog.typing import EventDict
 
 from loadbalancer.telemetry.log_stream import get_stderr_stream
-from loadbalancer.util.printable import make_printable
+from loadbalancer.telemetry.text_log import TextStyle, format_record
 
 TRACEBACK_TRANSFORMER = structlog.tracebacks.ExceptionDictTransformer(show_locals=False)
 """Renders tracebacks without local variables, which may contain a private key, a header or a token."""
 
+TEXT_FOR_SAMPLES_VARIABLE = "LOADBALANCER_TEXT_FOR_SAMPLES"
+"""The environment variable that `docker-compose.yml` sets to 1. A container has no terminal, although
+somebody who tries the samples is watching its log.
+"""
 
-def configure(log_format: Literal["auto", "text", "json"], level: str) -> None:
+COMPOSE_COLUMNS = 100 - len("postgresql-1  | ")
+"""What remains of a terminal of 100 columns beside the longest prefix that Compose adds for the samples."""
+
+
+class _Renderer:
+    """The last processor of every record. Loggers cache their processors, so a change of the format has to
+    happen inside this one.
+    """
+
+    def __init__(self) -> None:
+        self.text_style: TextStyle | None = None
+        """The style of the text, or None for JSON."""
+        self.is_text_for_samples = False
+        self._expand_exception = structlog.processors.ExceptionRenderer(TRACEBACK_TRANSFORMER)
+        self._render_json = structlog.processors.JSONRenderer()
+
+    def __call__(self, logger: object, method: str, record: EventDict) -> str | bytes:
+        style = self.text_style
+        if style is None:
+            return self._render_json(logger, method, self._expand_exception(logger, method, record))
+
+        if get_stderr_stream().is_terminal:
+            with suppress(OSError):  # The terminal may have been closed.
+                style = replace(style, columns=os.get_terminal_size(sys.stderr.fileno()).columns or 80)
+        return format_record(structlog.processors.format_exc_info(logger, method, record), style)
+
+
+_renderer = _Renderer()
+
+
+def configure(log_format: Literal["auto", "text", "json"], level: str, *, runs_samples: bool = False) -> None:
     """Configure logging for this process.
 
     Args:
         log_format: `text`, `json`, or `auto` for text on a terminal and JSON otherwise.
         level: The lowest level to log.
+        runs_samples: Whether only samples are configured. With `TEXT_FOR_SAMPLES_VARIABLE`, `auto` then
+            means text until `end_text_for_samples` is called.
     """
     stream = get_stderr_stream()
+    style = TextStyle(shows_all_fields=level == "debug")
+    _renderer.text_style = None
+    _renderer.is_text_for_samples = False
+
+    if log_format != "json" and stream.is_terminal:
+        has_colors = not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
+        _renderer.text_style = replace(style, has_colors=has_colors)
+    elif log_format == "text":
+        _renderer.text_style = style
+    elif log_format == "auto" and runs_samples and os.environ.get(TEXT_FOR_SAMPLES_VARIABLE) == "1":
+        _renderer.text_style = replace(style, columns=COMPOSE_COLUMNS)
+        _renderer.is_text_for_samples = True
+
     file = cast(TextIO, stream)  # Only `write` and `flush` are used.
-    is_text = log_format == "text" or (log_format == "auto" and stream.is_terminal)
     level_number = logging.getLevelNamesMapping()[level.upper()]
     shared: list[structlog.typing.Processor] = [
         structlog.contextvars.merge_contextvars,
         structlog.processors.add_log_level,
         structlog.processors.TimeStamper(fmt="iso", utc=True),
     ]
-    renderers: list[structlog.typing.Processor] = (
-        [
-            _escape_for_terminal,
-            structlog.dev.ConsoleRenderer(
-                colors=stream.is_terminal
-                and not os.environ.get("NO_COLOR")
-                and os.environ.get("TERM") != "dumb",
-                pad_event_to=20,
-                exception_formatter=structlog.dev.plain_traceback,
-            ),
-        ]
-        if is_text
-        else [
-            structlog.processors.ExceptionRenderer(TRACEBACK_TRANSFORMER),
-            structlog.processors.JSONRenderer(),
-        ]
-    )
     structlog.configure(
-        processors=[*shared, *renderers],
+        processors=[*shared, _renderer],
         wrapper_class=structlog.make_filtering_bound_logger(level_number),
         logger_factory=structlog.WriteLoggerFactory(file=file),
         cache_logger_on_first_use=True,
     )
+
     # Give the same format to records that libraries log through the standard `logging` module.
     handler = logging.StreamHandler(file)
     handler.setFormatter(
         structlog.stdlib.ProcessorFormatter(
             foreign_pre_chain=shared,
-            processors=[structlog.stdlib.ProcessorFormatter.remove_processors_meta, *renderers],
+            processors=[structlog.stdlib.ProcessorFormatter.remove_processors_meta, _renderer],
         )
     )
     logging.basicConfig(handlers=[handler], level=max(level_number, logging.WARNING), force=True)
 
 
-def _escape_for_terminal(
-    _logger: object, _level: str, record: structlog.typing.EventDict
-) -> dict[str, object]:
-    """Escape control characters in the string values of a log record, because replicas and clients control
-    some of these values.
+def end_text_for_samples() -> None:
+    """Switch to JSON if the log is text only because of the samples.
+
+    An application can be deployed to a load balancer that was started for the samples. Its operator may
+    collect the log, and needs the format that any other container has.
     """
-    return {
-        key: make_printable(str(value)) if isinstance(value, str) else value for key, value in record.items()
-    }
+    if _renderer.is_text_for_samples:
+        _renderer.text_style = None

@@ -30,7 +30,7 @@ STALE_SOCKET_MESSAGE = (
 )
 
 PORT_LOOKUP_SECONDS = 3.0
-"""The lookup of the published ports only decides about a warning, so it must not hold up the start."""
+"""The lookup of the published ports only serves the log, so it must not hold up the start."""
 
 HUNG_ENGINE_SECONDS = 15.0
 """Even an overloaded engine responds to a ping within this time."""
@@ -44,16 +44,32 @@ async def find_published_hosts() -> dict[int, list[str]]:
     """Return the host addresses on which each port of the load balancer's container is published, by TCP or
     UDP. The result is empty if the Docker Engine cannot tell.
     """
+    hosts: dict[int, list[str]] = {}
+    for name, bindings in (await _read_port_bindings()).items():
+        port = int(name.partition("/")[0])
+        hosts.setdefault(port, []).extend(binding["HostIp"] for binding in bindings or ())
+    return hosts
+
+
+async def find_published_addresses() -> dict[int, tuple[str, int]]:
+    """Return one address and port of the host for each published TCP port of the load balancer's container.
+    The result is empty if the Docker Engine cannot tell.
+    """
+    addresses = {}
+    for name, bindings in (await _read_port_bindings()).items():
+        port, _, protocol = name.partition("/")
+        if bindings and protocol == "tcp":
+            addresses[int(port)] = bindings[0]["HostIp"], int(bindings[0]["HostPort"])
+    return addresses
+
+
+async def _read_port_bindings() -> dict[str, list[dict[str, str]] | None]:
     try:
         async with connect() as docker, engine_call("list the published ports", PORT_LOOKUP_SECONDS):
             details = await inspect_own_container(docker)
     except BackendError:
         return {}
-    hosts: dict[int, list[str]] = {}
-    for name, bindings in (details["NetworkSettings"].get("Ports") or {}).items():
-        port = int(name.partition("/")[0])
-        hosts.setdefault(port, []).extend(binding["HostIp"] for binding in bindings or ())
-    return hosts
+    return details["NetworkSettings"].get("Ports") or {}
 
 
 async def wait_until_engine_hangs(timeout: float = HUNG_ENGINE_SECONDS) -> None:

@@ -4,7 +4,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from enum import IntEnum
 
-from loadbalancer.fleet.model.output_feed import TimedLine
+from loadbalancer.fleet.model.output_feed import NANOSECONDS_PER_SECOND, TimedLine
+from loadbalancer.util.clock_and_random import to_datetime
 
 LINE_OVERHEAD, CHUNK_OVERHEAD = 16, 200
 """The approximate cost in bytes of a line and of a chunk, beyond the text."""
@@ -94,3 +95,9 @@ def take_last_lines(chunks: Sequence[Chunk], count: int) -> list[Chunk]:
         taken.append(replace(chunk, lines=chunk.lines[-count:]))
         count -= len(chunk.lines)
     return taken[::-1]
+
+
+def format_line_time(nanoseconds: int) -> str:
+    """Format a time as RFC 3339 with milliseconds. Rounding down keeps it valid for `since`."""
+    seconds, rest = divmod(nanoseconds, NANOSECONDS_PER_SECOND)
+    return f"{to_datetime(seconds).isoformat()[:19]}.{rest // 1_000_000:03}Z"

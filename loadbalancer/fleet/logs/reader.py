@@ -1,19 +1,18 @@
 """Reads and follows the stored output of a service for `/lb/logs`."""
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
 from loadbalancer.errors import BackendError
+from loadbalancer.fleet.jobs import JobKind
 from loadbalancer.fleet.logs.archive import ArchiveSnapshot, ChunkQueue, LogArchive
-from loadbalancer.fleet.logs.chunks import Chunk, OutputFilter
+from loadbalancer.fleet.logs.chunks import Chunk, OutputFilter, OutputOrigin, format_line_time
 from loadbalancer.fleet.model.exit_reasons import LOG_TAIL_SEARCH_LINES, extract_log_tail
 from loadbalancer.fleet.model.instance import Lines
-from loadbalancer.fleet.model.output_feed import NANOSECONDS_PER_SECOND
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_set import ReplicaSet
-from loadbalancer.util.clock_and_random import to_datetime
 
 MAX_QUEUED_BYTES = 2 * 2**20
 """How much output is queued for one client that follows the logs."""
@@ -29,6 +28,8 @@ MAX_FOLLOWERS = 16
 At the limit, a new client evicts the oldest one. A disconnect is noticed only when a line is sent, so
 disconnected clients could otherwise keep new ones out.
 """
+
+_DEPLOYMENT_JOBS = (JobKind.BUILD, JobKind.BEFORE, JobKind.RELEASE)
 
 
 class _Follower:
@@ -85,12 +86,13 @@ class ReplicaLogReader:
 
         Args:
             tail: The number of lines for each replica in turn. Jobs and removed replicas come first, and
-                share that number. None selects all lines, in the order of their arrival.
+                share that number. Unless a name is selected, the commands of earlier deployments are left
+                out. None selects all lines, in the order of their arrival.
             timestamps: Whether to put the time before each line.
         """
-        async for lines in self._read_stored(
-            await self._archive.take_snapshot(), selection, tail, timestamps
-        ):
+        snapshot = await self._archive.take_snapshot()
+        formatter = _LineFormatter(timestamps=timestamps)
+        async for lines in self._read_stored(snapshot, selection, tail, formatter):
             yield lines
         for replica in self._select_replicas(selection):
             if replica.instance is None and replica.display_reason and selection.version is None:
@@ -108,11 +110,12 @@ class ReplicaLogReader:
         follower = _Follower(selection)
         self._followers.append(follower)
         self._archive.on_append.append(follower.offer)
+        formatter = _LineFormatter(timestamps=timestamps)
         try:
-            async for lines in self._read_stored(snapshot, selection, tail, timestamps):
+            async for lines in self._read_stored(snapshot, selection, tail, formatter):
                 yield lines
             async for chunks in follower.read():
-                yield _format_chunks(chunks, timestamps)
+                yield formatter.format(chunks)
         finally:
             if follower in self._followers:
                 self._followers.remove(follower)
@@ -149,21 +152,28 @@ class ReplicaLogReader:
         return [replica for replica in replicas if selection.hostname in (None, replica.hostname)]
 
     async def _read_stored(
-        self, snapshot: ArchiveSnapshot, selection: OutputFilter, tail: int | None, timestamps: bool
+        self,
+        snapshot: ArchiveSnapshot,
+        selection: OutputFilter,
+        tail: int | None,
+        formatter: "_LineFormatter",
     ) -> AsyncIterator[Lines]:
         if snapshot.problem:
             yield [f"(older output is missing: {snapshot.problem})"]
         try:
             if tail is not None:
                 for part in self._split_by_replica(selection):
-                    if chunks := await self._archive.read_tail(snapshot, part, tail):
-                        yield _format_chunks(chunks, timestamps)
+                    chunks = await self._archive.read_tail(snapshot, part, tail)
+                    if selection.hostname is None and selection.process is None:
+                        chunks = _drop_earlier_deployments(chunks)
+                    if chunks:
+                        yield formatter.format(chunks)
                 return
             evicted = await self._archive.read_eviction_time(selection.process) if snapshot.last_id else 0
             if evicted > selection.since:
-                yield [f"(output until {_format_time(evicted)} may be missing, because of log-size)"]
+                yield [f"(output until {format_line_time(evicted)} may be missing, because of log-size)"]
             async for chunks in self._archive.read_all(snapshot, selection):
-                yield _format_chunks(chunks, timestamps)
+                yield formatter.format(chunks)
         except BackendError as error:
             yield [f"(output is missing: {error})"]
 
@@ -175,16 +185,37 @@ class ReplicaLogReader:
         return [others, *(replace(selection, hostname=hostname) for hostname in hostnames)]
 
 
-def _format_chunks(chunks: Iterable[Chunk], timestamps: bool) -> Lines:
-    lines = []
-    for chunk in chunks:
-        for line in chunk.lines:
-            time = f"{_format_time(line.time)} " if timestamps else ""
-            lines.append(f"{chunk.origin.hostname} | {time}{line.text}")
-    return lines
+class _LineFormatter:
+    """Formats the output for one client.
+
+    The commands of all deployments write under the same hostnames, and much the same lines. The output of
+    each therefore gets a heading with its version and time.
+    """
+
+    def __init__(self, *, timestamps: bool) -> None:
+        self._timestamps = timestamps
+        self._introduced: set[OutputOrigin] = set()
+
+    def format(self, chunks: Iterable[Chunk]) -> Lines:
+        lines = []
+        for chunk in chunks:
+            origin = chunk.origin
+            if origin.process in _DEPLOYMENT_JOBS and origin not in self._introduced:
+                self._introduced.add(origin)
+                time = format_line_time(chunk.lines[0].time)
+                lines.append(f"{origin.hostname} | (version {origin.version}, {time})")
+
+            for line in chunk.lines:
+                time = f"{format_line_time(line.time)} " if self._timestamps else ""
+                lines.append(f"{origin.hostname} | {time}{line.text}")
+        return lines
 
 
-def _format_time(nanoseconds: int) -> str:
-    """Format a time as RFC 3339 with milliseconds. Rounding down keeps it valid for `since`."""
-    seconds, rest = divmod(nanoseconds, NANOSECONDS_PER_SECOND)
-    return f"{to_datetime(seconds).isoformat()[:19]}.{rest // 1_000_000:03}Z"
+def _drop_earlier_deployments(chunks: Sequence[Chunk]) -> list[Chunk]:
+    """Keep the output of build, before and release commands only for the version that ran one last."""
+    versions = [chunk.origin.version for chunk in chunks if chunk.origin.process in _DEPLOYMENT_JOBS]
+    return [
+        chunk
+        for chunk in chunks
+        if chunk.origin.process not in _DEPLOYMENT_JOBS or chunk.origin.version == versions[-1]
+    ]

@@ -12,9 +12,11 @@ from contextlib import suppress
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.health.log_filter import HeartbeatLogFilter
 from loadbalancer.fleet.logs.archive import LogArchive
-from loadbalancer.fleet.logs.chunks import LINE_OVERHEAD, Chunk, OutputKind, OutputOrigin
+from loadbalancer.fleet.logs.chunks import LINE_OVERHEAD, Chunk, OutputKind, OutputOrigin, format_line_time
+from loadbalancer.fleet.model.exit_reasons import strip_log_tail
 from loadbalancer.fleet.model.instance import Instance, OutputSource
 from loadbalancer.fleet.model.output_feed import NANOSECONDS_PER_SECOND, OutputFeed, TimedLine
+from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.util.clock_and_random import WallClock
 from loadbalancer.util.tasks import SupervisedTask
 
@@ -56,7 +58,9 @@ class BufferedFeed:
 
 
 class LogRecorder:
-    """Runs a task for each instance whose output is being recorded."""
+    """Runs a task for each instance whose output is being recorded. As a `ReplicaObserver`, it also notes in
+    the output why an instance has failed.
+    """
 
     def __init__(self, archive: LogArchive, wall_clock: WallClock) -> None:
         self._archive = archive
@@ -68,6 +72,26 @@ class LogRecorder:
         """Record the output of a replica's instance, which has been started or adopted."""
         identity = instance.identity
         self.record(instance, identity.process, instance.incarnation[:24])
+
+    def on_replica_event(self, event: str, replica: Replica, reason: str | None = None) -> None:
+        """Add a line to the output of a replica that has gone down. A killed program writes none itself."""
+        if event != "down" or reason is None:
+            return
+        failed = next((one for one in replica.instances if one.failure is replica.failure), None)
+        if failed is None or failed.origin is not None:  # An external server has no output.
+            return
+
+        now = int(self._wall_clock() * NANOSECONDS_PER_SECOND)
+        line = TimedLine(now, f"(went down at {format_line_time(now)}: {strip_log_tail(reason)})")
+        # The name is not the instance's, because `read_position` would take this line for its last one.
+        origin = OutputOrigin(replica.hostname, replica.identity.process, failed.version.number, "")
+        chunk = Chunk(origin, [line])
+
+        # The last lines of a program that has exited may still be on their way, and belong before this one.
+        if failed.exited.done() and failed in self._tasks:
+            self._tasks[failed].finished.add_done_callback(lambda _: self._archive.append(chunk))
+        else:
+            self._archive.append(chunk)
 
     def record(self, instance: Instance, process: str, name: str) -> None:
         """Record the output of a running instance. See `OutputOrigin` for `process` and `name`."""

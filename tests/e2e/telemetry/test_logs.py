@@ -52,6 +52,14 @@ def test_shows_logs_of_all_or_one_replica(lb: LoadBalancer) -> None:
     assert shown.startswith("Server-2 | ")
 
 
+def test_start_and_changes_are_logged_with_their_outcome() -> None:
+    with LoadBalancer("--command", COMMAND, replicas=1) as lb:
+        ready = lb.wait_for(LogCode.READY, replicas=1, desired=1)
+        origin = f"http://127.0.0.1:{lb.port}"
+        assert (ready["url"], ready["dashboard"]) == (f"{origin}/", f"{origin}/lb/")
+        assert lb.records.index(lb.wait_for(LogCode.REPLICA_UP)) < lb.records.index(ready)
+
+
 def test_follow_continues_across_restart(lb: LoadBalancer) -> None:
     argv = ["logs", "-f", "Server-1", "--tail", "1", "--url", f"http://127.0.0.1:{lb.port}"]
     follower = subprocess.Popen(
@@ -67,8 +75,10 @@ def test_follow_continues_across_restart(lb: LoadBalancer) -> None:
         request(port, "GET", "/seen")
         assert follower.stdout.readline() == "Server-1 | asked for /seen\n"
         os.kill(lb.pid("Server-1"), signal.SIGKILL)
-        while (line := follower.stdout.readline()) != "Server-1 | ready\n":
-            assert line == "Server-1 | one of Server-1\n"
+        lines = {follower.stdout.readline() for _ in range(3)}
+        (note,) = lines - {"Server-1 | one of Server-1\n", "Server-1 | ready\n"}
+        assert note.startswith("Server-1 | (")
+        assert "SIGKILL" in note
     finally:
         follower.kill()
         follower.communicate()
@@ -79,6 +89,7 @@ def test_shows_output_of_crashing_replica() -> None:
     command = ("--command", f"{PYTHON} no-such-file.py", "--replicas", "1")
     with LoadBalancer(*command, replicas=0) as broken:
         broken.wait_for(LogCode.REPLICA_DOWN, 3)
+        broken.assert_not_logged(LogCode.READY)
         url = f"http://127.0.0.1:{broken.port}"
         eventually(
             lambda: "No such file or directory" in loadbalancer("logs", "Server-1", "--url", url).stdout,

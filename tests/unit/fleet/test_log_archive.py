@@ -16,8 +16,12 @@ from loadbalancer.fleet.logs import archive as archive_module
 from loadbalancer.fleet.logs.archive import LogArchive
 from loadbalancer.fleet.logs.chunks import Chunk, OutputFilter, OutputKind, OutputOrigin
 from loadbalancer.fleet.logs.database import FILE_NAME, JOURNAL_RESERVE_BYTES, LogDatabase
+from loadbalancer.fleet.logs.reader import ReplicaLogReader
+from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.output_feed import TimedLine
+from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.log_codes import LogCode
+from tests.support.fleet.fakes import FakeEventRecorder, make_snapshot
 from tests.support.messages import find_numbers
 
 LIMIT = JOURNAL_RESERVE_BYTES + 2 * 2**20
@@ -184,3 +188,18 @@ def test_since(text: str, seconds: float) -> None:
 def test_invalid_since(text: str) -> None:
     with pytest.raises(BadRequestError, match=repr(text)):
         parse_since(text, 0)
+
+
+async def test_commands_of_deployments_are_told_apart(tmp_path: Path) -> None:
+    async with open_archive(tmp_path) as archive:
+        for version in (7, 8):
+            archive.append(make_chunk(f"migrated {version}", process="release", version=version))
+        reader = ReplicaLogReader(ReplicaSet(FakeEventRecorder(), FleetOptions(make_snapshot)), archive)
+
+        async def show(selection: OutputFilter) -> list[str]:
+            return [line.partition(" | ")[2] async for lines in reader.read(selection, 100) for line in lines]
+
+        heading, line = await show(OutputFilter())
+        assert "8, 1970-01-01T00:00:00" in heading
+        assert line == "migrated 8"
+        assert (await show(OutputFilter(process="release")))[1::2] == ["migrated 7", "migrated 8"]
