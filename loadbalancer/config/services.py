@@ -42,20 +42,22 @@ class FileSource:
 
 @dataclass(frozen=True, slots=True)
 class ConfigWarning:
-    """A configuration error that an earlier release accepted. `serve` only warns about it, but `apply`
-    rejects it.
+    """A configuration error that an earlier release accepted. `serve` only warns about it.
 
     Args:
         message: Names the option and its source, and says how to fix it.
         is_unprotected: Whether the error leaves an access control option without effect.
         code: The error code with which `apply` rejects the configuration.
         service: The name of the only service that the error concerns, or empty.
+        is_rejected: Whether `apply` and `up` reject the configuration. This must be false if they have
+            accepted it in any release. They then report the error as a note of their plan.
     """
 
     message: str
     is_unprotected: bool = False
     code: ErrorCode = ErrorCode.INVALID_OPTION
     service: str = ""
+    is_rejected: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,12 +167,10 @@ class Configuration:
         return [host for host in hosts if self.settings.acme_dns_command or not host.startswith("*")]
 
     def reject_warnings(self) -> None:
-        """Raise the configuration warnings as one `BadRequestError`, if there are any. `apply` uses this to
-        treat warnings as errors.
-        """
-        if self.warnings:
-            message = "\n".join(warning.message for warning in self.warnings)
-            raise BadRequestError(message, code=self.warnings[0].code)
+        """Raise the warnings that `apply` treats as errors as one `BadRequestError`, if there are any."""
+        if rejected := [warning for warning in self.warnings if warning.is_rejected]:
+            message = "\n".join(warning.message for warning in rejected)
+            raise BadRequestError(message, code=rejected[0].code)
 
 
 def is_sample(spec: ServiceSpec) -> bool:
