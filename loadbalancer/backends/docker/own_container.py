@@ -3,7 +3,7 @@ mounted into it has been deleted on the host. Also finds out where that containe
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -87,6 +87,14 @@ async def wait_until_engine_hangs(timeout: float = HUNG_ENGINE_SECONDS) -> None:
                     pass
 
 
+def _may_share_fleet(first: Mapping[str, str], second: Mapping[str, str]) -> bool:
+    """Whether load balancers with these environments may have the same fleet. Without a name in `LB_FLEET`,
+    the fleet depends on other options and on the Compose project.
+    """
+    names = {env.get("LB_FLEET") or "default" for env in (first, second)}
+    return len(names) == 1 or "default" in names
+
+
 class OwnContainer:
     """The container in which the load balancer runs.
 
@@ -123,8 +131,13 @@ class OwnContainer:
         except BackendError as error:
             log.warning("cannot check for a successor", code=LogCode.SUCCESSOR_UNKNOWN, reason=str(error))
             return False
-        if any(get_container_env(details).get(IN_IMAGE_VARIABLE) == "1" for details in replacements):
-            return True
+
+        environments = [get_container_env(details) for details in replacements]
+        if load_balancers := [env for env in environments if env.get(IN_IMAGE_VARIABLE) == "1"]:
+            # A load balancer of another fleet would leave the replicas running, and never manage them.
+            own_env = get_container_env(self.details)
+            return any(_may_share_fleet(own_env, env) for env in load_balancers)
+
         unstarted = (details for details in replacements if details["State"]["Status"] == "created")
         self.plain_replacement = next(unstarted, None)
         return False
