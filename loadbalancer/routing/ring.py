@@ -246,8 +246,8 @@ class Ring:
         if occupied < 0:  # Wrap around to the first occupied slot.
             return owners[self._held.find(_MARK)]
 
-        # Owners are not cached in an `array`, because `changed_to` copies it and needs its free slots to be
-        # 0.
+        # Cache the owner in the free slots that lead to it. An `array` caches nothing, because `changed_to`
+        # copies it and needs its free slots to be 0.
         if not isinstance(owners, array):
             block = slot - slot % Unshared.BLOCK  # The previous block may not be computed yet.
             first = max(block, self._held.rfind(_MARK, block, slot) + 1)
