@@ -82,7 +82,7 @@ class ReplicaManager:
 
     # User commands. `Fleet` documents them, and runs each in a task that outlives the caller.
 
-    async def add(self, n: int, hostnames: Sequence[str]) -> None:
+    async def add(self, n: int, hostnames: Sequence[str]) -> list[Replica]:
         """Start `n` replicas, and make them members once all are ready. If one fails, none is kept."""
         self.check_scalable(WEB)
         joining: list[Replica] = []
@@ -102,6 +102,8 @@ class ReplicaManager:
             if isinstance(error, LoadBalancerError):
                 await self.wait_until_removed(joining)
             raise
+
+        return joining
 
     async def _reserve(self, n: int, hostnames: Sequence[str], joining: list[Replica]) -> None:
         """Create `n` replicas with free names and ring numbers. Each is appended to `joining` at once, so
@@ -143,7 +145,7 @@ class ReplicaManager:
             lambda desired: desired.remove_members({new.hostname for new in joining if new.is_member})
         )
 
-    async def remove(self, n: int, hostnames: Sequence[str]) -> None:
+    async def remove(self, n: int, hostnames: Sequence[str]) -> list[Replica]:
         """Take `n` members out of the desired state, and wait until the reconciler has stopped them."""
         leaving: list[Replica] = []
 
@@ -156,6 +158,7 @@ class ReplicaManager:
 
         await self._store.update(leave)
         await self._confirm_removal(leaving)
+        return leaving
 
     async def _confirm_removal(self, leaving: Sequence[Replica]) -> None:
         failures = await self.wait_until_removed(leaving)
