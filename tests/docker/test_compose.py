@@ -80,12 +80,14 @@ def test_load_balancer_is_healthy_and_unprivileged(project: ComposeProject) -> N
     docker("exec", lb, *check[1:])  # The engine runs it ten seconds after the start.
 
 
-def test_a_port_on_loopback_causes_no_warning(project: ComposeProject) -> None:
-    logs = subprocess.check_output(
-        ["docker", "logs", f"{project.name}-lb-1"], stderr=subprocess.STDOUT, text=True
-    )
-    assert LogCode.SERVING in logs
-    assert LogCode.ADMIN_API_EXPOSED not in logs
+def test_log_is_text_with_the_published_address_and_no_warning(project: ComposeProject) -> None:
+    def read_log() -> str:
+        argv = ["docker", "logs", f"{project.name}-lb-1"]
+        return subprocess.check_output(argv, stderr=subprocess.STDOUT, text=True)
+
+    eventually(lambda: f"http://127.0.0.1:{project.port}/home\n" in read_log(), "the start is announced")
+    assert '"event":' not in read_log()
+    assert LogCode.ADMIN_API_EXPOSED not in read_log()
 
 
 @pytest.mark.exclusive
