@@ -64,6 +64,7 @@ class StatusInputs:
     unmatched_requests: Iterable[UnmatchedRequest] = ()
     warnings: Sequence[ConfigWarning] = ()
     recovery: str = ""
+    startup_problems: Sequence[StatusProblem] = ()
 
 
 @dataclass
@@ -176,6 +177,7 @@ def _select_config_problems(inputs: StatusInputs, service: str) -> StatusInputs:
 
 def _find_warnings(inputs: StatusInputs, rows: Sequence[ServiceSummary]) -> Iterator[StatusProblem]:
     yield from map(summary.describe_config_warning, inputs.warnings)
+    yield from inputs.startup_problems
     if inputs.recovery:
         yield summary.describe_recovered_list(inputs.recovery)
     for (service, sampler), row in zip(inputs.services, rows, strict=True):
