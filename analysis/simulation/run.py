@@ -46,6 +46,7 @@ class CheckResult:
         sentence: Human-readable summary.
         operations: Numbers of the conflicting operations.
         code: The kind of violation, if the checker can tell.
+        is_empty: Whether the check is inconclusive only because no operation has completed.
     """
 
     check: str
@@ -53,6 +54,7 @@ class CheckResult:
     sentence: str
     operations: tuple[int, ...] = ()
     code: Violation | None = None
+    is_empty: bool = False
 
 
 @dataclass(frozen=True)
@@ -194,7 +196,9 @@ def check_world(world: World, check: str, *, explain: bool = True) -> CheckResul
             "keep values in self.storage, or in attributes of self",
         )
     if verdict and not completed and check != "converges":
-        return CheckResult(check, None, "no operation has completed, so the check is inconclusive")
+        return CheckResult(
+            check, None, "no operation has completed, so the check is inconclusive", is_empty=True
+        )
     client = world.algorithm.client
     passed, failed = client.wording.get(check, (check, f"not {check}"))
     if verdict:

@@ -48,6 +48,9 @@ class SeedSearchResult:
         operations: Total number of operations.
         messages: Total number of messages.
         seconds: Wall-clock duration.
+        passed: Number of seeds that passed the check.
+        empty: Seeds in which no operation completed, so that there was nothing to check. They also count as
+            `undecided` if no seed has passed.
     """
 
     runs: int = 0
@@ -58,11 +61,13 @@ class SeedSearchResult:
     operations: int = 0
     messages: int = 0
     seconds: float = 0.0
+    passed: int = 0
+    empty: list[SeedResult] = field(default_factory=list)
 
     def merge(self, other: "SeedSearchResult") -> None:
         """Add the counts of the next chunk of seeds to this result, and adopt that chunk's violation."""
         self.violation, self.message = other.violation, other.message
-        for name in ("runs", "undecided", "errors", "operations", "messages"):
+        for name in ("runs", "undecided", "errors", "operations", "messages", "passed", "empty"):
             setattr(self, name, getattr(self, name) + getattr(other, name))
 
     def describe(self) -> str:
@@ -89,8 +94,18 @@ class SeedSearchResult:
         elif self.undecided:
             lines.append(f"the search is inconclusive: {self.undecided[0].message}")
         else:
-            lines.append("no check fails")
+            lines.append(self._describe_success())
         return "\n".join(lines)
+
+    def _describe_success(self) -> str:
+        # With `--check none`, no seed passes.
+        if not self.passed:
+            return "no check fails"
+
+        text = f"no check fails: {format_count(self.passed, 'seed')} passed"
+        if self.empty:
+            text += f", and {len(self.empty):,} had no completed operation to check"
+        return text
 
     def to_json(self) -> dict[str, Any]:
         violation = self.violation
@@ -99,6 +114,8 @@ class SeedSearchResult:
             "operations": self.operations,
             "messages": self.messages,
             "seconds": round(self.seconds, 1),
+            "passed": self.passed,
+            "empty": [seed.seed for seed in self.empty],
             "undecided": [seed.seed for seed in self.undecided],
             "errors": [seed.message for seed in self.errors[:MAX_REPORTED_SEEDS]],
             "seed": None if violation is None else violation.seed,
@@ -135,6 +152,12 @@ def search_seeds(settings: Settings, seeds: int, *, processes: int | None = None
         result.merge(part)
         if part.violation is not None:
             break
+
+    # The faults of a seed may block all operations of a correct algorithm. If that happens in every seed,
+    # however, the algorithm may never respond, and the search has shown nothing.
+    if result.violation is None and not result.passed:
+        result.undecided += result.empty
+
     result.seconds = time.perf_counter() - started_at
     return result
 
@@ -166,7 +189,12 @@ def _run_chunk(chunk: tuple[Settings, int, int]) -> SeedSearchResult:
                     outcome.verdict.sentence,
                 )
                 break
-            if outcome.verdict.holds is None and outcome.verdict.check != "none":
+
+            if outcome.verdict.holds:
+                result.passed += 1
+            elif outcome.verdict.is_empty:
+                result.empty.append(SeedResult(seed, outcome.verdict.sentence))
+            elif outcome.verdict.check != "none":
                 result.undecided.append(SeedResult(seed, outcome.verdict.sentence))
     return result
 

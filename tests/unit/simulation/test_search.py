@@ -65,6 +65,22 @@ def test_infinite_loop_fails_only_its_seed(tmp_path: Path, monkeypatch: pytest.M
     assert ["loop" in seed.message for seed in result.undecided] == [True] * 3
 
 
+def test_seeds_without_a_completed_operation_do_not_spoil_a_search() -> None:
+    options = ["abd", "--nodes", "3", "--operations", "3", "--steps", "200", "--search", "10", "--json"]
+    found = CliRunner().invoke(simulate, options)
+
+    search = json.loads(found.stdout)["search"]
+    assert (found.exit_code, search["undecided"]) == (0, [])
+    assert 0 < len(search["empty"]) == 10 - search["passed"]
+
+
+def test_search_in_which_nothing_completes_is_inconclusive(tmp_path: Path) -> None:
+    file = tmp_path / "silent.py"
+    file.write_text("from server.cluster.node import Node\nclass Mine(Node): ...\n")
+    result = search_seeds(Settings(str(file), nodes=1, steps=100), 3, processes=1)
+    assert (result.passed, len(result.empty), len(result.undecided)) == (0, 3, 3)
+
+
 def test_passing_run_cannot_be_shrunk() -> None:
     settings = Settings("abd", steps=200)
     result = search_seeds(settings, 3, processes=1)
