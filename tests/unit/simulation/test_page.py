@@ -11,6 +11,7 @@ import threading
 import urllib.request
 import zipfile
 from collections.abc import Iterator, Sequence
+from functools import partial
 from http.server import ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -198,7 +199,41 @@ def test_export_is_self_contained(tmp_path: Path) -> None:
     assert "simulator.zip" in done.stdout, done.stderr
 
 
+@pytest.fixture
+def cdn(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    """The empty folder from which a local server stands in for the CDN."""
+    folder = tmp_path / "cdn"
+    folder.mkdir()
+    handler = partial(site.StaticFileHandler, directory=str(folder))
+    with ThreadingHTTPServer((site.HOST, 0), handler) as host:
+        threading.Thread(target=host.serve_forever, args=(0.01,), daemon=True).start()
+        monkeypatch.setattr(pyodide_runtime, "CDN_URL", f"http://{site.HOST}:{host.server_port}")
+        yield folder
+        host.shutdown()
+
+
+def test_downloads_runtime_without_npm(cdn: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    monkeypatch.setenv("PATH", str(tmp_path / "empty"))
+    monkeypatch.setattr(pyodide_runtime, "PYODIDE_FILES", {"a.mjs": hashlib.sha256(b"right").hexdigest()})
+
+    (cdn / "a.mjs").write_bytes(b"wrong")
+    with pytest.raises(pyodide_runtime.PyodideUnavailableError):
+        pyodide_runtime.unpack_pyodide(tmp_path)
+    assert not (tmp_path / "a.mjs").exists()
+
+    (cdn / "a.mjs").write_bytes(b"right")
+    pyodide_runtime.unpack_pyodide(tmp_path)
+    assert (tmp_path / "a.mjs").read_bytes() == b"right"
+
+    (cdn / "a.mjs").unlink()
+    (tmp_path / "again").mkdir()
+    pyodide_runtime.unpack_pyodide(tmp_path / "again")
+    assert (tmp_path / "again/a.mjs").read_bytes() == b"right"
+
+
 @pytest.mark.wording
+@pytest.mark.usefixtures("cdn")
 def test_runtime_download_errors_give_hints(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     npm = tmp_path / "bin" / "npm"
@@ -206,9 +241,7 @@ def test_runtime_download_errors_give_hints(tmp_path: Path, monkeypatch: pytest.
     monkeypatch.setenv("PATH", str(npm.parent))
     without = CliRunner().invoke(commands, ["simulate", "--export", str(tmp_path / "site")])
     assert without.exit_code == 1
-    assert (
-        f"Install Node.js, which has npm, or put the file into {tmp_path / 'loadbalancer'}" in without.output
-    )
+    assert f"put the file into {tmp_path / 'loadbalancer'}" in without.output
     npm.write_text("#!/bin/sh\necho 'npm error code ENOTFOUND' >&2\nexit 1\n")
     npm.chmod(0o755)
     offline = CliRunner().invoke(commands, ["simulate", "--export", str(tmp_path / "site")])
