@@ -43,7 +43,9 @@ function button(text, act) {
 function showReplicas() {
   const place = byId("replicas");
   place.innerHTML = `<h2>Replicas</h2>
-    <p>Set one to <i>offline</i> or <i>cut off</i> and continue: the others keep serving, and nothing is lost.</p>
+    <p>Set one to <i>offline</i> and continue: the others take over its requests. One that is <i>cut off</i> still gets
+    its share, but cannot reach the others, so its updates get 503, and so do reads of anything that you have seen and it
+    lacks. In both cases, no acknowledged update is lost.</p>
     <table><thead><tr><th scope="col">Replica</th><th scope="col">Status</th></tr></thead><tbody></tbody></table>
     <p role="status"></p>`;
   const [table, said] = [place.querySelector("tbody"), place.querySelector("[role=status]")];

@@ -29,9 +29,7 @@ def run_client(url: str) -> None:
             click.echo(f"{rating!r} is not a number")
             return
         response = session.request(method, "ratings", user, movie, body=body)
-        print_response(
-            response, lambda message: f"{message['user']} gives {message['movie']} {message['rating']}"
-        )
+        print_response(response, _format_deletion if method == "DELETE" else _format_rating)
 
     session.run_prompt(
         {
@@ -51,6 +49,14 @@ def run_client(url: str) -> None:
             ),
         }
     )
+
+
+def _format_rating(response: dict[str, Any]) -> str:
+    return f"{response['user']} gives {response['movie']} {response['rating']}"
+
+
+def _format_deletion(response: dict[str, Any]) -> str:
+    return f"deleted the rating of {response['movie']} by {response['user']}, which was {response['rating']}"
 
 
 def _format_average(response: dict[str, Any]) -> str:

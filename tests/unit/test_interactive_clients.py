@@ -28,6 +28,16 @@ def test_likes_commands_default_to_the_previous_topic(monkeypatch: pytest.Monkey
     assert requests[1:] == [("POST", "cats"), ("POST", "dogs"), ("DELETE", "dogs"), ("GET", "dogs")]
 
 
+@pytest.mark.wording
+def test_ratings_says_that_it_has_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
+    rating = {"user": "ann", "movie": "Up", "rating": 4.5}
+    monkeypatch.setattr(InteractiveSession, "request", lambda *_, **__: rating)
+    output = CliRunner().invoke(client, ["ratings"], input="create ann Up 4.5\ndelete ann Up\nexit\n").output
+
+    _, created, deleted, _ = output.split("ratings> ")
+    assert ("deleted" in created, "deleted" in deleted) == (False, True)
+
+
 @pytest.mark.parametrize("service", ["likes", "ratings", "bookings"])
 def test_help_repeats_the_commands(monkeypatch: pytest.MonkeyPatch, service: str) -> None:
     monkeypatch.setattr(InteractiveSession, "request", lambda *_: "greeting")
