@@ -33,7 +33,7 @@ class WithheldFiles:
 
     def __init__(self, directory: Path, known: Iterable[Path] = ()) -> None:
         self.errors: dict[Path, str] = {}
-        """A message for each configuration that cannot be read, and whose secret files are thus unknown."""
+        """A message for each configuration that cannot be read, and whose secrets may thus be missed."""
         self._top = directory.resolve()
         self._configs: set[Path] = set()
         self._secrets = {*known}
@@ -72,8 +72,6 @@ class WithheldFiles:
                 for name in subdirectories
                 if is_in_build_context(self._top, dockerfile, (relative / name).as_posix())
             ]
-        if self.errors:
-            raise ValueError("\n".join(self.errors.values()))
         for name in self._to_names(self._secrets):
             if is_in_build_context(self._top, dockerfile, name):
                 raise ValueError(
@@ -87,14 +85,19 @@ class WithheldFiles:
 
     def _inspect(self, file: Path) -> None:
         # This loads every option, which a directory without a TOML file does not need.
-        from loadbalancer.config.secret_paths import list_secret_paths, list_tables
+        from loadbalancer.config.secret_paths import guess_secret_paths, list_secret_paths, list_tables
 
         try:
             table = read_toml(file) if os.path.isfile(file) else {}
         except ValueError as error:
+            # Such a file may be a template, or the file of another destination in the middle of an edit.
+            # Neither is a reason to stop this deployment.
             table = {}
             if has_config_name(file.name):
-                self.errors[file] = f"cannot tell which files are secret: {error}; fix or remove that file"
+                self.errors[file] = f"{error}; a secret file that only it names may be deployed with the code"
+                with suppress(OSError):
+                    self._secrets.update(guess_secret_paths(file.read_bytes(), file.parent))
+
         services = list_tables(table.get("service"))
         if has_config_name(file.name) or any(_PROJECT_KEYS & service.keys() for service in services):
             self._configs.add(file)

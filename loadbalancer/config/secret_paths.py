@@ -1,6 +1,7 @@
 """Finds the secret files that a configuration names."""
 
 import os
+import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -8,8 +9,18 @@ from typing import Any
 from loadbalancer.config.option_traits import NamesSecrets, collect_traits
 from loadbalancer.config.option_types import split_lines
 from loadbalancer.config.settings import Settings, resolve_field
+from loadbalancer.config.text_file import detect_encoding
 
 SECRET_PATH_OPTIONS = frozenset(collect_traits(Settings, NamesSecrets))
+
+_KEY = re.compile(r"""(?<![\w-])([\w-]+)["']?[ \t]*=[ \t]*""")
+
+_VALUE = re.compile(r"""\[[^\]]*|["'][^"'\n]*|[^\s,#}]+""")
+"""A list, a string or a word without quotes. The closing bracket or quote may be missing."""
+
+_QUOTED = re.compile(r"""["']([^"'\n]*)["']?""")
+
+_STRAIGHT_QUOTES = str.maketrans("\u201c\u201d\u2018\u2019", "\"\"''")
 
 
 def list_secret_paths(table: Mapping[str, Any], base: Path) -> Iterator[Path]:
@@ -23,6 +34,22 @@ def list_secret_paths(table: Mapping[str, Any], base: Path) -> Iterator[Path]:
             for path in paths if isinstance(paths, list | tuple) else ():
                 if isinstance(path, str) and path and "\0" not in path:
                     yield Path(os.path.abspath(base / os.path.expanduser(path)))
+
+
+def guess_secret_paths(data: bytes, base: Path) -> Iterator[Path]:
+    """Like `list_secret_paths`, for the contents of a file that is not valid TOML. It finds each assignment
+    to a secret key, wherever that stands.
+    """
+    text = data.decode(detect_encoding(data), "replace").translate(_STRAIGHT_QUOTES)
+    text = "\n".join(line for line in text.splitlines() if not line.lstrip().startswith("#"))
+
+    for key in _KEY.finditer(text):
+        if resolve_field(key[1]) not in SECRET_PATH_OPTIONS:
+            continue
+
+        if value := _VALUE.match(text, key.end()):
+            paths = _QUOTED.findall(value[0]) or [value[0]]
+            yield from list_secret_paths({key[1]: paths}, base)
 
 
 def list_tables(value: object) -> list[dict[str, Any]]:
