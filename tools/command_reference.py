@@ -29,7 +29,9 @@ HelpRecord = tuple[str, str]
 
 
 def format_page() -> str:
-    root = click.Context(commands, info_name="loadbalancer")
+    # Click builds the help option of a command only once, with the names that its first context has. Without
+    # the program's settings, `-h` would stop working for the rest of this process.
+    root = click.Context(commands, info_name="loadbalancer", **commands.context_settings)
     groups = {
         title: list(_walk_commands(root, names))
         for title, names in group_commands(commands.list_commands(root)).items()

@@ -9,11 +9,12 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.cli.commands.root import serve
 from loadbalancer.config.cron_options import CronOptions
 from loadbalancer.config.loader.service_tables import ROUTE_FIELDS, SERVICE_FIELDS
 from loadbalancer.config.process_options import ProcessOptions
 from loadbalancer.config.settings import FLAG_OPTIONS, GLOBAL_OPTIONS, list_env_names, resolve_field
-from tests.support.harness import LoadBalancer
+from tests.support.harness import LoadBalancer, loadbalancer
 from tools import command_reference, key_reference
 
 ROOT = Path(__file__).parent.parent.parent
@@ -30,6 +31,15 @@ PACKAGES = [
 def test_command_reference_is_current() -> None:
     text = command_reference.PAGE.read_text(encoding="utf-8")
     assert command_reference.format_page() == text, "run python -m tools.command_reference"
+
+
+def test_command_reference_leaves_the_commands_unchanged(monkeypatch: pytest.MonkeyPatch) -> None:
+    # An earlier test may have made Click build the help option already.
+    monkeypatch.setattr(serve, "_help_option", None, raising=False)
+
+    command_reference.format_page()
+
+    assert loadbalancer("serve", "-h").returncode == 0
 
 
 def test_key_reference_is_current() -> None:
