@@ -88,3 +88,18 @@ def test_path_that_a_failed_change_has_removed_is_left_out(tmp_path: Path) -> No
     for held in ([], ["app.db"]):
         with tarfile.open(fileobj=io.BytesIO(b"".join(pack_folder(store, NAME, held)))) as archive:
             assert (f"{NAME}/app.db" in archive.getnames()) == (not held)
+
+
+def test_persistent_database_is_left_out_with_its_journals(tmp_path: Path) -> None:
+    store = FolderStore(tmp_path)
+    store.create(NAME, [])
+    for name in ("app.db", "app.db-wal", "app.db-shm", "app.db-journal", "app.db-schema.sql"):
+        (tmp_path / NAME / name).touch()
+
+    paths = PersistentPaths(store)
+    paths.write_paths(["app.db"])
+    paths.link(NAME, ["app.db"], may_replace=False)
+
+    with tarfile.open(fileobj=io.BytesIO(b"".join(pack_folder(store, NAME)))) as archive:
+        packed = [name for name in archive.getnames() if name.startswith(f"{NAME}/")]
+    assert packed == [f"{NAME}/app.db-schema.sql"]

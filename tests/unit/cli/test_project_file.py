@@ -59,6 +59,15 @@ def test_destination_refers_only_to_its_own_services() -> None:
     assert service.options == {"depends_on": ["db-test"], "env": ["URL=pg://db-test/a", "A=1"]}
 
 
+@pytest.mark.parametrize("key", ["shared-volume", "shared_volume"])
+def test_destination_shares_a_volume_only_if_its_own_file_says_so(key: str) -> None:
+    production = f'[service.app]\nimage = "app"\nvolume = "data:/data"\n{key} = "data"'
+    assert "shared_volume" in read({"lb.toml": production}).options
+
+    assert "shared_volume" not in read({"lb.test.toml": ""}, "test").options
+    assert "shared_volume" in read({"lb.test.toml": f'service.app.{key} = "data"'}, "test").options
+
+
 def test_unexpanded_references_cause_warnings(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("KEY", "value")
     service = read({"lb.toml": '[service.a]\nenv = {KEY = "${KEY}"}\ncommand = "a ${PORT:-80}"'})

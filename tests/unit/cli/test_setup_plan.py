@@ -63,6 +63,16 @@ def test_refuses_an_unsuitable_server(lines: str, culprit: str) -> None:
         make_plan(parse_facts(lines.replace(" ", "\n")), RELEASE, HTTPS)
 
 
+@pytest.mark.parametrize("is_interrupted", [False, True])
+def test_refuses_a_port_that_was_taken_while_the_server_was_stopped(is_interrupted: bool) -> None:
+    stopped = replace(SERVING, is_running=False, is_interrupted=is_interrupted)
+
+    with pytest.raises(CommandError, match="port 80"):
+        make_plan(stopped, RELEASE, {})
+
+    assert make_plan(replace(stopped, used_ports=frozenset({22})), RELEASE, {}).steps
+
+
 def test_refuses_another_backend() -> None:
     with pytest.raises(CommandError, match="--backend process"):
         make_plan(SERVING, RELEASE, {"backend": "docker"})

@@ -11,6 +11,8 @@ from loadbalancer.cli.output.plan_notes import confirm_notes
 from loadbalancer.control.data_notes import check_shared_volumes
 from loadbalancer.control.desired_state import DesiredServices, ServiceEntry
 from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import ConflictError
+from tests.support.assertions import expect_error
 from tests.support.control.rig import ControlPlaneRig, scenario
 
 
@@ -85,6 +87,18 @@ def test_sharing_in_the_state_of_an_earlier_release_only_warns() -> None:
     owners = DesiredServices(wanted=(shop, blog)).find_volume_owners()
     [note] = check_shared_volumes(blog, blog, {}, owners, ())
     assert (note["code"], note["needs_confirmation"]) == ("shares_data", False)
+
+
+def test_making_a_read_only_volume_writable_counts_as_new_sharing() -> None:
+    reader = ServiceEntry(name="blog", project="blog", options={"volume": ["data:/db:ro"]})
+    writer = ServiceEntry(name="blog", project="blog", options={"volume": ["data:/db"]})
+    owners = {"data": "shop"}
+
+    [note] = check_shared_volumes(reader, reader, {}, owners, ())
+    assert note["code"] == "shares_data"
+
+    with expect_error(ConflictError, ErrorCode.VOLUME_IN_USE, "data", "shop"):
+        list(check_shared_volumes(writer, reader, {}, owners, ()))
 
 
 @scenario
