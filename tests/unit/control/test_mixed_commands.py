@@ -201,7 +201,9 @@ class Operator:
         if numbers := [number for number, version in self.retained.items() if version is not self.serving]:
             number = self.rng.choice(numbers)
             await self.world.call("DELETE", f"/shop/deploy?version={number}")
-            self.serving = self.retained[number]
+            restored = self.retained[number]
+            kept = {"start-timeout": self.serving.settings["start-timeout"]}
+            self.serving = replace(restored, settings=restored.settings | kept)
 
     async def _check(self) -> None:
         await self.world.settle()
