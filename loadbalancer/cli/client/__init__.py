@@ -6,6 +6,7 @@ The modules, in reading order:
 - `waiting`: the retry policy, and polling.
 - `connection`: sends requests, and explains why they got no response.
 - `response`: chooses the error of a response by its code.
+- `earlier_servers`: explains what the server of an earlier release refuses.
 - `address`: the kinds of address.
 - `ssh`: runs commands on a server.
 - `dashboard_proxy`: serves the dashboard of any address on loopback.

@@ -11,6 +11,7 @@ import click
 
 from loadbalancer.api.plan import read_plan
 from loadbalancer.cli.client.admin_client import AdminClient
+from loadbalancer.cli.client.earlier_servers import explain_newer_keys
 from loadbalancer.cli.commands.connection_options import (
     add_connection_options,
     announce_change,
@@ -65,7 +66,7 @@ def apply(file: Path, check: bool, force: bool, client: AdminClient) -> None:
     watched = () if check else job_output.list_services_with_commands(table)
     printers = {name: DeploymentPrinter(f"{name}: ") for name in watched}
     try:
-        with job_output.print_in_background(client, printers):
+        with job_output.print_in_background(client, printers), explain_newer_keys(_list_tables(table)):
             applied = _send(file, table, query, client)
     except NotRunningError:
         if not check:
@@ -97,6 +98,15 @@ def _reject_destination_file(file: Path, *, check: bool) -> None:
             f"`apply` cannot deploy a destination; run: loadbalancer up{' --dry-run' if check else ''}",
             code=ErrorCode.UNKNOWN_OPTION,
         )
+
+
+def _list_tables(table: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the top-level options of a file, which may be invalid, and the table of each service."""
+    top_level = dict(table)
+    services = top_level.pop("service", None)
+    if not isinstance(services, dict):
+        return [top_level]
+    return [top_level, *(service for service in services.values() if isinstance(service, dict))]
 
 
 def _send(file: Path, table: dict[str, Any], query: dict[str, str], client: AdminClient) -> ApplyResult:

@@ -11,6 +11,7 @@ from loadbalancer.advice import cli_hint, format_keys
 from loadbalancer.api.plan import list_details, list_keys, read_plan
 from loadbalancer.cli.client import waiting
 from loadbalancer.cli.client.admin_client import AdminClient
+from loadbalancer.cli.client.earlier_servers import explain_newer_keys
 from loadbalancer.cli.client.resumable_transfer import MAX_UPLOAD_ATTEMPTS
 from loadbalancer.cli.errors import AdminUnavailableError, CommandError, EndpointNotFoundError
 from loadbalancer.cli.output import job_output
@@ -146,7 +147,7 @@ class ProjectDeployment:
             "services": {service.name: service.to_request() for service in self._services},
             "names": self._names,
         }
-        with explain_project_errors():
+        with explain_project_errors(), explain_newer_keys(service.options for service in self._services):
             try:
                 return self._client.update_project(self._project, request, check=check)
             except CommandError as error:
