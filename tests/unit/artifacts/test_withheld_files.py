@@ -66,7 +66,7 @@ def test_an_unreadable_configuration_stops_uploads_and_builds(tmp_path: Path) ->
     write_files(tmp_path, {"lb.staging.toml": '<<<<<<< HEAD\nenv-file = "secrets"', "secrets": ""})
     with pytest.raises(BadRequestError, match=r"lb\.staging\.toml"):
         upload.select_files(tmp_path, (), ())
-    with pytest.raises(ValueError, match=r"lb\.staging\.toml"):
+    with pytest.raises(ValueError, match="secrets"):
         WithheldFiles(tmp_path).check_build_context(tmp_path / "Dockerfile")
 
 
