@@ -104,6 +104,7 @@ class ConfigCommands:
             plan = await self._plan(ChangeRequest(loaded.services, specs, force=force))
             if len(plan.wanted) > len(loaded.services):
                 await self._check_together(plan.wanted)
+            plan = _add_notices(plan, [warning.message for warning in configuration.warnings])
             result = _build_result(plan)
             result["drift"] = await self._predict_drift(specs, force=force)
             result["after_restart"] = list_restart_options(
@@ -149,8 +150,7 @@ class ConfigCommands:
             plan = await self._plan(ChangeRequest(entries, specs, project, force=True, names=request.names))
             wanted = plan.wanted
             await self._check_together(wanted)
-            notices = [PlanNote(service=None, code="notice", message=notice) for notice in loaded.notices]
-            plan = replace(plan, notes=[*plan.notes, *notices])
+            plan = _add_notices(plan, loaded.notices)
             builds = any(sent.source == "build" for sent in request.services.values())
             result: ProjectResult = {
                 **_build_result(plan, detailed=True),
@@ -392,6 +392,11 @@ async def _observe(controller: ServiceController, request: ChangeRequest) -> Obs
         image=image,
         data=data,
     )
+
+
+def _add_notices(plan: ChangePlan, messages: Sequence[str]) -> ChangePlan:
+    notices = [PlanNote(service=None, code="notice", message=message) for message in messages]
+    return replace(plan, notes=[*plan.notes, *notices])
 
 
 def _build_result(plan: ChangePlan, *, detailed: bool = False) -> ApplyResult:

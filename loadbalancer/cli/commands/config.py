@@ -126,8 +126,8 @@ def _send(file: Path, table: dict[str, Any], query: dict[str, str], client: Admi
 
 
 def _check_offline(file: Path, table: dict[str, Any]) -> None:
-    """Validate a configuration file without a running load balancer, as `serve --config` would, but treat
-    warnings as errors.
+    """Validate a configuration file without a running load balancer, as `serve --config` would, but reject
+    what `apply` rejects.
     """
     from loadbalancer.config.loader.sources import SettingsError, load_configuration
     from loadbalancer.tls.manual_certificates import find_certificate_errors
@@ -145,6 +145,9 @@ def _check_offline(file: Path, table: dict[str, Any]) -> None:
         raise CommandError(str(error), code=error.code) from None
     if unusable := find_certificate_errors(configuration.settings):
         raise CommandError("\n".join(unusable))
+
+    for warning in configuration.warnings:
+        click.echo(f"note: {warning.message}", err=True)
     print(f"{file} is valid; no load balancer is running to compare it with")
 
 

@@ -99,8 +99,10 @@ def load_project(request: ProjectRequest, settings: GlobalOptions) -> Generator[
         yield
     _raise_together(errors)
     warnings += tolerated_errors.check_job_names(services)
-    if warnings:
-        raise SettingsError("\n".join(warning.message for warning in warnings), code=warnings[0].code)
+    if rejected := [warning for warning in warnings if warning.is_rejected]:
+        raise SettingsError("\n".join(warning.message for warning in rejected), code=rejected[0].code)
+    notices += [warning.message for warning in warnings]
+
     if reason := find_route_conflict(services):
         raise SettingsError(reason)
     return LoadedProject(tuple(services), [*map(_spell_as_keys, notices)])

@@ -1,7 +1,8 @@
 """Finds configuration errors that an earlier release accepted.
 
-An upgrade must not keep a load balancer from starting, so `serve` only reports these errors, and `apply`
-rejects them. Any new validation of input that a release has accepted belongs here.
+An upgrade must not keep a load balancer from starting, so `serve` only reports these errors. `apply` and `up`
+reject those that they have always rejected. Any new validation of input that a release has accepted belongs
+here, with `is_rejected=False`.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -114,7 +115,8 @@ def _check_autoscaling(origins: Mapping[str, str]) -> Iterator[ConfigWarning]:
     for name in ("min_replicas", "sleep_after"):
         if name in origins and "target_concurrency" not in origins:
             yield ConfigWarning(
-                f"{origins[name]}: has no effect without autoscaling; set target-concurrency, or remove it"
+                f"{origins[name]}: has no effect without autoscaling; set target-concurrency, or remove it",
+                is_rejected=False,
             )
 
 

@@ -215,3 +215,20 @@ async def test_plan_says_that_a_minimum_prevents_sleep(world: ControlPlaneRig) -
     for minimum in (1, 0):
         result = await up(world, "shop", target_concurrency=5, sleep_after=300, min_replicas=minimum)
         assert sum("sleep-after" in note for note in result["notes"]) == minimum
+
+
+@pytest.mark.parametrize("key", ["min_replicas", "sleep_after"])
+@scenario
+async def test_autoscaling_key_without_autoscaling_only_causes_a_note(
+    world: ControlPlaneRig, key: str
+) -> None:
+    await world.start("")
+    options: dict[str, Any] = {key: 2}
+
+    applied = await world.apply(service_table("blog", **options))
+    deployed = await up(world, "shop", **options)
+
+    assert world.running_images() == {"blog": ["blog:1"], "web": ["shop:1"]}
+    for result in (applied, deployed):
+        [note] = result["plan"]["notes"]
+        assert key.replace("_", "-") in note["message"]

@@ -40,13 +40,16 @@ async def test_a_raised_timeout_lets_a_slow_version_return(
         await deploy_file(world, service_table("shop", image="shop:2", start_timeout=5))
     await deploy_file(world, service_table("shop", image="shop:2", start_timeout=120))
 
-    with mock.patch.object(world.engines["shop"], "never_ready", return_value=True):
+    with mock.patch.object(
+        world.engines["shop"], "never_ready", lambda container: container.version.number == 1
+    ):
         await world.call("DELETE", "/shop/deploy?version=1")
         await advance_time(100)
     await world.settle()
 
     assert world.running_images() == {"shop": ["shop:1"]}
     assert not world.logged(LogCode.REPLACEMENT_FAILED)
+    assert get_timeouts(world) == {"web": 120}
 
 
 @scenario
