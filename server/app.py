@@ -3,12 +3,14 @@
 The exception is a browser's request for `/`, which gets a welcome page instead of the 400.
 """
 
+import json
 import os
 from collections.abc import Mapping
 from html import escape
 
 from quart import Quart, Response, request
 
+from server.inline_connection import InlineConnection
 from server.services import ServiceConfigError
 
 PAGE = """<!DOCTYPE html>
@@ -52,9 +54,16 @@ def create_app(server_id: str) -> Quart:
     home_id = _choose_home_id(server_id, os.environ)
     app = Quart(__name__, static_folder=None)
 
+    # The benchmark should measure the load balancer, so the sample avoids work that it does not need. Its
+    # handlers never wait, its responses are too short to stall, and its greeting never changes.
+    app.asgi_http_class = InlineConnection
+    app.config["RESPONSE_TIMEOUT"] = None
+    greeting = {"message": f"Hello from Server: {home_id}", "status": "successful"}
+    greeting_json = json.dumps(greeting, separators=(",", ":")) + "\n"
+
     @app.get("/home")
-    async def home() -> dict[str, str]:
-        return {"message": f"Hello from Server: {home_id}", "status": "successful"}
+    async def home() -> Response:
+        return Response(greeting_json, content_type="application/json")
 
     @app.get("/heartbeat")
     async def heartbeat() -> Response:

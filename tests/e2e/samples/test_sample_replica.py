@@ -62,6 +62,15 @@ def test_serves_both_protocols(port: int) -> None:
             assert GREETING in body
 
 
+def test_responses_with_and_without_a_request_body(port: int) -> None:
+    home = request(port, "GET", "/home")
+    assert home.body == b'{"message":"Hello from Server: S1","status":"successful"}\n'
+    assert home.headers["Content-Type"] == "application/json"
+
+    assert request(port, "GET", "/home", {"unread": "x" * 1000}).body == home.body
+    assert request(port, "POST", "/other", {"unread": "x" * 1000}).status == 400
+
+
 def test_the_preface_may_arrive_in_pieces(port: int) -> None:
     protocol = h2.connection.H2Connection()
     protocol.initiate_connection()
