@@ -151,7 +151,7 @@ class Configuration:
     def runs_only_samples(self) -> bool:
         """Whether a sample is configured, and nothing else."""
         specs = [service.settings.service_spec() for service in self.services if service.has_replicas]
-        return bool(specs) and all(map(is_any_sample, specs))
+        return not self.load_error and bool(specs) and all(map(is_any_sample, specs))
 
     @property
     def dependencies(self) -> dict[str, tuple[str, ...]]:

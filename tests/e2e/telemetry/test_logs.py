@@ -59,6 +59,16 @@ def test_start_and_changes_are_logged_with_their_outcome() -> None:
         assert (ready["url"], ready["dashboard"]) == (f"{origin}/", f"{origin}/lb/")
         assert lb.records.index(lb.wait_for(LogCode.REPLICA_UP)) < lb.records.index(ready)
 
+        lb.call("POST", "/add", {"n": 1, "hostnames": ["S2"]})
+        added = lb.wait_for(LogCode.REPLICAS_ADDED, hostnames=["S2"])
+        shares = {
+            row["hostname"]: row["share"] for row in lb.call("GET", "/lb/ring").json["message"]["replicas"]
+        }
+        assert added["keys_moved"] == pytest.approx(shares["S2"], abs=0.001)
+
+        lb.call("DELETE", "/rm", {"n": 1, "hostnames": ["S2"]})
+        lb.wait_for(LogCode.REPLICAS_REMOVED, hostnames=["S2"], keys_moved=added["keys_moved"])
+
 
 def test_follow_continues_across_restart(lb: LoadBalancer) -> None:
     argv = ["logs", "-f", "Server-1", "--tail", "1", "--url", f"http://127.0.0.1:{lb.port}"]
