@@ -262,6 +262,10 @@ class FleetView:
     def add_observer(self, observer: ReplicaObserver) -> None:
         self._replica_set.observers.append(observer)
 
+    def add_snapshot_observer(self, on_change: Callable[[], None]) -> None:
+        """Call `on_change` after each routing snapshot is published."""
+        self._replica_set.publisher.on_change.append(on_change)
+
     @contextmanager
     def watch(self, on_change: Callable[[], None]) -> Iterator[None]:
         """Call `on_change` after every change to a replica or an instance, until the context ends."""

@@ -6,5 +6,7 @@ The modules, in reading order:
 - `monitor`: collects the inputs of the diagnosis, and logs status changes.
 - `summary`: combines the diagnoses into the overall status.
 - `cron_problems`: describes the problems of cron jobs. No I/O.
+- `ring_history`: remembers the latest changes of the hash ring.
+- `ready_announcement`: ends the log of a start with the addresses to open.
 - `traffic_sampler`: samples the traffic once per second.
 """

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 
 from loadbalancer.fleet.view import FleetView
 from loadbalancer.status.monitor import StatusMonitor
+from loadbalancer.status.ring_history import RingHistory
 from loadbalancer.telemetry.counters import Counters
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from loadbalancer.telemetry.rates import MAX_HISTORY_SAMPLES, SAMPLES_PER_POINT, RateSample, RateTracker
@@ -69,6 +70,7 @@ class TrafficSampler:
         )  # A standby has counted before.
         self.monitor = StatusMonitor(fleet, self.rates, metrics.counters)
         """Diagnoses the service's status."""
+        self.ring_history = RingHistory(fleet)
         self.next_sample: asyncio.Future[Json] = loop.create_future()
         """A future that receives the dashboard's `traffic` event for the next sample. It is resolved and
         replaced only while `listener_count` is above 0.

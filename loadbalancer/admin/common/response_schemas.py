@@ -1,12 +1,13 @@
 """Response schemas for the OpenAPI document. Request models are defined next to their parsers."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal
 
 from loadbalancer.api.deployments import DeploymentSchema, VersionList
 from loadbalancer.api.plan import ApplyResult
 from loadbalancer.api.replicas import FleetState, MemberList, ScalingState
 from loadbalancer.api.status import ServiceList
+from loadbalancer.routing.arcs import Arc
 
 
 @dataclass
@@ -80,20 +81,51 @@ class RingPosition:
 
     `order` lists the replicas clockwise from the key's slot: first the owner, then the replica that takes
     over while the owner is at capacity, and so on. `goes_to` is the replica that would receive a request now,
-    or null if the request would be queued.
+    or null if the request would be queued. `hash` is a decimal string, because it can exceed the precision of
+    a JSON number. With `details`, `arcs` has the arcs around the slot, clockwise.
     """
 
     key: str
     slot: int
     order: list[str]
     goes_to: str | None
+    hash: str = ""
+    arcs: list[Arc] = field(default_factory=list)
+
+
+@dataclass
+class RingTransfer:
+    """The fraction of all keys that moved from the replica with the number `source` to `target`."""
+
+    source: int
+    target: int
+    share: float
+
+
+@dataclass
+class RingChange:
+    """A change in the replicas on the ring, at the Unix time `at`.
+
+    `share` is the fraction of all keys that moved, and `modulo_share` the fraction that hashing modulo the
+    number of replicas would have moved. `transfers` has the largest of the `transfer_count` parts of `share`.
+    `joined` and `left` map the numbers of replicas to their hostnames.
+    """
+
+    at: float
+    joined: dict[int, str]
+    left: dict[int, str]
+    share: float
+    modulo_share: float
+    transfers: list[RingTransfer]
+    transfer_count: int
 
 
 @dataclass
 class RingState:
     """The hash ring and each replica's share. If the policy uses no ring, all ring-related fields are null.
 
-    `cells` lists the replica numbers that own an evenly spaced sample of the slots.
+    `cells` lists the replica numbers that own an evenly spaced sample of the slots. With `details`, `arcs`
+    has every arc of a small ring, and `changes` has the latest changes, oldest first.
     """
 
     policy: str
@@ -106,6 +138,8 @@ class RingState:
     peak_to_mean: float | None
     cells: list[int]
     key: RingPosition | None
+    arcs: list[Arc] = field(default_factory=list)
+    changes: list[RingChange] = field(default_factory=list)
 
 
 @dataclass

@@ -1,13 +1,17 @@
-"""The endpoint `/lb/ring`, which reports each replica's share of the hash ring and the position of a hash
-key.
+"""The endpoint `/lb/ring`, which reports each replica's share of the hash ring, the position of a hash key,
+and the keys that the latest changes moved.
 
 The endpoint looks a key up exactly as the proxy would, but forwards no request. Computing the shares of a
-large ring takes about 0.1 s, so they are computed in small steps and cached for each ring.
+large ring takes about 0.1 s, so they are computed in small steps and cached for each ring. So are the
+moved keys.
 """
 
 import asyncio
+import heapq
+from collections.abc import Awaitable, Callable, Hashable
+from functools import partial
 from itertools import islice
-from typing import Annotated
+from typing import Annotated, Generic, TypeVar
 
 from pydantic import BaseModel, ConfigDict, Field
 from quart import Quart, Response
@@ -16,17 +20,21 @@ from quart_schema import document_querystring, document_response
 from loadbalancer.admin.common.query_parsing import QueryInt, parse_query
 from loadbalancer.admin.common.response_schemas import (
     FailureResponse,
+    RingChange,
     RingPosition,
     RingResponse,
     RingShare,
     RingState,
+    RingTransfer,
 )
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.service_context import current_service
 from loadbalancer.config.service_options import ServiceOptions
+from loadbalancer.routing.arcs import compare_rings, list_arcs_around, walk_arcs
 from loadbalancer.routing.keys import ClientKey
-from loadbalancer.routing.ring import Ring, RingPreset
+from loadbalancer.routing.ring import Ring
 from loadbalancer.routing.snapshot import Snapshot
+from loadbalancer.status.ring_history import MembershipChange
 from loadbalancer.util.tasks import collect_gradually
 
 MAX_CELLS = 2000
@@ -38,6 +46,19 @@ MAX_KEY_LENGTH = 4096
 MAX_LISTED_OWNERS = 10
 """Maximum number of replicas that `/lb/ring` lists as the owner and the fallbacks of a hash key."""
 
+MAX_LISTED_ARCS = 512
+"""A ring with more virtual servers than this is too large for `/lb/ring` to list all its arcs."""
+
+ARCS_BEFORE_KEY, ARCS_AFTER_KEY = 3, 10
+"""The numbers of arcs that `/lb/ring` lists on both sides of a key's own arc. A replica has nine virtual
+servers on the classic rings, so the arcs after the key include one of another replica.
+"""
+
+MAX_LISTED_TRANSFERS = 12
+"""Maximum number of pairs of replicas that `/lb/ring` lists for one change."""
+
+T = TypeVar("T")
+
 
 class RingQuery(BaseModel):
     """Query parameters of `/lb/ring`."""
@@ -48,18 +69,21 @@ class RingQuery(BaseModel):
     cells: Annotated[QueryInt, Field(ge=0, le=MAX_CELLS)] = Field(
         0, description="number of evenly spaced slots whose owners are returned"
     )
+    details: bool = Field(False, description="also return the arcs, and the keys that recent changes moved")
 
 
 _CELLS_MESSAGE = f"cells must be a number from 0 to {MAX_CELLS}, not {{value}}"
 _ERROR_MESSAGES = {
-    "extra_forbidden": "unknown parameter '{field}'; expected key or cells",
+    "extra_forbidden": "unknown parameter '{field}'; expected key, cells or details",
+    "bool_parsing": "details must be true or false, not {value}",
     "string_too_long": f"key has more than {MAX_KEY_LENGTH} characters",
     **dict.fromkeys(("int_parsing", "less_than_equal"), _CELLS_MESSAGE),
 }
 
 
 def add_ring_routes(app: Quart) -> None:
-    shares = _ShareCache()
+    shares: _Cache[dict[int, float]] = _Cache()
+    changes: _Cache[RingChange] = _Cache()
 
     @app.get("/lb/ring")
     @document_querystring(RingQuery)
@@ -72,29 +96,70 @@ def add_ring_routes(app: Quart) -> None:
         """
         query = parse_query(RingQuery, _ERROR_MESSAGES)
         snapshot, settings = current_service().fleet.snapshot, current_service().service.settings
-        slot_shares = await shares.get_shares(snapshot.ring) if snapshot.ring else {}
-        return success_response(_describe_ring(snapshot, settings, slot_shares, query))
+        ring = snapshot.ring
+        if ring is None:
+            return success_response(_describe_ring(snapshot, settings, {}, query))
+
+        # The history is copied before the first wait, so that it belongs to this snapshot.
+        history = list(current_service().sampler.ring_history.changes)
+        slot_shares = await shares.get((ring.preset, ring.numbers), partial(_count_shares, ring))
+        state = _describe_ring(snapshot, settings, slot_shares, query)
+
+        if query.details:
+            _add_arcs(state, ring)
+            for change in history:
+                key = (ring.preset, change.at, tuple(change.before), tuple(change.after))
+                state.changes.append(await changes.get(key, partial(_describe_change, ring, change)))
+        return success_response(state)
 
 
-class _ShareCache:
-    """Caches, for recently queried hash rings, the fraction of the slots that each replica owns."""
+class _Cache(Generic[T]):
+    """Keeps the latest results of a slow computation. Concurrent requests for one result compute it once."""
 
     MAX_ENTRIES = 32
 
     def __init__(self) -> None:
-        self._entries: dict[tuple[RingPreset, tuple[int, ...]], dict[int, float]] = {}
+        self._entries: dict[Hashable, T] = {}
         self._lock = asyncio.Lock()
 
-    async def get_shares(self, ring: Ring) -> dict[int, float]:
-        """Return a mapping from replica number to the fraction of the ring's slots that the replica owns."""
-        key = ring.preset, ring.numbers
+    async def get(self, key: Hashable, compute: Callable[[], Awaitable[T]]) -> T:
         async with self._lock:
             if key not in self._entries:
-                *_, count = await collect_gradually(ring.count_slots())
-                self._entries[key] = {number: slots / ring.slots for number, slots in count.items()}
+                self._entries[key] = await compute()
                 if len(self._entries) > self.MAX_ENTRIES:
                     del self._entries[next(iter(self._entries))]
             return self._entries[key]
+
+
+async def _count_shares(ring: Ring) -> dict[int, float]:
+    """Return a mapping from replica number to the fraction of the ring's slots that the replica owns."""
+    *_, count = await collect_gradually(ring.count_slots())
+    return {number: slots / ring.slots for number, slots in count.items()}
+
+
+async def _describe_change(ring: Ring, change: MembershipChange) -> RingChange:
+    """Compute the keys that a change moved. `ring` is the current ring, from which the others are derived."""
+    before, after = change.before, change.after
+    *_, movement = await collect_gradually(compare_rings(ring.changed_to(before), ring.changed_to(after)))
+
+    largest = heapq.nlargest(MAX_LISTED_TRANSFERS, movement.transfers.items(), key=lambda item: item[1])
+    return RingChange(
+        at=change.at,
+        joined={number: hostname for number, hostname in after.items() if number not in before},
+        left={number: hostname for number, hostname in before.items() if number not in after},
+        share=movement.share,
+        modulo_share=movement.modulo_share,
+        transfers=[RingTransfer(source, target, share) for (source, target), share in largest],
+        transfer_count=len(movement.transfers),
+    )
+
+
+def _add_arcs(state: RingState, ring: Ring) -> None:
+    if len(ring.numbers) * ring.virtual_servers <= MAX_LISTED_ARCS:
+        state.arcs = list(walk_arcs(ring, 0))
+
+    if state.key is not None:
+        state.key.arcs = list_arcs_around(ring, state.key.slot, ARCS_BEFORE_KEY, ARCS_AFTER_KEY)
 
 
 def _describe_ring(
@@ -132,4 +197,5 @@ def _locate_key(snapshot: Snapshot, ring: Ring, names: dict[int, str], text: str
         slot=ring.slot_of(key),
         order=[names[number] for number in islice(ring.walk(key), MAX_LISTED_OWNERS)],
         goes_to=picked.hostname if picked else None,
+        hash=str(ring.preset.hash_key(key)),
     )

@@ -7,13 +7,15 @@ import pytest
 from quart import Quart
 
 from loadbalancer.error_codes import ERROR_CODE_HEADER, ErrorCode
+from loadbalancer.fleet.fleet import Fleet
+from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.routing.snapshot import Snapshot, snapshot_maker
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from tests.support.admin.rig import create_admin
 from tests.support.assertions import assert_mentions
-from tests.support.fleet.fakes import FakeBackend, make_fleet
+from tests.support.fleet.fakes import FakeBackend, FakeEventRecorder, make_fleet, wait_until
 
 
 def make_app(
@@ -98,3 +100,38 @@ async def test_rejects_invalid_query(query: str, code: ErrorCode, values: list[s
     assert response.status_code == 400
     assert response.headers[ERROR_CODE_HEADER] == code
     assert_mentions((await response.get_json())["message"], *values)
+
+
+@pytest.mark.parametrize(("ring", "arc_count"), [("classic", 27), ("default", 0)])
+async def test_details_list_the_arcs_of_a_small_ring_and_around_a_key(ring: str, arc_count: int) -> None:
+    report = await get_ring(make_app(ring=ring)[0], "?details=true&key=alice")
+    key, slots = report["key"], report["slots"]
+
+    assert len(report["arcs"]) == arc_count
+    assert int(key["hash"]) % slots == key["slot"]
+    (own,) = [arc for arc in key["arcs"] if (arc["slot"] - key["slot"]) % slots < arc["length"]]
+    assert f"Server-{own['number']}" == key["order"][0]
+
+
+async def test_details_list_the_latest_changes_but_not_the_start() -> None:
+    backend = FakeBackend()
+    options = FleetOptions(
+        snapshot_maker("consistent-hash", "classic", 1.25, random.Random(1)), replicas=3, capacity=4
+    )
+    fleet = Fleet(backend, backend, FakeEventRecorder(), options)
+    app = create_admin(fleet, ServiceMetrics(), EventStream(), None)
+    await fleet.open()
+    try:
+        await wait_until(lambda: len(fleet.snapshot.upstreams) == 3, 60)
+        await fleet.add(1, ["blue"])
+        (added,) = (await get_ring(app, "?details=true"))["changes"]
+        await fleet.remove(1, ["blue"])
+        first, removed = (await get_ring(app, "?details=true"))["changes"]
+    finally:
+        await fleet.close()
+
+    assert first == added
+    assert added["joined"] == removed["left"] == {"4": "blue"}
+    assert added["share"] == removed["share"] > 0
+    assert added["modulo_share"] == 0.75
+    assert {transfer["target"] for transfer in added["transfers"]} == {4}
