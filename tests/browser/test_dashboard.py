@@ -46,16 +46,19 @@ async def test_add_restart_and_remove_replicas(page: Page, lb: LoadBalancer) -> 
     await run_action(page, "add", n="2", hostnames="blue, green")
     await expect_success(page, "blue, green")
     await expect(replica_row(page, "green").locator(".badge")).to_have_text("up")
-    await expect(page.locator('[data-value="up"]')).to_have_text(in_order(5, 5))
+    await expect(page.locator("#verdict-text")).to_have_text(in_order(5, 5))
     assert lb.members()[3:] == ["blue", "green"]
+    shares = [replica["share"] for replica in lb.call("GET", "/lb/ring").json["message"]["replicas"]]
+    await expect(page.locator("[data-bar=ring] b")).to_have_text(f"{100 * sum(shares[3:]):.1f} %")
+    await expect(page.locator("[data-bar=modulo] b")).to_have_text("80.0 %")
+    for panel in (".replicas", ".ring", ".traffic"):
+        await expect(page.locator(f"section{panel} h2")).to_be_in_viewport(ratio=1)
 
     before = await asyncio.to_thread(lb.pid, "blue")
     await replica_row(page, "blue").locator("[data-act=restart]").click()
     await confirm_dialog(page)
     await expect_success(page, "blue")
     assert await asyncio.to_thread(lb.pid, "blue") != before
-    reason = (await asyncio.to_thread(lb.state))["blue"]["reason"]
-    await expect(replica_row(page, "blue").locator(".reason").last).to_contain_text(reason)
 
     await replica_row(page, "green").locator("[data-act=remove]").click()
     await confirm_dialog(page)
@@ -116,11 +119,15 @@ async def test_deploy_and_roll_back(page: Page, lb: LoadBalancer) -> None:
     version = replica_row(page, "Server-3").locator("td.version")
     await expect(version).to_have_text(re.compile(r"\d"))
     before = await version.inner_text()
+    await expect(page.locator("#deployments")).to_be_hidden()
     await run_action(page, "deploy", env="COLOUR=blue\nNOTHING", canary="34", bake="0.5")
     await expect_success(page)
-    await expect(page.locator("#stages .present, #stages .past").first).to_be_visible()
-    await expect(page.locator("#stages [aria-current=step]")).to_have_class("past")
-    await expect(page.locator("#deployment-progress")).to_contain_text(in_order(3, 3))
+    await expect(page.locator("#deployment")).to_have_attribute("data-stage", "done")
+    newest = page.locator("#deployment-list li").first
+    await expect(newest.locator(".badge")).to_have_attribute("data-level", "good")
+    await expect(newest.locator(".changes")).to_contain_text("COLOUR")
+    await expect(newest.locator(".when")).to_have_text(re.compile(r"\d s$"))
+    await expect(replica_row(page, "Server-3").locator("td.reason")).to_be_empty()
     await expect(version).not_to_have_text(before)
     await expect(page.locator("#drift")).to_contain_text("env.COLOUR")
     await expect(page.locator("#drift")).to_be_visible()
@@ -128,7 +135,8 @@ async def test_deploy_and_roll_back(page: Page, lb: LoadBalancer) -> None:
     await expect(page.locator("#drift")).not_to_contain_text("--force")  # That would delete the variable.
     await run_action(page, "roll-back")
     await expect_success(page)
-    await expect(page.locator("#stages [aria-current=step]")).to_have_class("undone")
+    await expect(page.locator("#deployment")).to_have_attribute("data-stage", "rolled-back")
+    await expect(newest.locator(".badge")).to_have_attribute("data-level", "neutral")
     await expect(version).to_have_text(before)
     await expect(page.locator("#drift")).to_be_hidden()
     await expect(page.locator("#journal")).to_contain_text("was rolled back")
@@ -158,14 +166,21 @@ async def test_shows_killed_replica(page: Page, lb: LoadBalancer) -> None:
     await asyncio.to_thread(lb.wait_for, LogCode.REPLICA_UP, after=mark, replica="Server-2")
     await expect(replica_row(page, "Server-2").locator(".badge")).to_have_text("up")
 
+    # The keys leave and come back, and a page that is opened afterwards still shows that.
+    await page.reload()
+    changes = page.locator("#ring-changes > li")
+    await expect(changes.locator("h3")).to_contain_text(["Server-2", "Server-2"])
+    assert await changes.first.get_attribute("data-share") == await changes.last.get_attribute("data-share")
+    await expect(replica_row(page, "Server-2").locator("td.reason")).to_contain_text("SIGKILL")
+
 
 async def test_key_lookup_shows_replica_order(page: Page, lb: LoadBalancer) -> None:
     await open_dashboard(page, lb)
     lookup = lb.call("GET", "/lb/ring?key=a%C3%A4").json["message"]["key"]
     await page.locator("#key").fill("aä")
-    first, second, third = lookup["order"]
-    await expect(page.locator("#key-place")).to_contain_text(in_order(first, second, third))
-    await expect(page.locator("#ring-picture circle.key")).to_have_count(1)
+    await expect(page.locator("#key-place")).to_have_attribute("data-key", "aä")
+    await expect(page.locator("[data-step=hash] dd")).to_have_text(lookup["hash"])
+    await expect(page.locator("#key-place .host")).to_have_text(lookup["order"][:2])
     with background_load(lambda: lb.call("GET", "/home").status):  # It is about the last second.
         await expect(page.locator('[data-value="p99"]')).to_have_text(re.compile(r"\d"))
 
@@ -192,6 +207,8 @@ async def test_dashboard_is_accessible(page: Page, lb: LoadBalancer) -> None:
     await expect(page.locator("#key-place .host").first).to_be_visible()
     await check_layout_and_accessibility(page)
     await action_button(page, "deploy").click()
+    await expect(page.get_by_role("dialog").locator("[name=command]")).to_be_visible()
+    await expect(page.get_by_role("dialog").locator("[name=image]")).to_have_count(0)  # These are processes.
     assert await find_accessibility_violations(page) == []
 
 
@@ -203,7 +220,7 @@ async def test_reconnects_after_restart(page: Page, complaints: list[str]) -> No
         await asyncio.to_thread(lb.start)
         await expect_connection(page, "live")
         await expect(page.locator("#journal li.warn:not([data-event])")).to_have_count(1)  # the restart
-        await expect(page.locator('[data-value="up"]')).to_have_text(in_order(1, 1))
+        await expect(page.locator("#verdict-text")).to_have_text(in_order(1, 1))
         await run_action(page, "add", n="1", hostnames="")
         await expect_success(page, 2)
         await page.goto("about:blank")

@@ -1,7 +1,6 @@
 """Dashboard details: dialogs, replica logs, failed requests and appearance."""
 
 import asyncio
-import colorsys
 import os
 import re
 import signal
@@ -94,31 +93,26 @@ async def test_long_names_and_reasons_fit_the_row(page: Page, lb: LoadBalancer) 
         assert (whole, high < 80) == (True, True), hostname
 
 
-async def test_replica_colors_avoid_status_colors(page: Page, lb: LoadBalancer) -> None:
+async def test_ten_replicas_have_distinct_colors(page: Page, lb: LoadBalancer) -> None:
     await open_dashboard(page, lb)
-    await expect(page.locator("#rows .swatch")).to_have_count(3)
     colours = await page.evaluate(
         """async () => {
-          const { colour } = await import("/lb/page/format.js");
-          const swatch = document.querySelector(".swatch");
-          return Array.from({ length: 100 }, (_, index) => {
-            swatch.style.background = colour(index + 1);
-            return getComputedStyle(swatch).backgroundColor;
-          });
+          const { chip } = await import("/lb/page/format.js");
+          const chips = Array.from({ length: 10 }, (_, index) => chip(index + 1));
+          document.querySelector("main").append(...chips);
+          return chips.map((each) => getComputedStyle(each).backgroundColor);
         }"""
     )
-    for text in colours:
-        red, green, blue = (float(part) / 255 for part in re.findall(r"[\d.]+", text)[:3])
-        assert 170 < 360 * colorsys.rgb_to_hls(red, green, blue)[0] < 340, text
-    assert len(set(colours)) == 100
+    assert len(set(colours)) == 10
 
 
 async def test_rollback_is_not_shown_as_success(page: Page, lb: LoadBalancer) -> None:
     await open_dashboard(page, lb)
     fails = f"{PYTHON} -c 'raise SystemExit(3)'"
     assert lb.call("POST", "/lb/deploy", {"command": fails, "bake": 0}).status == 202
-    state = page.locator("#stages [aria-current=step]")
-    await expect(state).to_have_class("undone")
+    state = page.locator("#deployment-list .badge").first
+    await expect(state).to_have_attribute("data-level", "warn")
+    await expect(page.locator("#deployment-list .trouble")).to_contain_text(in_order(3))
     background = "element => getComputedStyle(element).backgroundColor"
     up = replica_row(page, "Server-1").locator(".badge[data-state=up]")
     assert await state.evaluate(background) != await up.evaluate(background)

@@ -91,7 +91,7 @@ async def crowd(chromium: str) -> AsyncIterator[LargeFleet]:
 async def test_renders_100_replicas_within_cpu_budget(crowd: LargeFleet, page: Page) -> None:
     await page.goto(f"http://127.0.0.1:{crowd.port}/lb/")
     await expect(page.locator("#rows tr")).to_have_count(REPLICA_COUNT)
-    await expect(page.locator('[data-value="up"]')).to_have_text(in_order(100, 100))
+    await expect(page.locator("#verdict-text")).to_have_text(in_order(100, 100))
     await expect(page.locator("#ring-picture path").first).to_be_attached()
     rate = page.locator('tr[data-hostname="Server-100"] td.rate')
     await expect(rate).not_to_have_text("0")

@@ -39,7 +39,7 @@ async def test_outage_banner_links_to_replicas(page: Page, lb: LoadBalancer) -> 
     await expect(outage).to_contain_text("No module named 'nosuch'")
     problem, *_ = lb.call("GET", "/lb/status").json["message"]["problems"]
     await expect(outage).to_contain_text(problem["remedy"].replace("`", ""))
-    await expect(page.locator("#services tbody td:nth-child(3)")).to_have_text(
+    await expect(page.locator("#services tbody [data-title=Address]")).to_have_text(
         ["shop.example", "blog.example"]
     )
     await check_layout_and_accessibility(page)
@@ -54,17 +54,16 @@ async def test_outage_banner_links_to_replicas(page: Page, lb: LoadBalancer) -> 
 
 async def test_shows_deployment_steps_and_rolls_back_to_version(page: Page, lb: LoadBalancer) -> None:
     await page.goto(f"http://127.0.0.1:{lb.port}/lb/services/shop/")
-    await expect(page.locator("#versions li")).to_have_count(1)
     command = lb.call("GET", "/lb/services/shop/versions").json["message"]["versions"][0]["command"]
     # The second replica never gets ready, so the deployment stays at that step.
     stuck = f"sh -c 'test $SERVER_NUMBER = 1 && exec {command}; exec sleep 100'"
     await run_action(page, "deploy", command=stuck, env="A=1", bake="0.1")
-    step = page.locator("#stages [aria-current=step]")
-    await expect(page.locator("#stages li")).to_have_class(["past", "past", "present", ""])
-    await expect(page.locator("#versions li").first).to_contain_text(re.compile(r"--command.*\bA\b"))
-    await page.locator("#versions button[value='1']").click()
+    await expect(page.locator("#verdict #stages li")).to_have_class(["past", "past", "present"])
+    newest = page.locator("#deployment-list li").first
+    await expect(newest).to_contain_text(re.compile(r"--command.*\bA\b"))
+    await page.locator("#deployment-list [data-act=roll-back][value='1']").click()
     await confirm_dialog(page)
-    await expect(step).to_have_class("undone")
+    await expect(page.locator("#deployment")).to_have_attribute("data-stage", "rolled-back")
 
 
 async def test_open_page_follows_a_migration_that_fails(page: Page, tmp_path: Path) -> None:
@@ -93,7 +92,7 @@ async def test_open_page_follows_a_migration_that_fails(page: Page, tmp_path: Pa
         log = await page.locator("#problems a").get_attribute("href")
         assert b"adding a column" in lb.call("GET", str(log)).body
         assert await find_accessibility_violations(page) == []
-        await page.locator("#deployment-progress button").click()
+        await page.locator("#deployment-list [data-version='2'] [data-act=output]").click()
         await expect(page.locator("#output-lines")).to_contain_text("adding a column")
         await page.goto("about:blank")
 

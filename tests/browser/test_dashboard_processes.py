@@ -111,21 +111,21 @@ async def test_names_the_node_in_a_swarm(page: Page, lb: LoadBalancer) -> None:
 @pytest.mark.parametrize(
     ("service", "actions", "panels"),
     [
-        ("mailer", ["deploy", "roll-back"], ["workers", "deployment", "journal"]),
-        ("docs", ["deploy", "roll-back"], ["deployment", "failures", "traffic", "journal"]),
-        ("legacy", ["roll-back", "pause"], ["replicas", "deployment", "failures", "traffic", "journal"]),
+        ("mailer", ["deploy"], ["workers", "journal"]),
+        ("docs", ["deploy"], ["traffic"]),
+        ("legacy", ["pause"], ["replicas", "traffic", "journal"]),
     ],
 )
 async def test_offers_only_what_applies(
     page: Page, lb: LoadBalancer, service: str, actions: list[str], panels: list[str]
 ) -> None:
     await open_service(page, lb, service)
+    await expect(page.locator("[data-action=deploy]")).to_be_enabled()  # The versions have been loaded.
     buttons = page.locator("[data-action]:visible, .replicas [data-act]:visible")
     assert await buttons.evaluate_all("all => all.map((one) => one.dataset.action)") == actions
     await expect(page.locator("section.ring")).to_be_hidden()  # None of them has two replicas.
     sections = page.locator("section:not(#verdict):visible")
     assert await sections.evaluate_all("all => all.map((one) => one.id || one.className)") == panels
-    await expect(page.locator("[data-action=roll-back]")).to_be_disabled()
 
 
 async def test_an_empty_server_says_what_to_do(page: Page, complaints: list[str]) -> None:

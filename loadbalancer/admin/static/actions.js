@@ -74,13 +74,13 @@ export const ACTIONS = {
     send: () => call("POST", `/lb/cron/${encodeURIComponent(name)}/run`),
     done: ({ id }) => `started as ${id}`,
   }),
-  deploy: () => ({
+  deploy: ({ hasImage }) => ({
     question: {
       title: "Deploy a version",
       text: "The new version is rolled out to all replicas. Leave the fields unchanged for a rolling restart.",
       confirm: "Deploy",
       fields: [
-        { name: "image", label: "Image", hint: "For containers. Leave empty to keep the current image." },
+        ...(hasImage ? [{ name: "image", label: "Image", hint: "Leave empty to keep the current image." }] : []),
         { name: "command", label: "Command", hint: "Leave empty to keep the current command." },
         { name: "env", label: "Environment", rows: 3, hint: "NAME=VALUE, one per line. NAME alone removes the variable." },
         { name: "batch", label: "Batch size", type: "number", min: 1, max: 1000, step: 1, value: 1 },
@@ -95,7 +95,7 @@ export const ACTIONS = {
   "roll-back": (version) => ({
     question: {
       title: "Roll back",
-      text: `All replicas are rolled back to ${version ? `version ${version}` : "the previous version"}.`,
+      text: version ? `All replicas are rolled back to version ${version}.` : "The deployment stops, and its replicas are removed.",
       confirm: "Roll back",
       danger: true,
     },
@@ -130,7 +130,7 @@ export const ACTIONS = {
   }),
 };
 
-function deployment({ image, command, env, batch, canary, bake }) {
+function deployment({ image = "", command, env, batch, canary, bake }) {
   const body = { batch: Number(batch), canary: Number(canary), bake: Number(bake) };
   if (image.trim()) body.image = image.trim();
   if (command.trim()) body.command = command.trim();
@@ -146,7 +146,7 @@ function deployment({ image, command, env, batch, canary, bake }) {
   return body;
 }
 
-/** Confirm and run an action, then show its outcome. The subject is a hostname, a version, a process type or a cron job. */
+/** Confirm and run an action, then show its outcome. The subject is what the entry in `ACTIONS` takes. */
 export async function act(name, subject) {
   const action = ACTIONS[name](subject);
   const values = await ask(action.question);

@@ -4,6 +4,9 @@ import { number } from "./format.js";
 
 /* global uPlot */
 
+/** A chart spans at least this time, so that it has several time labels from its first sample on. */
+const MIN_SECONDS = 30;
+
 const charts = new Set();
 
 function style(name) {
@@ -43,17 +46,18 @@ export class Chart {
     const width = this.box.clientWidth;
     if (!width) return;
     this.plot?.destroy();
-    const axis = { stroke: style("--muted"), grid: { stroke: style("--line"), width: 1 }, ticks: { show: false } };
+    const axis = { stroke: style("--muted"), grid: { stroke: style("--line"), width: 1 }, ticks: { show: false }, font: "11px system-ui" };
     this.plot = new uPlot(
       {
         width,
         height: this.box.clientHeight,
         legend: { show: false },
         cursor: { y: false, drag: { x: false, y: false } },
-        scales: { x: { time: true }, y: { range: (_, __, max) => [0, Math.max(max * 1.1, 1)] } },
+        padding: [6, 26, 0, 0],
+        scales: { x: { time: true, range: (_, min, max) => [Math.min(min, max - MIN_SECONDS), max] }, y: { range: (_, __, max) => [0, Math.max(max * 1.1, 1)] } },
         axes: [
-          { ...axis, space: 70, size: 28, values: [[1, "{HH}:{mm}:{ss}", null, null, null, null, null, null, 1]] },
-          { ...axis, size: 52, values: (_, ticks) => ticks.map(this.format) },
+          { ...axis, space: 62, size: 20, gap: 4, values: [[1, "{HH}:{mm}:{ss}", null, null, null, null, null, null, 1]] },
+          { ...axis, space: 18, size: 52, values: (_, ticks) => ticks.map(this.format) },
         ],
         series: [
           {},
@@ -72,13 +76,17 @@ export class Chart {
   }
 
   resize() {
-    if (this.plot === null) return;
-    this.plot.setSize({ width: this.box.clientWidth, height: this.box.clientHeight });
+    // A chart in a hidden panel has no size, so it is first drawn when the panel appears.
+    if (this.plot === null) this.rebuild();
+    else this.plot.setSize({ width: this.box.clientWidth, height: this.box.clientHeight });
   }
 }
 
 /** A small line chart without axes. */
 export class Sparkline {
+  /** The length of the longest history so far. All sparklines span it, so they share one time scale. */
+  static points = 0;
+
   constructor(box) {
     this.box = box;
     this.plot = null;
@@ -89,6 +97,7 @@ export class Sparkline {
   /** Draw evenly spaced values, with the newest on the right. */
   draw(values) {
     this.values = values;
+    Sparkline.points = Math.max(Sparkline.points, values.length);
     if (this.plot === null) this.rebuild();
     else this.plot.setData(this.data());
   }
@@ -112,7 +121,7 @@ export class Sparkline {
         select: { show: false },
         padding: [2, 0, 2, 0],
         axes: [{ show: false }, { show: false }],
-        scales: { x: { time: false, range: () => [-59, 0] }, y: { range: (_, __, max) => [0, Math.max(max, 1)] } },
+        scales: { x: { time: false, range: () => [-Math.max(Sparkline.points - 1, 1), 0] }, y: { range: (_, __, max) => [0, Math.max(max, 1)] } },
         series: [{}, { stroke: style("--accent"), fill: style("--accent-fill"), width: 1.25, points: { show: false } }],
       },
       this.data(),

@@ -1,32 +1,25 @@
-// The deployment panel: the stages of the latest deployment, and the versions with their rollback buttons.
+// The latest deployment in the banner: its stages while it runs, and its result for a while afterwards.
 
-import { act } from "./actions.js";
 import { call } from "./api.js";
-import { dateTime, element, imageName, toSentence, setChildren, setText, shortCommit, time } from "./format.js";
-import { showVersionOutput } from "./output.js";
-
-const stages = document.getElementById("stages");
-const text = document.getElementById("deployment-text");
-const results = document.getElementById("deployment-steps");
-const progress = document.getElementById("deployment-progress");
-const list = document.getElementById("versions");
-
-/** The CSS class of the last stage, by the deployment's final state. */
-const FINAL_STAGE_CLASSES = { done: "past", "rolled-back": "undone", failed: "failed" };
+import { showDeployments } from "./deployment-list.js";
+import { element, imageName, setChildren, setText, toSentence } from "./format.js";
 
 const CHECK_LEVELS = { passed: "good", warning: "warn", failed: "bad" };
 
 /** The number of lines of a running build or release command to show. */
 const COMMAND_LINES = 6;
 
-progress.addEventListener("click", ({ target }) => target.matches("button") && showVersionOutput(target.value));
-list.addEventListener("click", ({ target }) => target.value && act("roll-back", target.value));
+/** How long the banner shows the result of a deployment. */
+const RESULT_DURATION_MS = 5 * 60 * 1000;
+
+const find = (id) => document.getElementById(id);
 
 export class Deployment {
   /** @param {function(Object, ?number)} onChange - called with the deployment and the rollback target after each refresh */
   constructor(onChange) {
     this.onChange = onChange;
     this.timer = 0;
+    this.hideTimer = 0;
     this.isPolling = false;
   }
 
@@ -38,6 +31,7 @@ export class Deployment {
       const deployment = await call("GET", "/lb/deploy").catch(() => null);
       const known = await call("GET", "/lb/versions").catch(() => null);
       if (timer !== this.timer) return;
+
       this.isPolling = false;
       if (deployment && known) this.show(deployment, known);
       if (!deployment || !known || isInProgress(deployment)) this.refresh(1000);
@@ -45,83 +39,79 @@ export class Deployment {
     this.timer = timer;
   }
 
-  show(deployment, { versions, rollback_target: target }) {
-    const { state, reason } = deployment;
-    this.onChange(deployment, target);
-    setChildren(list, versions.map((version) => renderVersion(version, ["replacing", "baking"].includes(state))));
-    setText(text, describe(deployment));
-    setChildren(results, renderResults(deployment));
-    setChildren(progress, renderProgress(deployment));
-    if (state === "idle") {
-      stages.replaceChildren();
-      return;
-    }
-    const [steps, at] = getStages(deployment);
-    const kind = (index) => (index === at ? (FINAL_STAGE_CLASSES[state] ?? "present") : index < at && !reason && "past");
-    setChildren(stages, steps.map((title, index) => element("li", { class: kind(index), "aria-current": index === at && "step", text: title })));
+  show(deployment, known) {
+    this.onChange(deployment, known.rollback_target);
+    showDeployments(known, deployment);
+
+    const banner = find("deployment");
+    const isRunning = isInProgress(deployment);
+    banner.dataset.stage = deployment.state;
+    document.body.classList.toggle("deploying", isRunning);
+
+    const subject = known.deployments.find((record) => record.id === deployment.id)?.commit_subject;
+    setText(find("deployment-text"), describe(deployment, subject));
+    setChildren(find("stages"), isRunning ? renderStages(deployment) : []);
+    setChildren(find("deployment-progress"), isRunning ? renderProgress(deployment) : []);
+    setChildren(find("deployment-steps"), isRunning ? renderResults(deployment) : []);
+
+    clearTimeout(this.hideTimer);
+    const remaining = deployment.since ? Date.parse(deployment.since) + RESULT_DURATION_MS - Date.now() : 0;
+    banner.hidden = !isRunning && remaining <= 0;
+    if (!isRunning) this.hideTimer = setTimeout(() => (banner.hidden = true), remaining);
   }
 }
 
 /** Say what is happening or has happened, and which version visitors get. */
-function describe({ state, cause, from, to, since, waiting, lacks_route: lacksRoute }) {
-  const subject = `Version ${to.version}${image(to)}`;
-  if (state === "idle") return to.version ? `${subject} is the first version.` : "Nothing was deployed.";
-  if (state === "done") return `${subject} was deployed on ${dateTime(since)}.`;
+function describe({ state, cause, from, to, waiting, lacks_route: lacksRoute }, commitSubject) {
+  const detail = commitSubject ?? imageName(to.image);
+  const subject = `Version ${to.version}${detail ? ` (${detail})` : ""}`;
+  const verb = cause === "manual" ? "restored" : "deployed";
+
+  if (state === "idle") return "";
+  if (state === "done") return `${subject} was ${verb}.`;
   if (state === "failed") return `${subject} could not be rolled back, so it may still get visitors.`;
   if (state === "rolling-back") return `${subject} is being rolled back.`;
   if (waiting) return `${subject} waits until the state can be saved: ${waiting}.`;
-  if (state !== "rolled-back") return `${subject} is being deployed. This stage began at ${time(since)}.`;
-  const outcome = gotNoVisitors(cause) ? "was not deployed and got no visitors" : "was rolled back";
+  if (state !== "rolled-back") return `${subject} is being ${verb}.`;
+
+  const gotNoVisitors = ["preparation_failed", "check_failed"].includes(cause);
+  const outcome = gotNoVisitors ? "was not deployed and got no visitors" : "was rolled back";
   if (lacksRoute) return `${subject} ${outcome}. The service has no route, so no version is serving.`;
   const serving = from ? ` Version ${from.version} is ${cause === "manual" ? "serving again" : "still serving"}.` : "";
   return `${subject} ${outcome}.${serving}`;
 }
 
-function gotNoVisitors(cause) {
-  return ["preparation_failed", "check_failed"].includes(cause);
+/** List the stages of a deployment that is rolling forward. A rollback has only one. */
+function renderStages({ state, before, baked }) {
+  if (state === "rolling-back") return [];
+
+  const titles = ["Starting and checking", "Monitoring", "Replacing the rest"];
+  let current = state === "baking" ? 1 : baked ? 2 : 0;
+  if (before) {
+    titles.unshift("Running commands");
+    current = before.state === "running" ? 0 : current + 1;
+  }
+
+  return titles.map((text, index) => {
+    if (index === current) return element("li", { class: "present", "aria-current": "step", text });
+    return element("li", { class: index < current && "past", text });
+  });
 }
 
-/** List the output of a running command, the page checks, and a failure that no check explains. */
-function renderResults({ state, before, checks = [], cause, reason, failure }) {
-  const item = (level, message, output) => element("li", { "data-level": level }, message, output ? element("samp", { text: output }) : "");
-  const items = checks.map((check) => item(CHECK_LEVELS[check.outcome], `Checked ${check.message} (${check.seconds.toFixed(1)} s)`, check.output));
-  if (before?.state === "running") items.push(item(null, "Running the build and release commands", before.output.slice(-COMMAND_LINES).join("\n")));
-  const isExplained = state !== "failed" && ["manual", "check_failed"].includes(cause);
-  if (reason && !isExplained) items.push(item("bad", toSentence(failure?.summary ?? reason), failure?.output));
-  return items;
-}
-
-/** Render how many replicas have the new version, or after a failure the button for its output. */
-function renderProgress({ state, to, replaced, total }) {
-  if (["rolled-back", "failed"].includes(state)) return [element("button", { value: to.version, text: `Output of version ${to.version}` })];
-  if (state === "idle" || !total) return [];
+function renderProgress({ to, replaced, total }) {
+  if (!total) return [];
   const bar = element("progress", { max: total, value: replaced, "aria-label": "Replicas of the new version" });
   return [bar, element("span", { text: ` ${replaced} of ${total} replicas have version ${to.version}` })];
 }
 
-/** Return the stages of a deployment and the index of the current stage. */
-function getStages({ state, before, baked, cause }) {
-  if (state === "rolled-back" && gotNoVisitors(cause)) return [["Not deployed"], 0];
-  if (state === "failed") return [["Rolling back", "Failed"], 1];
-  if (state.startsWith("roll")) return [["Rolling back", "Rolled back"], state === "rolled-back" ? 1 : 0];
-  const steps = ["Starting and checking", "Monitoring", "Replacing the rest", "Done"];
-  const at = { replacing: baked ? 2 : 0, baking: 1, done: 3 }[state];
-  return before ? [["Running commands", ...steps], before.state === "running" ? 0 : at + 1] : [steps, at];
-}
+/** List the page checks, the output of a running command, and a failure that no check explains. */
+function renderResults({ before, checks = [], cause, reason, failure }) {
+  const item = (level, message, output) => element("li", { "data-level": level }, message, output ? element("samp", { text: output }) : "");
+  const items = checks.map((check) => item(CHECK_LEVELS[check.outcome], `Checked ${check.message}`, check.output));
 
-/** Render one version. During a rollout the old version is still the current one, and can be rolled back to. */
-function renderVersion(version, isRollingOut) {
-  const since = version.since && `since ${dateTime(version.since)}`;
-  const commit = version.commit && `commit ${shortCommit(version.commit)}`;
-  const base = version.changes.length && version.compared_with !== version.version - 1 && `compared with version ${version.compared_with}`;
-  const details = [version.current && "current", version.rejected && "rolled back", commit, since, ...version.changes, base].filter(Boolean).join(", ");
-  const spec = element("code", { text: `${imageName(version.image)} ${version.command}` });
-  const rollbackButton = version.good && (isRollingOut || !version.current) ? element("button", { value: version.version, text: `Roll back to version ${version.version}…` }) : "";
-  return element("li", {}, element("p", {}, element("b", { text: `Version ${version.version}` }), ` ${details}`, spec), rollbackButton);
-}
-
-function image(version) {
-  return imageName(version.image) ? ` (${version.image})` : "";
+  if (before?.state === "running" && before.output.length) items.push(item(null, "", before.output.slice(-COMMAND_LINES).join("\n")));
+  if (reason && !["manual", "check_failed"].includes(cause)) items.push(item("warn", toSentence(failure?.summary ?? reason), failure?.output));
+  return items;
 }
 
 /** Return whether a deployment is in progress. */

@@ -5,7 +5,6 @@ import { element, milliseconds, number, setText, time } from "./format.js";
 const MAX_FAILURES = 50;
 
 const list = document.getElementById("failures");
-const emptyNotice = document.getElementById("no-failure");
 
 let lastNumber = 0;
 let previousCounts = null;
@@ -53,6 +52,5 @@ export function addFailures(failures) {
     list.prepend(line);
   }
   while (list.children.length > MAX_FAILURES) list.lastElementChild.remove();
-  emptyNotice.hidden = list.children.length > 0;
-  list.parentElement.hidden = !emptyNotice.hidden;
+  list.closest("section").hidden = !list.children.length;
 }

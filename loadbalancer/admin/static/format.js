@@ -55,16 +55,36 @@ export function time(when) {
   return new Date(when).toLocaleTimeString("en-GB");
 }
 
-/** Replica hues range from teal to pink, which avoids the red for errors and the green for healthy replicas. */
-const [FIRST_HUE, HUES] = [180, 150];
+/** Format the time between two ISO 8601 strings: 0.4 s, 12 s, 2 min 5 s. */
+export function elapsed(start, end) {
+  const seconds = (Date.parse(end) - Date.parse(start)) / 1000;
+  if (seconds < 10) return `${seconds.toFixed(1)} s`;
 
-/** Alternating lightness offsets, which distinguish replicas with similar hues, such as 2 and 5. */
-const LIGHTNESS = [8, -14];
+  const whole = Math.round(seconds);
+  return whole < 60 ? `${whole} s` : `${Math.floor(whole / 60)} min ${whole % 60} s`;
+}
 
-/** Return the colour for a replica number. Consecutive numbers are a golden section of the hue range apart. */
-export function colour(number) {
-  const hue = FIRST_HUE + ((0.25 + (number - 1) * 0.618034) % 1) * HUES;
-  return `hsl(${hue.toFixed(1)}deg 62% calc(var(--replica-lightness) + ${LIGHTNESS[number % 2]}%))`;
+/** Format a number with its noun: 1 slot, 2 slots. */
+export function count(amount, noun) {
+  return `${number(amount)} ${noun}${amount === 1 ? "" : "s"}`;
+}
+
+/** The number of replica colours in the style sheet. */
+export const REPLICA_COLOURS = 10;
+
+/** Return the value of `data-colour` for a replica's number. */
+export function colourIndex(replica) {
+  return (replica - 1) % REPLICA_COLOURS;
+}
+
+/** Create the mark of a replica: its number on its colour. The number tells replicas apart without the colour. */
+export function chip(replica) {
+  return element("span", { class: "chip", "data-colour": colourIndex(replica), text: replica });
+}
+
+/** Create a replica's mark followed by its hostname. */
+export function replicaName({ number: replica, hostname }) {
+  return element("span", { class: "replica" }, chip(replica), element("span", { class: "host", text: hostname }));
 }
 
 /**

@@ -28,11 +28,21 @@ const ring = new Ring((shares) => {
   state.shares = shares;
   show();
 });
-const deployment = new Deployment((now, rollbackTarget) => {
-  const isDeploying = isInProgress(now);
+
+/** What the buttons in the header act on, by action. */
+const subjects = {};
+
+const deployment = new Deployment((latest, rollbackTarget) => {
+  const isDeploying = isInProgress(latest);
   button("deploy").disabled = isDeploying;
-  const canUndo = isDeploying || now.state === "failed";
-  button("roll-back").disabled = now.state === "rolling-back" || (!canUndo && rollbackTarget === null);
+  subjects.deploy = { hasImage: latest.to.image !== null };
+
+  // A deployment that is running, or whose rollback has failed, is undone. The first one has no version before it.
+  const isUndo = isDeploying || latest.state === "failed";
+  const target = isUndo ? latest.from?.version : rollbackTarget;
+  subjects["roll-back"] = target;
+  button("roll-back").hidden = latest.state === "rolling-back" || (!isUndo && target === null);
+  setText(button("roll-back"), target ? `Roll back to version ${target}…` : "Cancel the deployment…");
 });
 
 const charts = {
@@ -63,7 +73,6 @@ function show() {
     document.body.classList.toggle("single", runId !== null && state.desired < 2);
     const [inFlight, rate, errors, p50, p99] = state.totals;
     const values = {
-      up: runId === null ? "–" : `${state.count("up")} of ${state.desired}`,
       rate: number(rate),
       errors: number(errors),
       p50: milliseconds(p50),
@@ -253,7 +262,7 @@ const handlers = {
 
 document.querySelector("header .actions").addEventListener("click", (event) => {
   const { action } = event.target.dataset;
-  if (action) act(action);
+  if (action) act(action, subjects[action]);
 });
 
 const themes = { auto: "system", light: "light", dark: "dark" };

@@ -55,7 +55,8 @@ function renderWorker(type, { hostname, node, state, version, restarts, since, r
   const badge = element("span", { class: "badge", "data-state": state, text: state });
   const age = duration((Date.now() - Date.parse(since)) / 1000);
   const cells = [[hostname, element("small", { class: "node", text: onNode(node) })], badge, type.name, version, restarts, ...usage(resources), age, actions];
-  return renderRow(WORKER_TITLES, cells, reason && `${state === "up" ? "Earlier: " : ""}${reason}`);
+  const hasFailed = state !== "up" || restarts > 0;
+  return renderRow(WORKER_TITLES, cells, hasFailed && reason ? `${state === "up" ? "Earlier: " : ""}${reason}` : "");
 }
 
 function renderJob({ name, schedule, timezone, last_run: last, next_time: next, problem }) {

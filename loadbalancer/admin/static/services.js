@@ -6,18 +6,21 @@ import { element, number, toSentence, setChildren, setText, shortCommit } from "
 /** The interval between polls. */
 const POLL_INTERVAL_MS = 2000;
 
+/** The columns of the overview. A column is left out if its function returns an empty string for every service. */
 const COLUMNS = {
   Service: (entry) => element("a", { href: `/lb/services/${entry.service}/`, text: entry.service }),
   State: (entry) => element("span", { class: "badge", "data-level": entry.level, text: entry.state }),
   Address: address,
-  Middleware: ({ front }) => front.map((entry) => ruleName(entry.rule)).join(", ") || "none",
+  Middleware: ({ front }) => front.map((entry) => ruleName(entry.rule)).join(", "),
   Processes: processes,
-  Requests: (entry) => number(entry.traffic.requests),
-  Errors: ({ traffic: { errors } }) => element("span", { class: errors > 0 && "bad", text: number(errors) }),
-  Rejected: ({ front }) => number(front.reduce((sum, entry) => sum + (entry.refused ?? 0), 0)),
   Version: describeVersion,
   Certificate: certificate,
+  "Requests/min": (entry) => number(entry.traffic.requests),
+  "Errors/min": ({ traffic: { errors } }) => element("span", { class: errors > 0 && "bad", text: number(errors) }),
+  Rejected: ({ front }) => (front.length ? number(front.reduce((sum, entry) => sum + (entry.refused ?? 0), 0)) : ""),
 };
+
+const FIGURES = new Set(["Requests/min", "Errors/min", "Rejected"]);
 
 /** The API reports `response-header` by its former name, because clients depend on that. */
 const ruleName = (name) => (name === "answer-header" ? "response-header" : name);
@@ -40,9 +43,12 @@ function show(status, onService) {
   const overview = hasSeveral && !service;
   const current = services.find((entry) => entry.service === status.service);
   showSummary(status.level, status.verdict, status.problems);
+  setText(find("#release"), status.release ?? "");
+  document.body.classList.remove("loading");
   document.body.classList.toggle("overview", overview || !services.length);
   document.body.classList.toggle("empty", !services.length);
   find("#services").hidden = !overview;
+  showRunningDeployments(overview ? services : []);
   if (overview) showTable(services);
   else if (current) showService(current, hasSeveral);
   if (current && !overview) onService(current);
@@ -80,10 +86,10 @@ function showSummary(level, text, problems) {
   setChildren(find("#problems"), problems.map(problem));
 }
 
-function problem({ level, title, trouble, output, remedy, logs }) {
+function problem({ level, title, trouble, output, remedy, logs, deployment }) {
   return element(
     "li",
-    { "data-level": level },
+    { "data-level": level, "data-deployment": deployment },
     element("h3", { text: title }),
     element("p", {}, element("b", { text: "Why: " }), ...withCode(trouble)),
     output && element("p", {}, element("b", { text: "Output: " }), element("samp", { text: output })),
@@ -97,11 +103,33 @@ function withCode(message) {
   return message.split(/(`[^`]+`|--[a-z-]+)/).map((text, index) => (index % 2 ? element("code", {}, text.replaceAll("`", "")) : text));
 }
 
+/** Name the services that are being deployed in the overview's banner. */
+function showRunningDeployments(services) {
+  const running = services.filter((entry) => entry.deploying);
+  const items = running.map((entry) => element("li", {}, COLUMNS.Service(entry), ` is moving to version ${entry.deploying}.`));
+  setChildren(find("#running-deployments"), items);
+}
+
+/** Render the overview with one group of rows for each project. Services of no project come last. */
 function showTable(services) {
-  const row = (cell) => element("tr", {}, ...Object.keys(COLUMNS).map(cell));
-  const cells = (entry) => (title, index) => element(index ? "td" : "th", { "data-title": title }, COLUMNS[title](entry));
-  setChildren(find("#services thead"), [row((text) => element("th", { text }))]);
-  setChildren(find("#services tbody"), services.map((entry) => row(cells(entry))));
+  const titles = Object.keys(COLUMNS).filter((title) => services.some((entry) => COLUMNS[title](entry) !== ""));
+  const projects = [...new Set(services.map((entry) => entry.project).filter(Boolean))].sort();
+  const hasProjects = projects.length > 0;
+
+  const cell = (entry, title) => {
+    const attributes = { "data-title": title, class: FIGURES.has(title) && "figure", scope: title === "Service" && "row" };
+    return element(title === "Service" ? "th" : "td", attributes, COLUMNS[title](entry));
+  };
+  const group = (project) => {
+    const members = services.filter((entry) => entry.project === project);
+    const rows = members.map((entry) => element("tr", {}, ...titles.map((title) => cell(entry, title))));
+    if (hasProjects) rows[0]?.prepend(element("th", { scope: "rowgroup", rowspan: rows.length, text: project ?? "No project" }));
+    return element("tbody", { "data-project": project }, ...rows);
+  };
+
+  const heads = [...(hasProjects ? ["Project"] : []), ...titles].map((text) => element("th", { scope: "col", class: FIGURES.has(text) && "figure", text }));
+  const groups = [...projects, null].map(group).filter((body) => body.children.length);
+  setChildren(find("#services table"), [element("thead", {}, element("tr", {}, ...heads)), ...groups]);
 }
 
 /** List a service's routes. A route is a link unless its URL has a wildcard for the host. */
@@ -129,7 +157,7 @@ function processes({ served_by: servedBy, up, N, workers, cron }) {
 }
 
 function certificate({ certificate: entry }) {
-  if (!entry) return "none";
+  if (!entry) return "";
   const end = entry.ends ? `${entry.state === "expired" ? "" : ", until"} ${entry.ends.slice(0, 10)}` : "";
   return element("span", { class: entry.trouble && "bad", text: entry.state + end });
 }

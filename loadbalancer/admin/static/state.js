@@ -7,6 +7,9 @@ const ROTATION_EVENTS = new Set(["up", "down", "ejected", "readmitted", "gone", 
 const REFETCH_EVENTS = new Set(["up", "replaced", "down", "ejected", "readmitted", "explained", "load", "adopted", "draining",
   "gone", "hung"]);
 
+/** Events whose reason says why a replica has failed. */
+const FAILURE_EVENTS = new Set(["down", "ejected", "explained", "hung"]);
+
 export class State {
   constructor() {
     this.desired = 0;
@@ -22,6 +25,8 @@ export class State {
     this.shares = {};
     /** The memory and CPU of each replica and worker, by hostname. */
     this.usage = {};
+    /** The event of each replica's latest failure, by hostname, until a deployment or a restart replaces it. */
+    this.failures = new Map();
   }
 
   /** Replace the state with a full snapshot. */
@@ -37,6 +42,10 @@ export class State {
   apply(event) {
     const { replica: hostname, event: name } = event;
     if (hostname === undefined) return { changesRing: false, needsRefetch: false };
+
+    if (FAILURE_EVENTS.has(name) && event.reason) this.failures.set(hostname, event);
+    if (name === "replaced" || name === "gone") this.failures.delete(hostname);
+
     if (name === "gone") {
       this.replicas.delete(hostname);
     } else {
@@ -49,12 +58,5 @@ export class State {
       this.replicas.set(hostname, row);
     }
     return { changesRing: ROTATION_EVENTS.has(name), needsRefetch: REFETCH_EVENTS.has(name) };
-  }
-
-  /** Count the replicas in a state. */
-  count(state) {
-    let count = 0;
-    for (const row of this.replicas.values()) count += row.state === state;
-    return count;
   }
 }

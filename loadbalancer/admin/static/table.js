@@ -1,7 +1,7 @@
 // The replica table. Only changed cells are updated, and sparklines are drawn only for visible rows.
 
 import { Sparkline } from "./charts.js";
-import { colour, duration, element, milliseconds, number, onNode, percent, setText, usage } from "./format.js";
+import { chip, duration, element, milliseconds, number, onNode, percent, setText, time, usage } from "./format.js";
 
 const NO_TRAFFIC = [0, 0, 0, null, null];
 
@@ -10,8 +10,8 @@ const ROWS_PER_FRAME = 20;
 
 /** Each column has a key, which is also the CSS class of its cells, a title, and optionally a value to sort by. */
 const COLUMNS = [
+  { key: "number", title: "No.", value: (row) => row.number },
   { key: "hostname", title: "Replica", value: (row) => row.hostname },
-  { key: "number", title: "No.", value: (row) => row.number, figure: true },
   { key: "state", title: "State", value: (row) => row.state },
   { key: "version", title: "Version", value: (row) => row.version, figure: true },
   { key: "share", title: "Share", value: (row, state) => state.shares[row.hostname] ?? 0, figure: true },
@@ -23,7 +23,7 @@ const COLUMNS = [
   { key: "memory", title: "Memory", value: (row, state) => state.usage[row.hostname]?.memory_bytes ?? 0, figure: true },
   { key: "cpu", title: "CPU", value: (row, state) => state.usage[row.hostname]?.cpu_percent ?? 0, figure: true },
   { key: "age", title: "Age", value: (row) => -Date.parse(row.since), figure: true },
-  { key: "minutes", title: "Last 5 min" },
+  { key: "minutes", title: "History" },
   { key: "reason", title: "Last reason" },
   { key: "actions", title: "Actions" },
 ];
@@ -32,12 +32,19 @@ function load(row, state) {
   return state.traffic[row.hostname] ?? NO_TRAFFIC;
 }
 
+/** Say why a replica is not serving. For one that is, only an earlier failure is worth a line. */
+function describeTrouble(record, state, failure) {
+  const restarts = record.restarts ? ` (replaced ${record.restarts}×)` : "";
+  if (state !== "up") return record.reason ? record.reason + restarts : "";
+  return failure ? `Failed at ${time(failure.time)}: ${failure.reason}${restarts}` : "";
+}
+
 export class Table {
   /** @param {function(string, string)} act - called with an action and a hostname */
   constructor(act) {
     this.body = document.getElementById("rows");
     this.rows = new Map();
-    this.sort = { column: COLUMNS[1], up: true };
+    this.sort = { column: COLUMNS[0], up: true };
     this.histories = {};
     this.waiting = [];
     const observe = (entries) => {
@@ -118,7 +125,7 @@ export class Table {
     const now = Date.now();
     for (const row of this.waiting.splice(0, ROWS_PER_FRAME)) {
       const record = this.state.replicas.get(row.hostname);
-      if (record) row.show(record, load(record, this.state), this.state.shares[row.hostname], this.state.usage[row.hostname], now);
+      if (record) row.show(record, this.state, now);
     }
     if (this.waiting.length) requestAnimationFrame(() => this.renderBatch());
   }
@@ -159,9 +166,8 @@ class Row {
       this.cells[key] = cell;
       this.element.append(cell);
     }
-    this.swatch = element("span", { class: "swatch", "aria-hidden": "true" });
     this.node = element("small", { class: "node" });
-    this.cells.hostname.append(this.swatch, hostname, this.node);
+    this.cells.hostname.append(hostname, this.node);
     this.cells.state.append((this.badge = element("span", { class: "badge" })));
     for (const [act, title] of [["output", "Logs"], ["restart", "Restart…"], ["remove", "Remove…"]]) {
       const label = title.endsWith("…") ? `${title.slice(0, -1)} ${hostname}…` : `${title} of ${hostname}`;
@@ -175,12 +181,12 @@ class Row {
   }
 
   /** Render the row's values. */
-  show(record, [inFlight, rate, errors, p50, p99], share, resources, now) {
-    const { cells } = this;
+  show(record, fleet, now) {
+    const { cells, hostname } = this;
+    const [inFlight, rate, errors, p50, p99] = load(record, fleet);
     if (this.number !== record.number) {
       this.number = record.number;
-      this.swatch.style.background = colour(record.number);
-      setText(cells.number, String(record.number));
+      cells.number.replaceChildren(chip(record.number));
     }
     const state = record.load === "busy" ? "busy" : record.state;
     if (this.badge.dataset.state !== state) this.badge.dataset.state = state;
@@ -189,19 +195,18 @@ class Row {
     cells.version.title = record.image ?? "";
     if (cells.hostname.title !== (record.address ?? "")) cells.hostname.title = record.address ?? "";
     setText(this.node, onNode(record.node));
-    setText(cells.share, percent(share));
+    setText(cells.share, percent(fleet.shares[hostname]));
     setText(cells.inFlight, number(inFlight));
     setText(cells.rate, number(rate));
     setText(cells.errors, number(errors));
     cells.errors.classList.toggle("bad", errors > 0);
     setText(cells.p50, milliseconds(p50));
     setText(cells.p99, milliseconds(p99));
-    const [memory, cpu] = usage(resources);
+    const [memory, cpu] = usage(fleet.usage[hostname]);
     setText(cells.memory, memory);
     setText(cells.cpu, cpu);
     setText(cells.age, duration((now - Date.parse(record.since)) / 1000));
-    const restarts = record.restarts ? ` (replaced ${record.restarts}×)` : "";
-    setText(cells.reason, record.reason ? `${state === "up" ? "Earlier: " : ""}${record.reason}${restarts}` : "");
+    setText(cells.reason, describeTrouble(record, state, fleet.failures.get(hostname)));
     const busy = record.state === "starting" || record.state === "draining";
     const restart = cells.actions.querySelector("[data-act=restart]");
     if (restart.disabled !== busy) restart.disabled = busy;

@@ -1,0 +1,206 @@
+// The SVG pictures of the hash ring. Angles are given in turns, clockwise from the top.
+//
+// A key is only ever marked on real arcs. A large ring has more arcs than the screen has pixels, so its
+// picture shows the shares and has no marker, and the key appears in the magnified part alone.
+
+import { colourIndex, count, number, percent } from "./format.js";
+
+const SIZE = 240;
+const CENTRE = [SIZE / 2, SIZE / 2];
+
+/** The radius of a numbered dot. */
+const DOT_RADIUS = 9;
+
+/** The height of the magnified part, and how far its ends lie below its middle. */
+const [MAGNIFIED_HEIGHT, MAGNIFIED_DROP] = [108, 18];
+
+/** A magnified arc is at least this wide, so that the dots of neighbouring slots do not overlap. */
+const MIN_ARC_WIDTH = 2 * DOT_RADIUS + 3;
+
+/** The key's own arc is wider by this much, which leaves room for the marker and the arrow. */
+const KEY_ARC_EXTRA_WIDTH = 44;
+
+/** The magnified part shows at least this many arcs after the key's own. */
+const MIN_ARCS_AFTER_KEY = 4;
+
+/** Draw a small ring with all its arcs and virtual servers, and mark the key's slot. */
+export function drawArcs(ring) {
+  const { arcs, slots, key } = ring;
+  const [outer, inner] = [107, 85];
+  const svg = canvas(SIZE, SIZE, `A ring with ${count(arcs.length, "virtual server")}. ${describeKey(key)}`);
+
+  // Slot n covers the turns from n to n + 1, divided by the number of slots.
+  for (const arc of arcs) {
+    const end = (arc.slot + 1) / slots;
+    svg.append(band(CENTRE, outer, inner, end - arc.length / slots, end, arc.number, describeArc(arc, ring)));
+  }
+
+  // Neighbouring slots are closer together than a dot is wide, so the dots alternate between two circles.
+  for (const [index, arc] of arcs.entries()) {
+    const [cx, cy] = point(CENTRE, inner - 5 - 5 * (index % 2), (arc.slot + 0.5) / slots);
+    svg.append(shape("circle", { cx, cy, r: 2.6, "data-colour": colourIndex(arc.number) }));
+  }
+
+  for (const arc of arcs) {
+    const middle = (arc.slot + 1 - arc.length / 2) / slots;
+    svg.append(...labelBand((outer + inner) / 2, middle, arc.length / slots, arc.number));
+  }
+
+  for (const turn of [0, 0.25, 0.5, 0.75]) {
+    svg.append(text(point(CENTRE, inner - (turn % 0.5 ? 26 : 21), turn), number(Math.round(turn * slots)), "muted"));
+  }
+  svg.append(pointer(CENTRE, outer, (key.slot + 0.5) / slots));
+  svg.append(text([CENTRE[0], CENTRE[1] - 2], String(arcs.length), "large"), text([CENTRE[0], CENTRE[1] + 21], "virtual servers", "muted"));
+  return svg;
+}
+
+/** Draw a large ring as one sector for each replica's share. */
+export function drawShares({ replicas, virtual_servers: virtualServers }) {
+  const [outer, inner] = [112, 74];
+  const svg = canvas(SIZE, SIZE, `The shares of ${count(replicas.length, "replica")}`);
+
+  let start = 0;
+  for (const { hostname, number: replica, share } of replicas) {
+    svg.append(band(CENTRE, outer, inner, start, start + share, replica, `${hostname}: ${percent(share)}`));
+    svg.append(...labelBand((outer + inner) / 2, start + share / 2, share, replica));
+    start += share;
+  }
+
+  const total = number(replicas.length * virtualServers);
+  svg.append(text([CENTRE[0], CENTRE[1] - 8], total, "large"), text([CENTRE[0], CENTRE[1] + 16], "virtual servers", "muted"));
+  return svg;
+}
+
+/** Return the arc that contains the key's slot. */
+export function findKeyArc({ key, slots }) {
+  return key.arcs.find((arc) => (arc.slot - key.slot + slots) % slots < arc.length);
+}
+
+/** Draw the arcs around the key as a slightly curved band, with an arrow to the next virtual server. */
+export function drawMagnified(ring, width) {
+  const { key, slots } = ring;
+  const own = findKeyArc(ring);
+  const svg = canvas(width, MAGNIFIED_HEIGHT, `The ring around the key, magnified. ${describeKey(key)}`);
+
+  // The band is part of the circle that passes through its middle and both of its ends.
+  const half = width / 2 - DOT_RADIUS;
+  const outer = (half ** 2 + MAGNIFIED_DROP ** 2) / (2 * MAGNIFIED_DROP);
+  const inner = outer - 22;
+  const centre = [width / 2, 36 + outer];
+  const toTurn = (x) => Math.asin((x - half) / outer) / (2 * Math.PI);
+
+  for (const { arc, start, end } of layOut(selectArcs(key.arcs, own), own, 2 * half)) {
+    svg.append(band(centre, outer, inner, toTurn(start + 2), toTurn(end), arc.number, describeArc(arc, ring)));
+    svg.append(pin(centre, inner, toTurn(end - 1), arc.number, arc === own));
+    if (arc !== own) continue;
+
+    // The marker keeps clear of both ends of the arc, so that it is plain which arc it points at.
+    const distance = (arc.slot - key.slot + slots) % slots;
+    const x = end - 7 - ((end - start - 16) * distance) / arc.length;
+    svg.append(pointer(centre, outer, toTurn(x)), nameKey(point(centre, outer + 24, toTurn(x)), key.key, width));
+    if (distance > 0) svg.append(arrow(point(centre, outer - 11, toTurn(x - 5)), point(centre, outer - 11, toTurn(end - 3)), arc.number));
+  }
+  return svg;
+}
+
+/** Drop the last arcs, but keep the first one after the key that belongs to another replica. */
+function selectArcs(arcs, own) {
+  const position = arcs.indexOf(own);
+  const fallback = arcs.findIndex((arc, index) => index > position && arc.number !== own.number);
+  return arcs.slice(0, Math.max(position + MIN_ARCS_AFTER_KEY, fallback) + 1);
+}
+
+/** Give each arc its minimum width, and divide the rest of the width in proportion to the arcs' lengths. */
+function layOut(arcs, own, width) {
+  const minimum = Math.min(MIN_ARC_WIDTH, (width - KEY_ARC_EXTRA_WIDTH) / arcs.length);
+  const slots = arcs.reduce((sum, arc) => sum + arc.length, 0);
+  const perSlot = (width - KEY_ARC_EXTRA_WIDTH - arcs.length * minimum) / slots;
+
+  let end = 0;
+  return arcs.map((arc) => {
+    const start = end;
+    end += minimum + arc.length * perSlot + (arc === own ? KEY_ARC_EXTRA_WIDTH : 0);
+    return { arc, start, end };
+  });
+}
+
+/** Return the key's name, moved and shortened so that it stays within the picture. */
+function nameKey([x, y], name, width) {
+  const shortName = name.length > 16 ? `${name.slice(0, 15)}…` : name;
+  const margin = 5 * shortName.length;
+  return text([Math.min(Math.max(x, margin), width - margin), y], shortName, "name");
+}
+
+function describeKey({ slot, order }) {
+  return `The key is at slot ${number(slot)}, which belongs to ${order[0]}.`;
+}
+
+function describeArc(arc, { replicas }) {
+  const { hostname } = replicas.find((replica) => replica.number === arc.number);
+  return `${hostname}: the virtual server at slot ${number(arc.slot)} owns ${count(arc.length, "slot")}`;
+}
+
+// Shapes
+
+function shape(name, attributes, ...children) {
+  const node = document.createElementNS("http://www.w3.org/2000/svg", name);
+  for (const [key, value] of Object.entries(attributes)) node.setAttribute(key, value);
+  node.append(...children);
+  return node;
+}
+
+function canvas(width, height, label) {
+  return shape("svg", { viewBox: `0 0 ${width} ${height}`, role: "img", "aria-label": label });
+}
+
+function point([x, y], radius, turn) {
+  const angle = 2 * Math.PI * turn;
+  return [x + radius * Math.sin(angle), y - radius * Math.cos(angle)].map((value) => Number(value.toFixed(2)));
+}
+
+function text([x, y], content, kind) {
+  return shape("text", { x, y, class: kind }, content);
+}
+
+/** Return the part of a ring between two radii and two turns, in a replica's colour. */
+function band(centre, outer, inner, from, to, replica, title) {
+  // SVG draws nothing for an arc that ends where it begins.
+  const end = Math.min(to, from + 0.9999);
+  const isLong = Number(end - from > 0.5);
+  const outside = `M${point(centre, outer, from)}A${outer} ${outer} 0 ${isLong} 1 ${point(centre, outer, end)}`;
+  const inside = `L${point(centre, inner, end)}A${inner} ${inner} 0 ${isLong} 0 ${point(centre, inner, from)}Z`;
+  return shape("path", { d: outside + inside, "data-colour": colourIndex(replica), "data-number": replica }, shape("title", {}, title));
+}
+
+/** Return the replica's number for a band of the whole ring, or nothing if the band is too short for it. */
+function labelBand(radius, turn, length, replica) {
+  if (2 * Math.PI * radius * length < 4 + 8 * String(replica).length) return [];
+  return [numeral(point(CENTRE, radius, turn), replica)];
+}
+
+function numeral([x, y], replica) {
+  return shape("text", { x, y, "data-colour": colourIndex(replica) }, replica);
+}
+
+/** Return a virtual server as a numbered dot that hangs from the inside of a band. */
+function pin(centre, radius, turn, replica, isMarked) {
+  const colour = { "data-colour": colourIndex(replica) };
+  const [cx, cy] = point(centre, radius - 17, turn);
+  const stem = shape("path", { d: `M${point(centre, radius + 1, turn)}L${cx},${cy}`, ...colour });
+  const dot = shape("circle", { cx, cy, r: DOT_RADIUS, ...colour });
+
+  const group = shape("g", { class: replica > 99 ? "pin long" : "pin" }, stem, dot, numeral([cx, cy], replica));
+  if (isMarked) group.append(shape("circle", { cx, cy, r: DOT_RADIUS + 2.5, class: "halo" }));
+  return group;
+}
+
+/** Return an arrow from left to right, for drawing on a replica's colour. */
+function arrow(from, to, replica) {
+  return shape("path", { d: `M${from}L${to}m-5 -4l5 4l-5 4`, class: "arrow", "data-colour": colourIndex(replica) });
+}
+
+/** Return a triangle whose tip touches a circle from outside. */
+function pointer(centre, radius, turn) {
+  const [x, y] = point(centre, radius, turn);
+  return shape("path", { d: "M0 0L-6 -12H6Z", class: "key", transform: `translate(${x} ${y}) rotate(${360 * turn})` });
+}
