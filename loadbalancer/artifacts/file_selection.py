@@ -60,15 +60,13 @@ of the folder that contains the file, and the file's patterns.
 @dataclass(frozen=True)
 class FileSelection:
     """The manifest entries of the files to upload, the Git submodules that are not checked out, warnings
-    for the user, the configuration and secret files that were left out, and those of the warnings that
-    concern an unreadable configuration.
+    for the user, and the configuration and secret files that were left out.
     """
 
     entries: list[ManifestEntry]
     missing_submodules: list[str]
     warnings: list[str]
     withheld: list[str]
-    config_errors: list[str]
 
 
 def select_files(
@@ -100,13 +98,12 @@ def select_files(
         raise BadRequestError(
             f"{folder} has no files, or all of them are ignored", code=ErrorCode.EMPTY_FOLDER
         )
-    config_errors = [*private.errors.values()]
     warnings = [
-        *config_errors,
+        *private.errors.values(),
         *map(describe_missing_submodule, scanner.missing_submodules),
         *_find_secret_warnings(scanner.top, entries),
     ]
-    return FileSelection(entries, scanner.missing_submodules, warnings, private.list_names(), config_errors)
+    return FileSelection(entries, scanner.missing_submodules, warnings, private.list_names())
 
 
 def build_manifest(folder: Path, withheld: Iterable[Path] = ()) -> list[ManifestEntry]:

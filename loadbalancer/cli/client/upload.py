@@ -101,9 +101,7 @@ def upload_artifact(client: AdminClient, options: ArtifactOptions) -> Artifact |
         return _upload_folder(client, options.folder, options)
     if options.build is not None:
         try:
-            WithheldFiles(options.build).check_build_context(
-                options.dockerfile or options.build / "Dockerfile"
-            )
+            check_build_context(options.build, options.dockerfile or options.build / "Dockerfile")
         except ValueError as error:
             raise CommandError(f"--build: {error}", code=ErrorCode.INVALID_OPTION) from None
         build = ImageBuild(options.build, options.dockerfile, options.target, options.build_args)
@@ -356,8 +354,6 @@ def select_files(
         BadRequestError: The folder cannot be uploaded completely.
     """
     selection = file_selection.select_files(folder, include, exclude, withheld)
-    if selection.config_errors:
-        raise BadRequestError("\n".join(selection.config_errors), code=ErrorCode.INVALID_OPTION)
     if selection.missing_submodules:
         raise BadRequestError(
             "\n".join(
@@ -373,6 +369,15 @@ def select_files(
         names = make_printable(", ".join(selection.withheld))
         click.echo(f"note: configuration and secret files are not uploaded: {names}", err=True)
     return selection.entries
+
+
+def check_build_context(context: Path, dockerfile: Path, secrets: Sequence[Path] = ()) -> None:
+    """Raise `ValueError` if the image could contain a secret file. Warn about each invalid configuration."""
+    withheld = WithheldFiles(context, secrets)
+    withheld.check_build_context(dockerfile)
+
+    for error in withheld.errors.values():
+        click.echo(f"warning: {error}", err=True)
 
 
 @contextmanager

@@ -15,7 +15,6 @@ from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationEr
 
 from loadbalancer.artifacts import file_selection
 from loadbalancer.artifacts.manifest import ManifestEntry, encode_manifest
-from loadbalancer.artifacts.withheld_files import WithheldFiles
 from loadbalancer.cli.client import upload
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.shared_options import ImageBuild
@@ -176,7 +175,7 @@ def _read_build(value: object, resolve: Resolve, secrets: Sequence[Path]) -> Ima
     dockerfile = context / (table.dockerfile or "Dockerfile")  # Compose looks for it there too.
     if not dockerfile.is_file():
         raise ValueError(f"there is no file {dockerfile}")
-    WithheldFiles(context, secrets).check_build_context(dockerfile)
+    upload.check_build_context(context, dockerfile, secrets)
     args = tuple(f"{name}={value}" for name, value in table.args.items())
     return ImageCode(ImageBuild(context, dockerfile, table.target, args))
 
