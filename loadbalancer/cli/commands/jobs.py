@@ -13,6 +13,7 @@ import click
 
 from loadbalancer.advice import cli_hint
 from loadbalancer.cli.client.admin_client import AdminClient
+from loadbalancer.cli.client.earlier_servers import explain_missing_exec
 from loadbalancer.cli.commands.connection_options import add_service_options
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output import job_output
@@ -149,7 +150,8 @@ def exec_command(
     """
     body = {"command": command, "timeout": timeout, "replica": replica, "env": _resolve_variables(env)}
     try:
-        return _run_attached(client, body, tty, no_input)
+        with explain_missing_exec(client):
+            return _run_attached(client, body, tty, no_input)
     except CommandError as error:
         if error.code is ErrorCode.COMMAND_NOT_EXECUTABLE:
             hint = "the first argument is the program; --service and --replica say where it runs"
