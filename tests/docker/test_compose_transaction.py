@@ -29,6 +29,8 @@ services:
 networks: {back: {}}
 """
 
+WORKER = "services: {jobs: {build: ., entrypoint: [sleep, '900'], stop_grace_period: 1s}}"
+
 NEVER_HEALTHY = "services: {notes: {healthcheck: {test: [CMD, 'false'], start_period: 1h}}}"
 
 SHOP = """\
@@ -139,17 +141,43 @@ def test_up_leaves_the_container_of_a_concurrent_up_alone(project: UserProject) 
     check_serving(project, "one")
 
 
+def deploy_with_release_1_1(project: UserProject, folder: Path, *arguments: str) -> str:
+    """Run `up` of that release, and return the image of its load balancer."""
+    earlier = Installation(WITH_PROJECTS, folder)
+    image = f"{project.name}-earlier"
+    dockerfile = f"FROM {ensure_image(None)}\nCOPY . /earlier\nENV PYTHONPATH=/earlier\n"
+    docker("build", "--tag", image, "--file=-", str(folder), stdin=dockerfile)
+
+    with project.setting(**earlier.env):
+        project.loadbalancer("up", *arguments, "--lb-image", image)
+    return image
+
+
+@pytest.mark.long
+def test_the_workers_of_release_1_1_stay_until_something_changes(
+    project: UserProject, tmp_path: Path
+) -> None:
+    project.write("compose.yaml", NOTES)
+    project.write("compose.override.yaml", WORKER)
+    deploy_with_release_1_1(project, tmp_path / "release", "notes", "--worker", "jobs")
+    replicas = sorted(project.list_replicas("notes"))
+    assert len(replicas) == 2
+
+    project.loadbalancer("up")
+    assert sorted(project.list_replicas("notes")) == replicas
+    assert len(json.loads(project.loadbalancer("versions", "--json"))["versions"]) == 1
+
+    project.write("release", "two")
+    project.loadbalancer("up")
+    assert project.compose("exec", "-T", "jobs", "cat", "/release") == "two"
+
+
 def test_a_project_of_release_1_1_keeps_its_history_data_and_options(
     project: UserProject, tmp_path: Path
 ) -> None:
-    earlier = Installation(WITH_PROJECTS, tmp_path / "release")
-    image = f"{project.name}-earlier"
-    dockerfile = f"FROM {ensure_image(None)}\nCOPY . /earlier\nENV PYTHONPATH=/earlier\n"
-    docker("build", "--tag", image, "--file=-", str(tmp_path / "release"), stdin=dockerfile)
     project.write("compose.yaml", NOTES)
     project.write("production.env", f"PORT={project.port}\nSTAGE=production\n")
-    with project.setting(**earlier.env):
-        project.loadbalancer("up", "--env-file", "production.env", "--lb-image", image)
+    image = deploy_with_release_1_1(project, tmp_path / "release", "--env-file", "production.env")
     check_serving(project, "one")
 
     def get_own_image() -> str:

@@ -19,6 +19,7 @@ from loadbalancer.cli.compose.project import ComposeProject, Container
 from loadbalancer.config.mounts import Mount, list_data_mounts
 from loadbalancer.config.service_spec import WEB, ServiceSpec
 from loadbalancer.fleet.state.config_merge import add_deployed_variables
+from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.fleet.state.shared_replicas import restarts_replicas
 
 MAX_LISTED_FILES = 5
@@ -219,10 +220,35 @@ def list_unchanged_processes_to_replace(
     unchanged = []
     for process in web.processes:
         kind = web.get_process_type(process)
-        if current.for_process(kind).container_template == spec.for_process(kind).container_template:
+        if _is_same_container(current.for_process(kind), spec.for_process(kind)):
             unchanged.append(process)
-    planned = add_deployed_variables(spec, saved.current_version, saved.applied)  # `up` keeps them.
-    return unchanged if restarts_replicas(current, planned) else []
+    return unchanged if _needs_new_replicas(saved, spec) else []
+
+
+def keeps_replicas(web: WebPlan, observed: ObservedProject, spec: ServiceSpec) -> bool:
+    """Return whether a web service has a load balancer, whose replicas would all stay if it got `spec`."""
+    saved = observed.saved.get(web.fleet)
+    if saved is None or observed.find_load_balancer(web.fleet) is None:
+        return False
+    return not _needs_new_replicas(saved, spec)
+
+
+def _needs_new_replicas(saved: DesiredFleet, spec: ServiceSpec) -> bool:
+    current = saved.current_version
+    if current is None:
+        return True
+
+    planned = add_deployed_variables(spec, current, saved.applied)  # `up` keeps them.
+    return restarts_replicas(current.spec, planned)
+
+
+def _is_same_container(current: ServiceSpec, planned: ServiceSpec) -> bool:
+    template = planned.container_template
+
+    # Release 1.1.0 did not record a worker's Compose service. Adding it is no change of the user's.
+    if template is not None and current.compose_service is None:
+        template = template.model_copy(update={"compose_service": None})
+    return current.container_template == template
 
 
 def list_discarded_files(service: str, container: Container, diff: Sequence[str]) -> Iterator[PlanNote]:

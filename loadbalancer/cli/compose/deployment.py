@@ -369,7 +369,7 @@ class ComposeDeployment:
 
     def _deploy(self, plan: Plan, web: WebPlan, table: ServiceTable) -> None:
         name = web.web.service
-        tables.set_templates(table, web, self._create_templates(plan, web))
+        self._add_templates(plan, web, table)
         self._confirm_discarded_files(web, tables.load_spec(plan, web, table))
         if self._find_change(plan, web) is not ContainerChange.KEEP:
             self._observed = self._observe()  # The build and the migrations may have taken minutes.
@@ -498,13 +498,22 @@ class ComposeDeployment:
             self._send(container, waiting)
         self._send(container, table)
 
-    def _create_templates(self, plan: Plan, web: WebPlan) -> dict[str, Container]:
+    def _add_templates(self, plan: Plan, web: WebPlan, table: ServiceTable) -> None:
+        """Have Compose create the container template of each process, and add them to the table."""
         services = [process.service for process in web.processes]
         names = [service + definitions.TEMPLATE_SUFFIX for service in services]
         templates = self._project.create_templates(definitions.build_template_model(plan, web), names)
         by_service = dict(zip(services, templates, strict=True))
+        tables.set_templates(table, web, by_service)
+
+        # The workers that release 1.1.0 has deployed are not containers of their Compose services. Changing
+        # that takes a new version, which replaces every replica and discards its files. It therefore waits
+        # until the user changes something that replaces them anyway.
+        if web.workers and comparison.keeps_replicas(web, self._observed, tables.load_spec(plan, web, table)):
+            return
+
         replicas.identify_workers(self._project, web, by_service)
-        return by_service
+        tables.set_templates(table, web, by_service)
 
     def _start_load_balancer(self, plan: Plan, web: WebPlan) -> Container:
         """Start a load balancer that is stopped or missing, and return its container."""

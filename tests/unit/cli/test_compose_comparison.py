@@ -28,6 +28,7 @@ from loadbalancer.cli.compose.model import Model, ProjectRefusedError, Service
 from loadbalancer.cli.compose.observed import LABEL_DIRECTORY, ObservedProject
 from loadbalancer.cli.compose.plan import Plan, build_plan
 from loadbalancer.cli.compose.project import ComposeProject, Container
+from loadbalancer.config.container_template import COMPOSE_SERVICE_KEY
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.fleet.state.desired import DesiredFleet, MemberEntry
@@ -162,6 +163,23 @@ def test_an_option_can_replace_the_container_of_an_unchanged_service(
         plan.webs[0], ObservedProject(saved={"shop-web": saved}), load_spec(plan)
     )
     assert [process.service for process in found] == replaced
+
+
+def test_the_files_of_a_worker_of_release_1_1_are_checked_before_it_is_replaced() -> None:
+    plan = build_plan(make_plan(jobs={}).model, {"web": ("jobs",)}, {}, {})
+    web = plan.webs[0]
+    table = tables.read_table(plan, web, "/srv/shop")
+    stored = tables.load_spec(plan, web, table)
+    saved = DesiredFleet(versions=(ServiceVersion(spec=stored),), current=1, applied=stored)
+
+    worker = table.options["process"]["jobs"]
+    service = {"name": "jobs", "config_hash": "a", "image_digest": "b"}
+    worker["container_template"] = {**worker["container_template"], COMPOSE_SERVICE_KEY: service}
+    planned = tables.load_spec(plan, web, table)
+
+    observed = ObservedProject(saved={"shop-web": saved})
+    found = comparison.list_unchanged_processes_to_replace(web, observed, planned)
+    assert [process.service for process in found] == ["web", "jobs"]
 
 
 @pytest.mark.parametrize(("counts", "named"), [({"jobs": 3}, ["jobs"]), ({"jobs": 1}, []), ({}, [])])
