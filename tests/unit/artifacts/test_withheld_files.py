@@ -11,7 +11,7 @@ from loadbalancer.artifacts.file_selection import select_files
 from loadbalancer.artifacts.static_tree import read_archive, read_directory
 from loadbalancer.artifacts.withheld_files import WithheldFiles
 from loadbalancer.cli.client import upload
-from loadbalancer.errors import BadRequestError
+from tests.support.assertions import assert_mentions
 from tests.support.folders import write_files
 
 PUBLIC = {"index.html": "", "settings.toml": "[service.db]\nport = 1", "broken.toml": "["}
@@ -23,6 +23,9 @@ PUBLIC = {"index.html": "", "settings.toml": "[service.db]\nport = 1", "broken.t
         {"lb.toml": 'env-file = "a b.env"\ntls_key = ["key.pem"]', "a b.env": "", "key.pem": ""},
         {"lb.toml": 'acme-folder = "certs"', "certs/site/key.pem": ""},
         {"lb.toml": "invalid ["},
+        {"lb.template.toml": 'replicas = $N\nenv-file = [\n  "a.env",\n  "b c",\n]', "a.env": "", "b c": ""},
+        {"lb.toml": 'a = {tls_key = key.pem, b = $B}\n# env-file = "index.html"', "key.pem": ""},
+        {"lb.toml": "env-file = \u201ca.env\u201d\ntls-key = 'key.pem", "a.env": "", "key.pem": ""},
         {"lb.toml": "service = 1\nenv-file = [2]"},
         {"lb.staging.toml": '[service.a.process.b]\nenv-file = "b.env"', "b.env": ""},
         {"shop.toml": '[service.a]\nfolder = "."\nbasic-auth-file = "users"', "users": ""},
@@ -62,12 +65,21 @@ def test_an_image_gets_no_secret_and_serves_no_configuration(tmp_path: Path) -> 
     assert [*tree.files] == [b"/app/index.html"]
 
 
-def test_an_unreadable_configuration_stops_uploads_and_builds(tmp_path: Path) -> None:
-    write_files(tmp_path, {"lb.staging.toml": '<<<<<<< HEAD\nenv-file = "secrets"', "secrets": ""})
-    with pytest.raises(BadRequestError, match=r"lb\.staging\.toml"):
-        upload.select_files(tmp_path, (), ())
+def test_an_invalid_configuration_causes_a_warning_and_keeps_its_secrets(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    files = {"lb.staging.toml": '<<<<<<< HEAD\nenv-file = "secrets"', "secrets": "", "app.py": ""}
+    write_files(tmp_path, files)
+
+    assert [entry.path for entry in upload.select_files(tmp_path, (), ())] == ["app.py"]
+    assert_mentions(capsys.readouterr().err, "warning", "lb.staging.toml")
+
     with pytest.raises(ValueError, match="secrets"):
-        WithheldFiles(tmp_path).check_build_context(tmp_path / "Dockerfile")
+        upload.check_build_context(tmp_path, tmp_path / "Dockerfile")
+
+    write_files(tmp_path, {".dockerignore": "secrets"})
+    upload.check_build_context(tmp_path, tmp_path / "Dockerfile")
+    assert_mentions(capsys.readouterr().err, "warning", "lb.staging.toml")
 
 
 def test_a_nested_configuration_counts_although_it_is_not_selected(tmp_path: Path) -> None:
