@@ -59,6 +59,7 @@ from loadbalancer.errors import LoadBalancerError, UnknownReplicaError
 from loadbalancer.local_response import failure_response, response_for_error
 from loadbalancer.log_codes import LogCode
 from loadbalancer.status.diagnosis import Diagnosis
+from loadbalancer.status.summary import StatusProblem
 from loadbalancer.telemetry.counters import UnmatchedRequest
 from loadbalancer.telemetry.metrics import METRICS_CONTENT_TYPE, MetricFamilies, render_metrics
 from loadbalancer.tls.manager import CertificateManager
@@ -85,6 +86,7 @@ class AdminContext:
         owners: Returns the project of each running or removed service that has one.
         warnings: Returns the configuration warnings.
         recovery: Returns why the list of services had to be recovered from a copy, or "".
+        startup_problems: Returns the problems that the start of the control plane has found.
         describe_change: Returns the state of a configuration change of the addressed service.
         projects: Carries out `up` and `down`.
         backups: Carries out `backup` and `restore`.
@@ -105,6 +107,7 @@ class AdminContext:
     projects: ProjectCommands | None = None
     backups: BackupCommands | None = None
     recovery: Callable[[], str] = str
+    startup_problems: Callable[[], Sequence[StatusProblem]] = tuple
 
 
 def create_admin_app(context: AdminContext, role: str = "", *, needs_token: bool) -> Quart:
@@ -299,6 +302,7 @@ def _collect_status_inputs(context: AdminContext) -> StatusInputs:
         context.unmatched_requests,
         context.warnings(),
         context.recovery(),
+        context.startup_problems(),
     )
 
 
