@@ -22,6 +22,8 @@ DATA_PATH_TOPICS := http1 http2 http3 grpc websocket compression tls workers sta
 DATA_PATH_TOPICS += buffering whole_or_error
 DATA_PATH_TESTS := tests/unit/proxy tests/unit/net tests/unit/routing/test_ring_lookup.py
 DATA_PATH_TESTS += $(wildcard $(patsubst %,tests/e2e/*/test_%.py,$(DATA_PATH_TOPICS)))
+# The tests of the compiled build run beside it, so that they do not import the sources.
+FILES_FOR_TESTS := server analysis tests tools pyproject.toml
 # uv installs much faster than pip. If it is not on the PATH, it is installed into the virtual environment first.
 UV     := $(or $(shell command -v uv),$(BIN)/uv)
 # The lock files are complete, so no dependencies are resolved.
@@ -36,7 +38,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := overview
 .PHONY: overview help run load quick test test-extended test-all long test-long coverage fuzz fuzz-compiled fuzz-speedups fuzz-history fuzz-changes
 .PHONY: test-unlocked test-newest test-lowest
-.PHONY: chaos soak compiled compile test-compiled wheels release bench analysis docs check hooks format lock clean
+.PHONY: chaos soak compiled compile copy-compiled test-compiled wheels release bench analysis docs check hooks format lock clean
 
 overview: TARGETS = run|load|test|docs
 help: TARGETS = [a-z-]+
@@ -65,15 +67,16 @@ test: TEST_PROCESSES = logical --maxprocesses 4
 test: $(VENV)/.installed-dev ## run the main test tier (needs only Python and Git)
 	$(PYTEST_PARALLEL) $(MAIN_TIER) -o testpaths="$(MAIN_TESTS)" $(ARGS)
 
+# CI sets SKIP_DATA_PATH, because `make test-compiled` runs those tests.
 test-extended: $(VENV)/.installed-dev ## run the extended test tier, which needs Docker and other programs
-	$(PYTEST_PARALLEL) -m 'slow and not long' $(ARGS)
+	$(PYTEST_PARALLEL) -m 'slow and not long' $(if $(SKIP_DATA_PATH),$(addprefix --ignore=,$(DATA_PATH_TESTS))) $(ARGS)
 
 test-all: $(VENV)/.installed-dev ## run both test tiers
 	$(PYTEST_PARALLEL) $(ARGS)
 
 long: $(VENV)/.installed-dev ## run long tests, coverage, fuzzing, chaos and soak tests (takes hours)
 	$(MAKE) test-long || failed=1; \
-	$(MAKE) --keep-going --jobs=1 coverage fuzz chaos soak fuzz-compiled fuzz-speedups ARGS= && [ -z "$$failed" ]
+	$(MAKE) --keep-going --jobs=1 coverage fuzz chaos soak fuzz-compiled fuzz-speedups test-newest ARGS= && [ -z "$$failed" ]
 
 test-long: $(VENV)/.installed-dev
 	$(PYTEST_PARALLEL) --timeout 3600 -m long $(ARGS)
@@ -104,8 +107,8 @@ soak: $(VENV)/.installed-dev ## run ten minutes of full load, and check memory a
 
 test-unlocked: test-newest test-lowest ## install without the lock files, and test the newest and lowest dependencies
 
-# The newest installation is compiled, as pip does by default. `make compiled` already covers that on the oldest Python.
-test-newest: UNLOCKED = LOADBALANCER_COMPILE=1 UV_PYTHON="$(NEWEST_PYTHON)" UV_RESOLUTION=highest
+# The newest installation is compiled, as pip does by default, unless LOADBALANCER_COMPILE is 0.
+test-newest: UNLOCKED = LOADBALANCER_COMPILE=$(or $(LOADBALANCER_COMPILE),1) UV_PYTHON="$(NEWEST_PYTHON)" UV_RESOLUTION=highest
 test-lowest: UNLOCKED = LOADBALANCER_COMPILE=0 UV_PYTHON="$(OLDEST_PYTHON)" UV_RESOLUTION=lowest-direct
 test-newest test-lowest: | $(UV)
 	$(UNLOCKED) UV="$(UV)" sh tools/test-unlocked.sh build/$@ $(ARGS)
@@ -116,7 +119,15 @@ compile: $(VENV)/.installed-dev
 	rm -rf build/compiled
 	$(COMPILE) $(BIN)/python --out-dir build/compiled/wheel
 	$(BIN)/python -m zipfile -e build/compiled/wheel/*.whl build/compiled
-	cp -r server analysis tests tools pyproject.toml build/compiled
+	cp -r $(FILES_FOR_TESTS) build/compiled
+
+# Takes the compiled package from the image that `docker compose build` has made. $(VENV) must have the image's version of Python.
+copy-compiled:
+	rm -rf build/compiled
+	mkdir -p build/compiled
+	docker run --rm --network none --entrypoint sh loadbalancer:latest -c 'cd /opt/venv/lib/python*/site-packages && tar -c loadbalancer *__mypyc*' \
+		| tar -x -C build/compiled
+	cp -r $(FILES_FOR_TESTS) build/compiled
 
 test-compiled: $(VENV)/.installed-dev
 	cd build/compiled && export PYTHONPATH="$$PWD" PATH="$(abspath $(BIN)):$$PATH" \

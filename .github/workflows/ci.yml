@@ -16,8 +16,13 @@ concurrency:
 
 jobs:
   test:
+    name: ${{ matrix.tier }}
+    strategy:
+      fail-fast: false
+      matrix:
+        tier: ${{ fromJSON(github.event_name == 'schedule' && '["long"]' || '["main", "checks", "extended", "oldest", "unlocked"]') }}
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ github.event_name == 'schedule' && 360 || 90 }}
+    timeout-minutes: ${{ matrix.tier == 'long' && 360 || 60 }}
     steps:
       - uses: actions/checkout@v4
         with:
@@ -32,11 +37,11 @@ jobs:
         run: |
           sudo ln -s "$(command -v google-chrome)" /usr/local/bin/chromium-headless-shell
           sudo git config --system --add safe.directory '*'
-      - name: Run the checks and both test tiers
-        if: github.event_name != 'schedule'
-        run: sudo env CI=true "PATH=$PATH" .ci/run
+      - name: Run the tier
+        if: matrix.tier != 'long'
+        run: sudo env CI=true "PATH=$PATH" .ci/run ${{ matrix.tier }}
       - name: Run the long tests
-        if: github.event_name == 'schedule'
+        if: matrix.tier == 'long'
         run: |
           sudo env "PATH=$PATH" tools/ci/install
           sudo apt-get install --yes clang haproxy podman

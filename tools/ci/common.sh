@@ -7,7 +7,8 @@ TOOLS=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 CACHE=${XDG_CACHE_HOME:-$HOME/.cache}/loadbalancer-ci
 # The servers keep their data, sockets and logs here. The path of a socket must be short.
 RUNTIME=${CI_RUNTIME_DIR:-/var/tmp/loadbalancer-ci}
-BASE_IMAGE=python:3.13-slim
+IMAGE_PYTHON_VERSION=3.13
+BASE_IMAGE=python:$IMAGE_PYTHON_VERSION-slim
 # The cache comes last, so that its newest Python does not become the default of uv.
 PATH=$PATH:/usr/sbin:$CACHE/bin
 
@@ -15,6 +16,7 @@ makefile_default() { sed -n "s/^$1 ?= //p" "$TOOLS/../../Makefile"; }
 
 # conda-forge builds Python with profile-guided optimization. The machine's Python may lack that, and is then slower.
 OPTIMIZED_PYTHON=$CACHE/python$(makefile_default OLDEST_PYTHON)/bin/python$(makefile_default OLDEST_PYTHON)
+IMAGE_PYTHON=$CACHE/python$IMAGE_PYTHON_VERSION/bin/python$IMAGE_PYTHON_VERSION
 
 log() { echo "${0##*/}: $*" >&2; }
 
