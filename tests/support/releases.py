@@ -66,10 +66,24 @@ def sample_releases(commits: Sequence[str], *values: object) -> list[object]:
 
 
 def extract_release(commit: str, folder: Path, paths: tuple[str, ...] = ("loadbalancer", "server")) -> Path:
-    """Write files of a release into a folder, and return the folder.
+    """Write files of a release into a folder, and return the folder."""
+    with _open_archive(commit, paths) as archive:
+        archive.extractall(folder, filter="data")
+    return folder
 
-    If the clone lacks the commit, the test is skipped, which counts as a failure in CI.
-    """
+
+def read_release(commit: str, *paths: str) -> dict[str, str]:
+    """Return the text of a release's files by their path. Each of `paths` may be a pattern."""
+    texts = {}
+    with _open_archive(commit, paths) as archive:
+        for member in archive:
+            if member.isfile() and (file := archive.extractfile(member)):
+                texts[member.name] = file.read().decode()
+    return texts
+
+
+def _open_archive(commit: str, paths: Sequence[str]) -> tarfile.TarFile:
+    """If the clone lacks the commit, the test is skipped, which counts as a failure in CI."""
     try:
         packed = subprocess.run(["git", "-C", ROOT, "archive", commit, *paths], capture_output=True)
     except FileNotFoundError:
@@ -77,9 +91,7 @@ def extract_release(commit: str, folder: Path, paths: tuple[str, ...] = ("loadba
     if packed.returncode:
         reason = packed.stderr.decode(errors="replace").strip()
         pytest.skip(f"commit {commit} cannot be read ({reason}); try `git fetch --unshallow`")
-    with tarfile.open(fileobj=BytesIO(packed.stdout)) as archive:
-        archive.extractall(folder, filter="data")
-    return folder
+    return tarfile.open(fileobj=BytesIO(packed.stdout))
 
 
 class Installation:

@@ -2,6 +2,8 @@
 
 A comment in a block's first line names its file, and the default is `lb.toml`. A `server.toml` goes through
 the loader of `serve`. Every other block goes through `up --dry-run`, so a server checks it too.
+
+The blocks of the releases that have `up` are checked in the same way, except that they may cause warnings.
 """
 
 import re
@@ -16,8 +18,10 @@ from loadbalancer.config.loader.sources import load_configuration
 from tests.support.fake_engine import FakeEngine
 from tests.support.folders import write_files
 from tests.support.harness import CommandResult, LoadBalancer, loadbalancer
+from tests.support.manual import list_released_examples
 from tests.support.middleware_rig import ANN_ENTRY
 from tests.support.readme import ROOT, find_examples
+from tests.support.releases import WITH_HOT_RESTART, WITH_PROJECTS
 
 PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md"))]
 EXAMPLES = {
@@ -83,22 +87,48 @@ def plan_project(servers: Servers, files: dict[str, str], *options: str) -> Comm
 
 @pytest.mark.parametrize("text", EXAMPLES.values(), ids=EXAMPLES)
 def test_example_is_accepted(text: str, servers: Servers, directory: Path) -> None:
+    assert check_example(text, servers, directory) == []
+
+
+def test_released_examples_are_accepted(servers: Servers, directory: Path) -> None:
+    examples = [
+        example
+        for example in list_released_examples(WITH_HOT_RESTART)
+        if example.language == "toml" and example.text not in EXAMPLES.values()
+    ]
+    assert examples
+    for example in examples:
+        # The manual of 1.1.0 also calls the files of `serve` `lb.toml`, and it shows fragments.
+        # `test_option_files_keep_their_meaning` covers those that 1.1.0 could load.
+        if example.source != WITH_PROJECTS or is_project(example.text):
+            check_example(example.text, servers, directory)
+
+
+def is_project(text: str) -> bool:
+    """Return whether a block consists of services that name their code."""
+    document = tomllib.loads(text)
+    if document.keys() != {"service"}:
+        return False
+    return all(table.keys() & {"build", "folder", "image"} for table in document["service"].values())
+
+
+def check_example(text: str, servers: Servers, directory: Path) -> list[str]:
+    """Check that a block is accepted, and return the warnings."""
     comment = re.match(r"\s*# (\S+\.toml)", text)
     name = Path(comment[1]).name if comment else "lb.toml"
     if name == "server.toml":
-        check_server_file(text, directory)
-        return
+        return check_server_file(text, directory)
     if name == "lb.staging.toml":
         production = find_examples("toml", "docs/guides/postgresql.md")[0]
         result = plan_project(servers, {"lb.toml": production, name: text}, "--destination", "staging")
     else:
         # The script for previews fills in the name.
         result = plan_project(servers, {"lb.toml": text.replace("PREVIEW", "shop-main")})
-    assert result.returncode == 0, result.stderr
-    assert "warning" not in result.stderr
+    assert result.returncode == 0, f"{text}\n{result.stderr}"
+    return [line for line in result.stderr.splitlines() if "warning" in line]
 
 
-def check_server_file(text: str, directory: Path) -> None:
+def check_server_file(text: str, directory: Path) -> list[str]:
     if text.startswith("# /etc/loadbalancer/"):
         # The reader adds these keys to the file from `setup`.
         text = f'empty = true\nadmin-listen = "unix:/run/loadbalancer/admin.sock"\n{text}'
@@ -106,7 +136,7 @@ def check_server_file(text: str, directory: Path) -> None:
     file.write_text(re.sub("/etc/loadbalancer|/usr/local/bin", str(directory), text))
     warnings: list[str] = []
     load_configuration({}, file, {}, warnings)
-    assert warnings == []
+    return warnings
 
 
 @pytest.mark.usefixtures("directory")
