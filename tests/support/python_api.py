@@ -47,7 +47,7 @@ def describe(value: object) -> Description:
     if not inspect.isclass(value):
         return {"": _describe_member(value)}
 
-    members = {}
+    members: Description = {}
     for owner in reversed(value.__mro__):
         if owner.__module__.partition(".")[0] in PACKAGES:
             members.update(_describe_own_members(owner))

@@ -133,11 +133,9 @@ def find_command_lines(text: str) -> Iterator[tuple[str, ...]]:
         if not (match := re.search(r"(?:^|^\$ |[;|&] |=\S+ |exec |bin/)loadbalancer ([a-z-].*)", line)):
             continue
 
-        lexer = shlex.shlex(match[1], posix=True, punctuation_chars="|&;<>")
-        lexer.whitespace_split = True
         arguments = []
-        for word in lexer:
-            if word[:1] in tuple("|&;<>"):
+        for word in shlex.split(match[1], comments=True):
+            if word.startswith(("|", "&", ";", "<", ">")):
                 break
             arguments.append(word)
         yield tuple(arguments)
