@@ -25,6 +25,8 @@ DEFAULT_ADDRESS = "http://127.0.0.1:5000"
 BAR_WIDTH = 40
 CONNECT_TIMEOUT = 5.0
 REQUEST_TIMEOUT = 60.0
+GC_THRESHOLD = 2_000_000
+"""The number of new objects that starts a garbage collection. 10,000 requests in flight have fewer."""
 
 LOST_CONNECTIONS_HINT = (
     "Some connections failed. If Docker publishes this port, its docker-proxy may have run out of open "
@@ -99,14 +101,15 @@ async def run_benchmark(url: str, requests: int, concurrency: int) -> LoadRecord
     load_balancer_before = await fetch_cpu_seconds(url)
     client_before = time.process_time()
 
-    # The garbage collector would scan the objects of all requests in flight again and again, and its pauses
-    # would count as latency.
-    gc.disable()
+    # By default, the garbage collector would scan the objects of all requests in flight again and again, and
+    # its pauses would count as latency.
+    default_threshold = gc.get_threshold()[0]
+    gc.set_threshold(GC_THRESHOLD)
     try:
         record = await send_requests(url, requests, concurrency)
         client_seconds = time.process_time() - client_before
     finally:
-        gc.enable()
+        gc.set_threshold(default_threshold)
     click.echo(format_report(record))
 
     times = [f"this client {client_seconds:.1f} s"]
