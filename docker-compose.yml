@@ -62,6 +62,7 @@ services:
   postgresql:
     image: postgres:17
     profiles: [postgresql]
+    attach: false # Its output would bury the load balancer's. To read it, run `docker compose logs postgresql`.
     environment:
       POSTGRES_USER: bookings
       POSTGRES_PASSWORD: bookings # only the replicas and the load balancer reach it
