@@ -14,6 +14,9 @@ from loadbalancer.util.clock_and_random import wall_time
 MAX_CHANGES = 2
 """The number of changes that are kept. Two are enough to show a crashed replica leave and return."""
 
+MERGE_SECONDS = 0.5
+"""Steps in one direction count as one change if each follows the last within this time."""
+
 
 @dataclass(frozen=True, slots=True)
 class MembershipChange:
@@ -57,5 +60,15 @@ class RingHistory:
         # The first replicas of a service reach the ring one by one. That is its start, and not a change.
         changed = before.keys() ^ after.keys()
         if not changed <= self._starting:
-            self.changes.append(MembershipChange(wall_time(), before, after))
+            self._append(MembershipChange(wall_time(), before, after))
         self._starting -= changed
+
+    def _append(self, change: MembershipChange) -> None:
+        # A large `/add` or `/rm` changes the ring in several quick steps. The user has asked for one change,
+        # and wants to see all the keys that it moved.
+        if self.changes and change.at - self.changes[-1].at < MERGE_SECONDS:
+            first, middle, last = self.changes[-1].before.keys(), change.before.keys(), change.after.keys()
+            if first < middle < last or first > middle > last:
+                change = MembershipChange(change.at, self.changes.pop().before, change.after)
+
+        self.changes.append(change)

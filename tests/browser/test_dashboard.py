@@ -64,6 +64,7 @@ async def test_add_restart_and_remove_replicas(page: Page, lb: LoadBalancer) -> 
     await confirm_dialog(page)
     await expect_success(page, 4)
     await expect(replica_row(page, "green")).to_have_count(0)
+    await expect(page.locator("[data-bar=ring] b")).to_have_text(f"{100 * shares[4]:.1f} %")
     await run_action(page, "remove", n="1", hostnames="blue")
     await expect_success(page, 3)
     await expect(page.locator("#rows tr")).to_have_count(3)

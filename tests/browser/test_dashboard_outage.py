@@ -74,6 +74,7 @@ async def test_open_page_follows_a_migration_that_fails(page: Page, tmp_path: Pa
         await open_dashboard(page, lb)
         await expect(page.locator("#place a")).to_have_attribute("href", f"http://shop.test:{lb.port}")
         await expect(page.locator("section.ring")).to_be_hidden()
+        await expect(page.locator("#deployment-list li")).to_have_count(1)
 
         write_shop(shop, 2, 'release-command = "sh migrate"')
         (shop / "migrate").write_text(

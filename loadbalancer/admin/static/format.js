@@ -55,13 +55,11 @@ export function time(when) {
   return new Date(when).toLocaleTimeString("en-GB");
 }
 
-/** Format the time between two ISO 8601 strings: 0.4 s, 12 s, 2 min 5 s. */
+/** Format the time between two ISO 8601 strings: under 1 s, 12 s, 2 min 5 s. */
 export function elapsed(start, end) {
-  const seconds = (Date.parse(end) - Date.parse(start)) / 1000;
-  if (seconds < 10) return `${seconds.toFixed(1)} s`;
-
-  const whole = Math.round(seconds);
-  return whole < 60 ? `${whole} s` : `${Math.floor(whole / 60)} min ${whole % 60} s`;
+  const seconds = Math.round((Date.parse(end) - Date.parse(start)) / 1000);
+  if (seconds < 1) return "under 1 s";
+  return seconds < 60 ? `${seconds} s` : `${Math.floor(seconds / 60)} min ${seconds % 60} s`;
 }
 
 /** Format a number with its noun: 1 slot, 2 slots. */

@@ -61,7 +61,8 @@ function writeEvent(event) {
 
 function kindOf(state) {
   if (state === "done") return "good";
-  return ["rolling-back", "rolled-back", "failed"].includes(state) ? "bad" : "";
+  if (state === "failed") return "bad";
+  return ["rolling-back", "rolled-back"].includes(state) ? "warn" : "";
 }
 
 /** Add an entry that comes from the dashboard itself. */

@@ -8,17 +8,20 @@ const MAX_NAMES = 3;
 /** The number of transfers to list. The others are added up. */
 const MAX_TRANSFERS = 6;
 
-/** Render the latest change. If it undoes the one before, as after a crash, render both. */
+/** Render the latest change. If it brings back the replicas that had just left, as after a crash, render both. */
 export function renderChanges(changes) {
   const [latest, previous] = changes.toReversed();
   if (!latest) return [element("li", { class: "hint", text: "Add or remove a replica to see how many keys move." })];
 
-  const isSame = (a, b) => JSON.stringify(a) === JSON.stringify(b);
-  const isReturn = previous && isSame(latest.joined, previous.left) && isSame(latest.left, previous.joined);
-  if (!isReturn) return [renderChange(latest, "joined", renderBars(latest))];
+  if (!previous || !isReturn(previous, latest)) return [renderChange(latest, "joined", renderBars(latest))];
 
   const summary = element("p", { text: `The same ${percent(latest.share)} of the keys moved back.` });
   return [renderChange(previous, "joined", renderBars(previous)), renderChange(latest, "returned", summary)];
+}
+
+function isReturn(previous, latest) {
+  const hasOtherChanges = Object.keys({ ...previous.joined, ...latest.left }).length > 0;
+  return !hasOtherChanges && JSON.stringify(latest.joined) === JSON.stringify(previous.left);
 }
 
 function renderChange(change, verb, effect) {

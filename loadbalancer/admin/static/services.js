@@ -144,8 +144,8 @@ function address({ addresses, urls, has_web: hasWeb }) {
 
 function describeVersion({ version, commit, drift, deploying }) {
   const note = deploying ? `deploying version ${deploying}` : drift.length && "differs from the configuration";
-  const text = [version, commit && shortCommit(commit)].filter(Boolean).join(" ") || "none yet";
-  return element("span", { text }, note ? element("small", { text: ` ${note}` }) : "");
+  const commitId = commit ? element("code", { text: ` ${shortCommit(commit)}` }) : "";
+  return element("span", { text: version || "none yet" }, commitId, note ? element("small", { text: ` ${note}` }) : "");
 }
 
 /** List what a service runs: its web replicas or their substitute, its process types and its cron jobs. */

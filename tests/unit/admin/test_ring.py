@@ -1,5 +1,6 @@
 """`/lb/ring` reports each replica's share, and where a key is routed."""
 
+import math
 import random
 from typing import Any
 
@@ -11,6 +12,7 @@ from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.routing.snapshot import Snapshot, snapshot_maker
 from loadbalancer.routing.upstream import Upstream
+from loadbalancer.status import ring_history
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from tests.support.admin.rig import create_admin
@@ -113,10 +115,11 @@ async def test_details_list_the_arcs_of_a_small_ring_and_around_a_key(ring: str,
     assert f"Server-{own['number']}" == key["order"][0]
 
 
-async def test_details_list_the_latest_changes_but_not_the_start() -> None:
+async def test_details_list_the_latest_changes_but_not_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ring_history, "MERGE_SECONDS", math.inf)
     backend = FakeBackend()
     options = FleetOptions(
-        snapshot_maker("consistent-hash", "classic", 1.25, random.Random(1)), replicas=3, capacity=4
+        snapshot_maker("consistent-hash", "classic", 1.25, random.Random(1)), replicas=3, capacity=5
     )
     fleet = Fleet(backend, backend, FakeEventRecorder(), options)
     app = create_admin(fleet, ServiceMetrics(), EventStream(), None)
@@ -124,14 +127,15 @@ async def test_details_list_the_latest_changes_but_not_the_start() -> None:
     try:
         await wait_until(lambda: len(fleet.snapshot.upstreams) == 3, 60)
         await fleet.add(1, ["blue"])
+        await fleet.add(1, ["green"])  # Quick steps in one direction are one change.
         (added,) = (await get_ring(app, "?details=true"))["changes"]
-        await fleet.remove(1, ["blue"])
+        await fleet.remove(2, ["blue", "green"])
         first, removed = (await get_ring(app, "?details=true"))["changes"]
     finally:
         await fleet.close()
 
     assert first == added
-    assert added["joined"] == removed["left"] == {"4": "blue"}
+    assert added["joined"] == removed["left"] == {"4": "blue", "5": "green"}
     assert added["share"] == removed["share"] > 0
-    assert added["modulo_share"] == 0.75
-    assert {transfer["target"] for transfer in added["transfers"]} == {4}
+    assert added["modulo_share"] == 0.8
+    assert {transfer["target"] for transfer in added["transfers"]} == {4, 5}
