@@ -31,6 +31,7 @@ from loadbalancer.control.config_commands import ConfigCommands
 from loadbalancer.control.dependencies import observe_dependencies
 from loadbalancer.control.desired_state import DesiredServices, LoadedConfig, ServiceEntry, index_by_name
 from loadbalancer.control.failure_causes import ConfigFailureCause, log_config_failure
+from loadbalancer.control.former_fleet import find_former_fleet
 from loadbalancer.control.htpasswd_reload import reload_users
 from loadbalancer.control.process_context import (
     BalancerProcessContext,
@@ -54,6 +55,7 @@ from loadbalancer.fleet.model.storage import StateStorage
 from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.message.trusted_proxies import TrustedProxies
 from loadbalancer.snapshot_publisher import SnapshotPublisher
+from loadbalancer.status.summary import Severity, StatusProblem
 from loadbalancer.status.traffic_sampler import run_samplers
 from loadbalancer.telemetry.webhook import WebhookSender
 from loadbalancer.tls.status import CertificateState
@@ -113,6 +115,7 @@ class ControlPlane:
         if settings.webhook is not None:
             self._webhook = WebhookSender(settings.webhook.get_secret_value(), new_token(4), wall_time)
         self._open_storage = open_storage
+        self._startup_problems: list[StatusProblem] = []
         self._manager = ServiceManager(context, self._create_controller)
         self._config = ConfigCommands(context, self._manager, find_platform)
         identify = TrustedProxies(settings.trusted_proxies).identify_for_admin
@@ -132,6 +135,7 @@ class ControlPlane:
             ],
             warnings=lambda: context.warnings,
             recovery=lambda: self._desired.recovery,
+            startup_problems=lambda: self._startup_problems,
             retired=lambda: self._desired.retired,
             owners=lambda: self._desired.owners,
             describe_change=lambda id: self._config.describe_change(current_service().service.name, id),
@@ -231,8 +235,7 @@ class ControlPlane:
         context = self._context
         loaded = context.loaded_config if context.has_started else context.startup_config
         fresh = context.settings.fresh and not context.has_started
-        storage_name = f"{context.settings.fleet}.{STATE_SERVICE_NAME}"
-        storage = await self._stack.enter_async_context(self._open_storage(storage_name))
+        storage = await self._stack.enter_async_context(self._open_service_list(context.settings.fleet))
         desired = await self._retire_all(storage) if fresh else await DesiredServices.load(storage)
         if desired is None and context.has_started:  # The previous leader ran an earlier release.
             served = (registered.service for registered in context.registry.services.values())
@@ -240,6 +243,8 @@ class ControlPlane:
             desired = DesiredServices(
                 given=LoadedConfig(services=services), wanted=services, services=services
             )
+        if desired is None and loaded is not None:
+            await self._warn_about_former_fleet(loaded)
         if desired is None and loaded is None:
             raise BackendError(context.config_error, code=ErrorCode.INVALID_OPTION)
         if desired is None or (loaded and not context.has_started and self._awaits_sample(desired)):
@@ -269,6 +274,20 @@ class ControlPlane:
         self._reload_subscription.enter_context(context.on_reload.subscribe(self._start_reload))
         if context.loaded_config is not loaded:  # A SIGHUP arrived in the meantime.
             self._start_reload(context.loaded_config)
+
+    def _open_service_list(self, fleet: str) -> AbstractAsyncContextManager[StateStorage]:
+        return self._open_storage(f"{fleet}.{STATE_SERVICE_NAME}")
+
+    async def _warn_about_former_fleet(self, loaded: LoadedConfig) -> None:
+        """Tell the user if this fleet starts without the state that an earlier release saved for it."""
+        former = await find_former_fleet(self._context.settings.fleet, loaded, self._open_service_list)
+        if former is None:
+            return
+
+        title = "the service started without its earlier state"
+        reason = f"that state is saved in the fleet {former.name}"
+        log.warning(title, code=LogCode.STATE_NOT_ADOPTED, reason=reason, remedy=former.remedy)
+        self._startup_problems.append(StatusProblem(Severity.WARN, title, reason, former.remedy))
 
     def _awaits_sample(self, desired: DesiredServices) -> bool:
         """Return whether the sample service is configured and nothing is stored, as after a start without the
