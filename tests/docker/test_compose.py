@@ -16,7 +16,7 @@ from loadbalancer.log_codes import LogCode
 from tests.support.docker.engine import list_containers
 from tests.support.docker.project import ComposeProject
 from tests.support.harness import eventually
-from tests.support.readme import run_console_examples
+from tests.support.readme import run_benchmark_example, run_console_examples
 
 pytestmark = pytest.mark.usefixtures("images")
 
@@ -92,9 +92,16 @@ def test_log_is_text_with_the_published_address_and_no_warning(project: ComposeP
 
 @pytest.mark.exclusive
 def test_readme_examples(project: ComposeProject) -> None:
+    run_console_examples("curl", project.port)
+
+    killed = project.wait_until_up(*NAMES)["Server-1"]
+    assert docker("inspect", "--format", "{{.Id}}", "Server-1").strip() == killed, "the name is this test's"
+    run_console_examples("docker", project.port)
+    eventually(lambda: project.wait_until_up(*NAMES)["Server-1"] != killed, "Server-1 is replaced")
+
     # The published port depends on the open file limit of the Docker daemon.
     address = docker("exec", f"{project.name}-lb-1", "hostname", "-i").strip()
-    run_console_examples(project.port, benchmark_address=f"{address}:5000")
+    run_benchmark_example(project.port, f"{address}:5000")
 
 
 def test_load_balancer_log_has_size_limits(project: ComposeProject) -> None:

@@ -46,19 +46,30 @@ def run_in_shell(command: str, port: int, directory: Path = ROOT) -> str:
     return result.stdout
 
 
-def run_console_examples(port: int, benchmark_address: str = "", *, has_benchmark: bool = True) -> None:
-    """Run every command that the README shows with its output against three sample replicas, and compare.
+def find_console_steps() -> dict[str, list[tuple[str, str]]]:
+    """Return the commands that the README shows with their output, in order, by the program that they run."""
+    steps: dict[str, list[tuple[str, str]]] = {"curl": [], "docker": [], "make": []}
+    for command, shown in split_steps("".join(find_examples("console"))):
+        program = "curl" if "curl " in command else command.split()[0]
+        steps[program].append((command, shown))
+    return steps
 
-    The benchmark sends its 10,000 concurrent requests to `benchmark_address`, or else to `port`. They time
-    out on a busy machine, so a test that has the benchmark must be `exclusive`.
-    """
-    steps = split_steps("".join(find_examples("console")))
-    assert len(steps) == 5
+
+def run_console_examples(program: str, port: int) -> None:
+    """Run the README's commands of one program against three sample replicas, and compare their output."""
+    steps = find_console_steps()[program]
+    assert steps
     for command, shown in steps:
-        if not command.startswith("make load"):
-            assert _mask_random_names(run_in_shell(command, port)) == _mask_random_names(shown)
-        elif has_benchmark:
-            check_benchmark(command, port, benchmark_address)
+        assert _mask_random_names(run_in_shell(command, port)) == _mask_random_names(shown)
+
+
+def run_benchmark_example(port: int, address: str = "") -> None:
+    """Run the README's benchmark against `address`, or else against `port`.
+
+    Its 10,000 concurrent requests time out on a busy machine, so the calling test must be `exclusive`.
+    """
+    ((command, _),) = find_console_steps()["make"]
+    check_benchmark(command, port, address)
 
 
 def _mask_random_names(output: str) -> str:

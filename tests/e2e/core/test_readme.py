@@ -20,6 +20,7 @@ from tests.support.readme import (
     find_commands,
     find_examples,
     make_environment,
+    run_benchmark_example,
     run_console_examples,
     run_in_shell,
     split_steps,
@@ -34,6 +35,7 @@ class Checkout:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.port = free_port()
+        self.log = folder / "log"
         for name in ("Makefile", "server"):
             (folder / name).symlink_to(ROOT / name)
         (folder / ".venv").symlink_to(sys.prefix)
@@ -41,10 +43,11 @@ class Checkout:
     @contextmanager
     def serve(self, command: str, replicas: int) -> Iterator[None]:
         """Run a command that starts a load balancer, and end it as Ctrl-C does."""
-        environment = make_environment(LB_PORT=str(self.port), XDG_STATE_HOME=str(self.folder / "state"))
+        environment = make_environment(
+            LB_PORT=str(self.port), LB_LOG_FORMAT="text", XDG_STATE_HOME=str(self.folder / "state")
+        )
         argv = ["sh", "-c", "exec " + command.replace("make run", f"make run {NO_INSTALLATION}")]
-        log = self.folder / "log"
-        with log.open("w") as file:
+        with self.log.open("w") as file:
             process = subprocess.Popen(
                 argv, cwd=self.folder, env=environment, stderr=file, start_new_session=True
             )
@@ -58,8 +61,8 @@ class Checkout:
             if process.poll() is None:
                 os.killpg(process.pid, signal.SIGINT)
             process.wait(WAIT_TIMEOUT)
-            print(log.read_text())  # pytest shows it after a failure.
-        assert "Traceback" not in log.read_text()
+            print(self.log.read_text())  # pytest shows it after a failure.
+        assert "Traceback" not in self.log.read_text()
 
     def _count_replicas(self) -> int | None:
         try:
@@ -69,6 +72,25 @@ class Checkout:
         if response.status != 200:
             return None
         return sum(int(service["up"]) for service in response.json["message"]["services"])
+
+
+def kill_and_compare_log(checkout: Checkout) -> None:
+    """Kill the process of `Server-1`, and wait for each line of the log that the README shows."""
+    replicas = request(checkout.port, "GET", "/lb/replicas").json["message"]["replicas"]
+    (process_id,) = (int(replica["id"]) for replica in replicas if replica["hostname"] == "Server-1")
+    os.kill(process_id, signal.SIGKILL)
+
+    (shown,) = find_examples("text")
+    shown = shown.replace(" (exit code 137)", "")  # Only a container has an exit code after a signal.
+    lines = mask_numbers(shown).replace("N:N:N  ", "").splitlines()  # A file gets another format of time.
+    eventually(
+        lambda: all(line in mask_numbers(checkout.log.read_text()) for line in lines),
+        "the log has the README's lines",
+    )
+
+
+def mask_numbers(log: str) -> str:
+    return re.sub(r"\d+(\.\d+)?", "N", log)
 
 
 def deploy_and_roll_back(shop: Path, port: int) -> None:
@@ -113,16 +135,25 @@ def read_first_event(command: str, port: int) -> str:
 def test_benchmark_loses_no_request(tmp_path: Path) -> None:
     checkout = Checkout(tmp_path)
     with checkout.serve("make run", replicas=3):
-        run_console_examples(checkout.port)
+        run_console_examples("curl", checkout.port)
+        run_benchmark_example(checkout.port)
 
 
+@pytest.mark.wording
 @pytest.mark.timeout(900)
 def test_examples_work_in_order(tmp_path: Path) -> None:
     checkout = Checkout(tmp_path)
     port = checkout.port
     with checkout.serve("make run", replicas=3):
-        run_console_examples(port, has_benchmark=False)
+        run_console_examples("curl", port)
         assert request(port, "GET", "/lb/").status == 200
+        kill_and_compare_log(checkout)
+
+    # `test_coursework_preset.py` checks the distribution, and `test_compose.py` the Compose command.
+    _, preset = find_commands("docker compose --env-file")
+    with checkout.serve(preset, replicas=3):
+        assert re.fullmatch(r"Hello from Server: \d", request(port, "GET", "/home").json["message"])
+
     with checkout.serve("loadbalancer serve --empty", replicas=0):
         deploy_and_roll_back(tmp_path / "shop", port)
 
