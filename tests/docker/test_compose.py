@@ -10,10 +10,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from analysis.harness.docker_cli import docker
+from analysis.harness.docker_cli import docker, remove_fleet_state
 from loadbalancer.backends.docker.log_limits import DEFAULT_LOG_LIMITS
 from loadbalancer.log_codes import LogCode
-from tests.support.docker.engine import list_containers
+from tests.support.docker.engine import ROOT, list_containers
 from tests.support.docker.project import ComposeProject
 from tests.support.harness import eventually
 from tests.support.readme import run_benchmark_example, run_console_examples
@@ -55,10 +55,27 @@ def collect_greetings(project: ComposeProject, requests: int = 60) -> set[str]:
     return {project.call("GET", "/home").json["message"] for _ in range(requests)}
 
 
-def test_sample_replicas_can_report_their_numbers() -> None:
-    with ComposeProject(LB_ENV="HOME_ID=number") as numbered:
-        numbered.wait_until_up(*NAMES)
-        assert collect_greetings(numbered) == {f"Hello from Server: {number}" for number in (1, 2, 3)}
+def test_each_variant_has_its_own_state() -> None:
+    coursework = ("--env-file", str(ROOT / "server/coursework/fleet.env"))
+
+    with ComposeProject() as project:
+        try:
+            project.wait_until_up(*NAMES)
+            assert project.call("DELETE", "/rm", {"n": 2}).status == 200
+
+            # Without `down`, Compose replaces the load balancer, which must not leave its replicas behind.
+            project.run(*coursework, "up", "--detach")
+            project.wait_until_up(*NAMES)
+            greeting = project.call("GET", "/home").json["message"]
+            assert greeting in {f"Hello from Server: {number}" for number in (1, 2, 3)}
+            assert list_containers(project.fleet) == []
+
+            project.run("up", "--detach")
+            project.wait_until_up("Server-1")
+            assert project.call("GET", "/home").json["message"] == "Hello from Server: Server-1"
+        finally:
+            project.run("down")
+            remove_fleet_state(f"{project.name}-coursework")
 
 
 def test_serves_with_three_named_containers(project: ComposeProject) -> None:
