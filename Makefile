@@ -53,7 +53,7 @@ ifeq ($(filter $(OWN_SERVICE_OPTIONS),$(ARGS))$(filter $(OWN_SERVICE_VARIABLES),
 run: export LB_FLEET ?= sample
 endif
 # The stateful sample services need more packages than the sample replica.
-run: $(VENV)/.installed$(if $(findstring server/,$(ARGS) $(LB_CONFIG)),-server) ## serve three local replicas on http://127.0.0.1:5000 (ARGS="--replicas 5")
+run: $(VENV)/.installed$(if $(findstring server/,$(subst server/coursework/,,$(ARGS) $(LB_CONFIG))),-server) ## serve three local replicas on http://127.0.0.1:5000 (ARGS="--replicas 5")
 	@PATH="$(abspath $(BIN)):$$PATH" exec $(BIN)/loadbalancer serve $(ARGS)
 
 load: $(VENV)/.installed ## send 10,000 requests, and count them by replica (ARGS=URL)

@@ -33,6 +33,7 @@ exec python -m pytest -n 2 --dist loadscope \
   tests/e2e/deploy/test_deploy.py \
   tests/e2e/protocols/test_http2.py \
   tests/e2e/protocols/test_http3_protocol.py \
+  tests/e2e/samples/test_sample_replica.py \
   tests/unit/admin \
   tests/unit/backends/docker/test_engine_client.py \
   tests/unit/util/test_fifo_lock.py \
