@@ -17,6 +17,7 @@ The modules, in reading order:
 - `startup`: loads the saved state, or creates the first one.
 - `replica_count`: applies the configured replica count.
 - `replica_manager`: membership changes (`/add`, `/rm`, scaling) and restarts.
+- `resize_log`: logs the outcome of `/add` and `/rm`.
 - `reconcile`: starts and stops instances to match the desired state.
 - `health`: active and passive health checks.
 - `jobs`: runs commands to completion in a version.
