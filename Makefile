@@ -38,7 +38,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := overview
 .PHONY: overview help run load quick test test-extended test-all long test-long coverage fuzz fuzz-compiled fuzz-speedups fuzz-history fuzz-changes
 .PHONY: test-unlocked test-newest test-lowest
-.PHONY: chaos soak compiled compile copy-compiled test-compiled wheels release bench analysis docs check hooks format lock clean
+.PHONY: chaos soak compiled compile copy-compiled test-compiled wheels release bench analysis docs pictures check hooks format lock clean
 
 overview: TARGETS = run|load|test|docs
 help: TARGETS = [a-z-]+
@@ -157,6 +157,9 @@ docs: $(DOCS_VENV)/.installed ## build the manual as a site in build/site; a war
 	rm -rf build/site
 	$(DOCS_VENV)/bin/sphinx-build --quiet --fail-on-warning --fresh-env --conf-dir docs --doctree-dir build/doctrees . build/site
 	@echo "Open build/site/index.html in a browser."
+
+pictures: $(VENV)/.installed-dev ## take the pictures of the dashboard in docs/ again (needs Chromium)
+	$(BIN)/python -m tools.dashboard_pictures
 
 check: $(VENV)/.installed-dev ## check format, lint, types, imports, unused code, dependencies and the wheel
 	$(BIN)/ruff format --check .
