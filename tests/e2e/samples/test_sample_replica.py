@@ -87,6 +87,7 @@ def test_the_preface_may_arrive_in_pieces(port: int) -> None:
 def test_upgrades_to_http2(port: int) -> None:
     protocol = h2.connection.H2Connection()
     settings = protocol.initiate_upgrade_connection()
+    assert settings is not None
     upgrade = b"Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: %b\r\n" % settings
 
     with socket.create_connection(("127.0.0.1", port), timeout=WAIT_TIMEOUT) as client:
