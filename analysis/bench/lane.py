@@ -35,6 +35,7 @@ from loadbalancer.proxy.services.accounting import RequestAccounting
 from loadbalancer.proxy.services.route_table import RouteTable
 from loadbalancer.proxy.upstream.http1 import Http1UpstreamConnection
 from loadbalancer.proxy.upstream.http1_pool import Http1Pool
+from loadbalancer.routing.server_kind import ServerKind
 from loadbalancer.routing.snapshot import snapshot_maker
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.snapshot_publisher import SnapshotPublisher
@@ -193,6 +194,8 @@ async def measure_exchanges(
         RuntimeError: The proxy did not forward a request or response.
     """
     upstreams = [Upstream(f"Server-{n}", n, "127.0.0.1", 5_000 + n) for n in (1, 2, 3)]
+    for upstream in upstreams:
+        upstream.record_server_kind(ServerKind.KEEP_ALIVE)
     make = snapshot_maker("consistent-hash", "default", 1.25, random.Random(1))
     source = SnapshotPublisher(make(upstreams), lambda: False)
     accounting = RequestAccounting(ServiceMetrics())

@@ -37,6 +37,7 @@ from loadbalancer.proxy.services.accounting import RequestAccounting
 from loadbalancer.proxy.services.registry import ServiceRegistry, make_snapshot_factory
 from loadbalancer.proxy.services.request_recorder import RequestRecorder
 from loadbalancer.proxy.services.telemetry_setup import open_request_recorder
+from loadbalancer.routing.server_kind import ServerKind
 from loadbalancer.routing.snapshot import Snapshot, snapshot_maker
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.snapshot_publisher import SnapshotPublisher
@@ -280,7 +281,12 @@ def _encode(head: str) -> bytes:
 
 
 def _make_upstreams(ports: list[int]) -> list[Upstream]:
-    return [Upstream(f"Server-{number}", number, "127.0.0.1", port) for number, port in enumerate(ports, 1)]
+    upstreams = [
+        Upstream(f"Server-{number}", number, "127.0.0.1", port) for number, port in enumerate(ports, 1)
+    ]
+    for upstream in upstreams:
+        upstream.record_server_kind(ServerKind.KEEP_ALIVE)
+    return upstreams
 
 
 def fill_ring() -> Snapshot:

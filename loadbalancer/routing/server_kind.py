@@ -1,33 +1,38 @@
-"""Recognizes the servers that must be shielded from slow clients, for `buffering = "auto"`."""
+"""The kinds of server, which decide whether bodies are buffered and which requests may reuse a connection."""
 
 import re
 from enum import IntEnum
 
-_find_gunicorn = re.compile(rb"\nserver:[ \t]*gunicorn", re.IGNORECASE).search
+_find_wsgi_server = re.compile(rb"\nserver:[ \t]*(?:gunicorn|wsgiserver)", re.IGNORECASE).search
 
 
 class ServerKind(IntEnum):
-    """What a server's responses have shown about it.
-
-    A higher value overrules a lower one. Any server closes a connection now and then, so one response that
-    keeps it open settles the question. Proxy processes and standbys receive these numbers.
-    """
+    """What a server has shown about itself. Proxy processes and standbys receive these numbers."""
 
     UNKNOWN = 0
     CLOSING = 1
-    """It has closed the connection after each response, as servers do whose connections occupy a worker."""
+    """It closes the connection after a response, as servers do whose connections occupy a worker. Some, such
+    as uWSGI, do not announce that.
+    """
     KEEP_ALIVE = 2
-    GUNICORN = 3
-    """Its threaded workers keep connections open, but a slow client occupies a thread all the same."""
+    """It has responded to a second request on one connection."""
+    WSGI = 3
+    """It is gunicorn or Django's development server. These may keep connections open, and announce each
+    close. But a slow client occupies a thread all the same, and Django takes a chunked body for empty.
+    """
+    GUNICORN = WSGI
+    """An earlier name of `WSGI`."""
 
 
-BUFFERED_KINDS = frozenset({ServerKind.CLOSING, ServerKind.GUNICORN})
+BUFFERED_KINDS = frozenset({ServerKind.UNKNOWN, ServerKind.CLOSING, ServerKind.WSGI})
 
 
 def classify_server(head: bytes, keeps_alive: bool) -> ServerKind:
-    """Classify a server by the head of its response to a request that allowed keep-alive."""
-    if _find_gunicorn(head):
-        return ServerKind.GUNICORN
+    """Classify a server by the head of a response, and by whether it has served a second request on the same
+    connection.
+    """
+    if _find_wsgi_server(head):
+        return ServerKind.WSGI
     return ServerKind.KEEP_ALIVE if keeps_alive else ServerKind.CLOSING
 
 

@@ -15,6 +15,7 @@ from loadbalancer.config.service_options import ServiceOptions
 from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.proxy.services.registry import RegisteredService, ServiceRegistry, make_snapshot_factory
 from loadbalancer.routing.origin import Origin
+from loadbalancer.routing.server_kind import ServerKind
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.snapshot_publisher import SnapshotPublisher
 from loadbalancer.telemetry.counters import Counters
@@ -230,7 +231,8 @@ class RotationFollower:
             changed |= upstream.weight != member.weight
             upstream.share, upstream.weight, upstream.version = member.share, member.weight, member.version
             upstream.request_headers = member.request_headers
-            upstream.record_server_kind(member.server_kind)
+            if upstream.server_kind is ServerKind.UNKNOWN:  # Afterwards, this process has newer evidence.
+                upstream.record_server_kind(member.server_kind)
         self._blocked = rotation.blocked
         if changed:
             self._in_rotation, self._fallbacks = in_rotation, fallbacks

@@ -15,6 +15,7 @@ from itertools import count
 
 from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.proxy.services.registry import ServiceRegistry
+from loadbalancer.routing.server_kind import ServerKind
 from loadbalancer.routing.snapshot import SnapshotSource
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.telemetry.metrics import RequestCounts, ServiceMetrics
@@ -35,6 +36,8 @@ class _Lease:
 
     upstream: Upstream
     in_flight: int = 0
+    server_kind: ServerKind = ServerKind.UNKNOWN
+    """The kind of server that the process last reported."""
 
     @property
     def has_oldest(self) -> bool:
@@ -251,7 +254,12 @@ class ServiceLeases:
         upstream = lease.upstream
         upstream.add_in_flight(member.in_flight - lease.in_flight)
         lease.in_flight = member.in_flight
-        upstream.record_server_kind(member.server_kind)
+
+        # Every report repeats the process's verdict, which must not undo a newer one from another process.
+        if member.server_kind is not lease.server_kind:
+            lease.server_kind = member.server_kind
+            upstream.record_server_kind(member.server_kind)
+
         work = upstream.work
         work.abandoned += member.abandoned
         work.timeouts += member.timeouts

@@ -22,6 +22,7 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import is_resource_exhaustion
 from loadbalancer.fleet.health.probe_http1 import HeartbeatProtocol
+from loadbalancer.fleet.health.probe_keep_alive import KeepAliveProbe
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.log_codes import LogCode
@@ -178,14 +179,15 @@ class HeartbeatProber:
     async def identify(self, host: str, port: int, spec: ServiceSpec) -> ServerKind:
         """Find out what kind of server a replica is. A heartbeat cannot, because it asks for a close."""
         if spec.is_http2:
-            return ServerKind.UNKNOWN
+            return ServerKind.KEEP_ALIVE
+
         config = self._config.for_spec(spec)
-        exchange = HeartbeatProtocol(_format_request(config, host, port, connection="keep-alive"))
-        with closing(exchange), suppress(OSError):  # The first response to a client then decides.
+        exchange = KeepAliveProbe(_format_request(config, host, port, connection="keep-alive"))
+        with closing(exchange), suppress(OSError):  # The requests of clients then decide.
             async with asyncio.timeout(IDENTIFY_TIMEOUT_SECONDS):
                 await connect(exchange, host, port, config.origin)
                 await exchange.closed
-        return exchange.get_server_kind()
+        return exchange.kind
 
     async def _probe_connection(self, host: str, port: int, config: HeartbeatConfig) -> HeartbeatOutcome:
         try:

@@ -9,8 +9,6 @@ import asyncio
 import re
 from typing import NamedTuple, cast
 
-from loadbalancer.routing.server_kind import ServerKind, classify_server
-
 MAX_RESPONSE_BYTES = 1 << 18
 
 BODY_TIMEOUT_SECONDS = 0.02
@@ -24,7 +22,6 @@ _MALFORMED_HEADER = re.compile(rb"\n[^\s:][^:\n]*\n")
 _LOAD_HEADER = re.compile(rb"\nx-load:([^\n]*)", re.IGNORECASE)
 _ERROR_CODE_HEADER = re.compile(rb"\nx-lb-error-code: *(\w+)", re.IGNORECASE)
 _LOCATION_HEADER = re.compile(rb"\nlocation: *([!-~]+)\s*?\n", re.IGNORECASE)
-_CONNECTION_HEADER = re.compile(rb"\nconnection:([^\n]*)")
 _CONTENT_LENGTH = re.compile(rb"\ncontent-length: *(\d{1,18})", re.IGNORECASE)
 
 _HTTP2_SETTINGS_FRAME = b"\x04\x00\x00\x00\x00\x00"
@@ -130,15 +127,6 @@ class HeartbeatProtocol(asyncio.Protocol):
         if error is not None:
             self.response = self.response or str(error)
         self.close()
-
-    def get_server_kind(self) -> ServerKind:
-        """Classify the server by its response. The request must have allowed keep-alive."""
-        if not isinstance(self.response, HeartbeatResponse):
-            return ServerKind.UNKNOWN
-        head = _HEAD_END.split(self._buffer.lstrip(b"\r\n"), maxsplit=1)[0].lower()
-        options = b",".join(_CONNECTION_HEADER.findall(head))
-        keeps_alive = b"keep-alive" in options if head.startswith(b"http/1.0") else b"close" not in options
-        return classify_server(head, keeps_alive)
 
     def close(self) -> None:
         if self._close_timer is not None:

@@ -5,7 +5,7 @@ upstream that responded with 404, so a skew retry affects neither health checks 
 does not change the client's sticky session either.
 """
 
-from typing import Any, Final
+from typing import Any
 
 from loadbalancer.errors import (
     ResourcesExhaustedError,
@@ -38,13 +38,8 @@ from loadbalancer.proxy.upstream.channel import HandlerSteps, UpstreamChannel
 from loadbalancer.proxy.upstream.connector import UpstreamConnector
 from loadbalancer.proxy.upstream.http1_pool import Http1Pool
 from loadbalancer.proxy.upstream.http2_pool import Http2Pool
-from loadbalancer.routing.server_kind import ServerKind, classify_server
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.telemetry.request_record import RequestTimeline, UpstreamAttempt
-
-# Enum member lookups are slow, so the hot path uses these constants.
-_UNKNOWN_KIND: Final = ServerKind.UNKNOWN
-_CLOSING_KIND: Final = ServerKind.CLOSING
 
 
 def try_upstream(
@@ -70,7 +65,6 @@ def try_upstream(
     try:
         pool = _get_pool(session, service, upstream)
         channel = _take_open_channel(session, pool, retry_state, upstream)
-        is_new_connection = channel is None
         if channel is None:
             ensure_timeline(service, retry_state, stats, upstream, started_at)
             channel = yield from acquire_channel(session, pool, stats, upstream)
@@ -78,8 +72,6 @@ def try_upstream(
         chunk: ResponseChunk = yield
         while (head := session.process_heads(chunk)) is None:
             chunk = yield
-        if is_new_connection:
-            _record_server_kind(upstream, head)
         if session.skew_retry is not None:
             yield from _finish_skew_retry(session, session.skew_retry, upstream, channel, head, chunk, stats)
             return None
@@ -268,16 +260,6 @@ def _send_request(
         session.send_upstream(channel, upstream)
     finally:
         request.outgoing = head
-
-
-def _record_server_kind(upstream: Upstream, head: ResponseHead) -> None:
-    """Classify a server that the control plane has not, for example because the leader runs an earlier
-    release. Also correct the verdict on a server that closes only some connections, such as those of a 404.
-    """
-    kind = upstream.server_kind
-    keeps_alive = head.info.keep_alive
-    if (kind is _UNKNOWN_KIND and head.info.status != 101) or (keeps_alive and kind is _CLOSING_KIND):
-        upstream.record_server_kind(classify_server(head.outgoing, keeps_alive or upstream.http2))
 
 
 def _add_response_headers(

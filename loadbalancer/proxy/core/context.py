@@ -35,6 +35,7 @@ from loadbalancer.proxy.transport.spool import MAX_TOTAL_BYTES, SpoolStorage
 from loadbalancer.proxy.upstream.channel import HandlerRunner
 from loadbalancer.proxy.upstream.http1_pool import Http1Pool
 from loadbalancer.proxy.upstream.http2_pool import Http2Pool
+from loadbalancer.proxy.upstream.keep_alive import KeepAliveTracker
 from loadbalancer.routing.upstream import Upstream, authority
 from loadbalancer.telemetry.request_counters import ByteCounters
 from loadbalancer.telemetry.throttled_log import ThrottledLog
@@ -294,6 +295,7 @@ class ProxyContext(CoarseClock):
                 service.limits,
                 self.batch,
             )
+            pool.keep_alive = KeepAliveTracker(upstream)
             pool.origin = upstream.origin
             pool.open_counts = self.counters.open_connections
             upstream.on_retired.append(lambda: self._close_pool(upstream))

@@ -10,5 +10,6 @@ The modules, in reading order:
 - `pinned`: connection pinning for connection-bound authentication (NTLM).
 - `http2_pool`: the HTTP/2 connection pool of one replica.
 - `idle_timeout`: learns how long a replica keeps idle connections open.
+- `keep_alive`: learns whether a replica keeps connections open at all.
 - `http2`: an HTTP/2 connection and its streams.
 """

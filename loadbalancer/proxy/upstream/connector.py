@@ -19,6 +19,7 @@ from loadbalancer.net.upstream_tls import connect, connect_address
 from loadbalancer.proxy.message.limits import ProxyLimits
 from loadbalancer.proxy.transport.acceptor import UPSTREAM_KEEPALIVE, enable_tcp_keepalive
 from loadbalancer.proxy.upstream.connect_attempts import ConnectAttempt, ConnectAttempts, OutcomeCallback
+from loadbalancer.proxy.upstream.keep_alive import KeepAliveTracker
 from loadbalancer.routing.origin import Origin
 
 ConnectionT = TypeVar("ConnectionT")
@@ -45,6 +46,10 @@ class UpstreamConnector(ABC, Generic[ConnectionT, ChannelT]):
         self.name = name
         self.origin: Origin | None = None
         """The TLS settings and `Host` header of an external server, or None for a replica of our own."""
+        self.keep_alive: KeepAliveTracker | None = None
+        """Learns whether the replica keeps connections open. It is None where that is certain: for HTTP/2,
+        and for the admin application.
+        """
         self.open_counts: Counter[str] = Counter()
         """The open-connections metric. This pool counts its connections under the key "replica"."""
         self.pinned: set[ConnectionT] = set()

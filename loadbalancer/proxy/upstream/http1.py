@@ -23,7 +23,7 @@ from loadbalancer.proxy.http1.client import (
 from loadbalancer.proxy.message.raw_head import Header
 from loadbalancer.proxy.message.request import ProxyRequest
 from loadbalancer.proxy.message.request_body import MAX_REPLAY_BYTES
-from loadbalancer.proxy.message.response import ResponseChunk
+from loadbalancer.proxy.message.response import ResponseChunk, ResponseHead
 from loadbalancer.proxy.transport.batching import FULL_READ_BYTES, BatchedTransport, BatchReceiver, IoBatch
 from loadbalancer.proxy.upstream.channel import HandlerRunner, UpstreamChannel
 from loadbalancer.proxy.upstream.connector import UpstreamConnector
@@ -74,6 +74,7 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
         "_status",
         "_tls",
         "_upload_socket",
+        "has_kept_alive",
         "idle_since",
         "is_authenticated",
         "is_reused",
@@ -93,6 +94,8 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
         """Whether the connection has already carried a response. If such a connection closes, the cause may
         be the replica's idle timeout rather than a failure.
         """
+        self.has_kept_alive = False
+        """Whether the replica has responded to a second request on the connection."""
         self.is_authenticated = False
         """Whether NTLM or a similar scheme, which authenticates the whole connection, has been used. If so,
         no other client may use the connection.
@@ -138,6 +141,7 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
         if head is None:
             return chunk
         self._status = head.info.status
+        self._track_keep_alive(head)
         if self._upload_socket is not None:
             self._is_response_early = not self._is_request_delivered()
         elif self._status == 101:
@@ -262,7 +266,17 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
             self.is_reused = True
             self.pool.release(self)
         else:
-            self._discard()
+            self.discard()
+
+    def discard(self) -> None:
+        """End a connection that the replica would have kept open."""
+        self.parser.state = CLOSED
+        # The side that closes first blocks a port for a minute, except on loopback. A few hundred errors per
+        # second would use up all ports. A reset blocks none, and both messages have arrived.
+        if self.pool.is_remote and not self._is_response_early:
+            self.transport.abort()
+        else:
+            self.transport.close()
 
     def abort(self) -> None:
         """Give up on the response. A request or tunnel direction that is complete is still delivered."""
@@ -285,18 +299,19 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
 
     # Internals
 
+    def _track_keep_alive(self, head: ResponseHead) -> None:
+        tracker = self.pool.keep_alive
+        if tracker is None:
+            return
+
+        if not self.is_reused:
+            tracker.record_first_response(head)
+        elif head.info.status != 408:  # A 408 may only announce the close of an idle connection.
+            self.has_kept_alive = True
+            tracker.record_reuse()
+
     def _is_request_delivered(self) -> bool:
         return self._is_request_sent and not get_undelivered_size(self.transport)
-
-    def _discard(self) -> None:
-        """End a connection that the replica would have kept open."""
-        self.parser.state = CLOSED
-        # The side that closes first blocks a port for a minute, except on loopback. A few hundred errors per
-        # second would use up all ports. A reset blocks none, and both messages have arrived.
-        if self.pool.is_remote and not self._is_response_early:
-            self.transport.abort()
-        else:
-            self.transport.close()
 
     def _apply_connection_headers(self, driver: HandlerRunner, chunk: ResponseChunk) -> ResponseChunk:
         """Record whether the response authenticates the whole connection (NTLM), and return the chunk to

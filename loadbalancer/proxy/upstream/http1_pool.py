@@ -93,13 +93,21 @@ class Http1Pool(UpstreamConnector[Http1UpstreamConnection, Http1UpstreamConnecti
         """Remove and return the most recently used idle connection, or return None if there is none.
 
         With `require_fresh`, also return None if the replica might be about to close that connection (see
-        `idle_timeout`).
+        `keep_alive` and `idle_timeout`).
         """
         idle = self._idle
         while idle:
             connection = idle.pop()
             if connection.parser.state is _CLOSED or connection.transport.is_closing():
                 continue
+            if require_fresh and self._may_close_unannounced(connection):
+                # The request opens a connection, which joins the pool afterwards. One must leave in return,
+                # or the pool would grow with each request. The oldest stays, to show whether it is kept open.
+                if idle:
+                    connection.discard()
+                else:
+                    idle.append(connection)
+                return None
             if require_fresh and self._clock.now - connection.idle_since > FRESH_SECONDS:
                 if self._clock.now - connection.idle_since > self._replica_timeout.safe_seconds:
                     idle.append(connection)
@@ -186,19 +194,27 @@ class Http1Pool(UpstreamConnector[Http1UpstreamConnection, Http1UpstreamConnecti
             connection.transport.close()
             return
         connection.idle_since = self._clock.now
-        if self._waiters and self._wake_waiter(connection):
-            return
+        if self._waiters:
+            # A waiting request may not be retryable, so it gets the file descriptor instead.
+            if self._may_close_unannounced(connection):
+                connection.discard()
+                self._wake_waiter(None)
+                return
+            if self._wake_waiter(connection):
+                return
         self._idle.append(connection)
 
     def on_closed_while_idle(self, connection: Http1UpstreamConnection) -> None:
         if connection.is_reused and not connection.is_authenticated:
             clock = self._clock
             self._replica_timeout.record_closed(clock.previous_tick - connection.idle_since, clock.now)
+            self._track_close(connection)
 
     def on_closed_before_response(self, connection: Http1UpstreamConnection) -> None:
         if connection.is_reused and not connection.is_authenticated:
             clock = self._clock
             self._replica_timeout.record_lost_race(clock.previous_tick - connection.idle_since, clock.now)
+            self._track_close(connection)
 
     def close_idle(self, now: float) -> None:
         """Close the connections that have exceeded the idle timeout at time `now`."""
@@ -207,6 +223,8 @@ class Http1Pool(UpstreamConnector[Http1UpstreamConnection, Http1UpstreamConnecti
             idle[0].parser.state is _CLOSED or now - idle[0].idle_since > self._get_idle_timeout()
         ):
             connection = idle.popleft()
+            if self.keep_alive is not None and connection.is_reused and not connection.is_closing:
+                self.keep_alive.record_kept_open()
             connection.parser.state = _CLOSED  # This close says nothing about the replica.
             connection.transport.close()
         if idle and idle[0].is_reused and not idle[0].transport.is_closing():
@@ -235,6 +253,16 @@ class Http1Pool(UpstreamConnector[Http1UpstreamConnection, Http1UpstreamConnecti
 
     def _keep_unclaimed(self, connection: Http1UpstreamConnection) -> None:
         self.release(connection)
+
+    def _may_close_unannounced(self, connection: Http1UpstreamConnection) -> bool:
+        """Return whether the replica may close `connection` only because it has responded on it."""
+        return connection.is_reused and self.keep_alive is not None and not self.keep_alive.is_reuse_safe
+
+    def _track_close(self, connection: Http1UpstreamConnection) -> None:
+        """Count a close by the replica against its keep-alive, unless an idle timeout could explain it."""
+        is_prompt = self._clock.previous_tick - connection.idle_since <= FRESH_SECONDS
+        if self.keep_alive is not None and is_prompt and not connection.has_kept_alive:
+            self.keep_alive.record_close()
 
     def _get_idle_timeout(self) -> float:
         """Return the idle timeout of the least recently used connection."""

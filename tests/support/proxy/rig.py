@@ -32,6 +32,7 @@ from loadbalancer.proxy.upstream.http1 import Http1UpstreamConnection
 from loadbalancer.proxy.upstream.http1_pool import Http1Pool
 from loadbalancer.proxy.upstream.http2 import Http2UpstreamConnection
 from loadbalancer.proxy.upstream.http2_pool import Http2Pool
+from loadbalancer.routing.server_kind import ServerKind
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.snapshot_publisher import SnapshotPublisher
 from loadbalancer.telemetry.metrics import ServiceMetrics
@@ -221,7 +222,11 @@ class ProxyRig:
 
 @asynccontextmanager
 async def unchecked_proxy_rig(
-    replicas: int = 1, address: ServiceRoute | None = None, strip_path: bool = False, **options: Any
+    replicas: int = 1,
+    address: ServiceRoute | None = None,
+    strip_path: bool = False,
+    server_kind: ServerKind = ServerKind.KEEP_ALIVE,
+    **options: Any,
 ) -> AsyncIterator[ProxyRig]:
     """Run a proxy.
 
@@ -229,11 +234,14 @@ async def unchecked_proxy_rig(
         replicas: The number of replicas in rotation.
         address: The service's route, or None to match every request.
         strip_path: Whether the route's path prefix is removed before forwarding.
+        server_kind: What the probe of the control plane has found out about the replicas.
         options: Load balancer options that override the defaults.
     """
     settings = Settings.model_validate({"eject_after": 0, "queue_timeout": 0, **options})
     http2 = settings.upstream_protocol == "h2c"
     upstreams = [Upstream(f"S{n}", n, "127.0.0.1", n, http2=http2) for n in range(1, replicas + 1)]
+    for upstream in upstreams:
+        upstream.record_server_kind(server_kind)
     source = SnapshotPublisher(make_snapshot(upstreams), lambda: bool(replicas))
     accounting = RequestAccounting(ServiceMetrics())
     address, router = (

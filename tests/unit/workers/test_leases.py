@@ -4,6 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loadbalancer.config.settings import Settings
+from loadbalancer.routing.server_kind import ServerKind
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from loadbalancer.workers import messages
@@ -108,6 +109,27 @@ def test_reports_consecutive_failures_immediately() -> None:
         upstream.record_failure()
         await advance_time(0)
         assert pair.failed[-1][1] == 1
+
+    run(main())
+
+
+def test_verdict_of_a_proxy_process_on_a_server_is_not_undone() -> None:
+    async def main() -> None:
+        pair = WorkerRig()
+        upstream = pair.first()
+        original = pair.fleet.snapshot.upstreams[0]
+        original.record_server_kind(ServerKind.KEEP_ALIVE)
+        pair.send_rotation()
+        kinds = [upstream.server_kind]
+
+        upstream.record_server_kind(ServerKind.CLOSING)
+        original.share = 0.5  # The control plane sends its outdated verdict along with this change.
+        pair.send_rotation()
+        upstream.record_answer(200)
+        pair.follower.report(0)
+
+        kinds += [upstream.server_kind, original.server_kind]
+        assert kinds == [ServerKind.KEEP_ALIVE, ServerKind.CLOSING, ServerKind.CLOSING]
 
     run(main())
 

@@ -5,7 +5,6 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from loadbalancer.fleet.health.probe_http1 import HeartbeatProtocol
 from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.http1.chunked import encode_chunk
 from loadbalancer.proxy.transport.spool import LARGE_TAIL_BYTES
@@ -21,42 +20,21 @@ TOO_LARGE_FOR_MEMORY = b"x" * (LARGE_TAIL_BYTES + 1)
 
 
 @pytest.mark.parametrize(
-    ("head", "kind"),
-    [
-        (b"HTTP/1.1 200 OK\r\nServer: uvicorn", ServerKind.KEEP_ALIVE),
-        (b"HTTP/1.1 200 OK\r\nServer: gunicorn/20.0", ServerKind.GUNICORN),
-        (b"HTTP/1.1 200 OK\r\nConnection: Close", ServerKind.CLOSING),
-        (b"HTTP/1.0 200 OK", ServerKind.CLOSING),
-        (b"HTTP/1.0 200 OK\r\nConnection: Keep-Alive", ServerKind.KEEP_ALIVE),
-    ],
-)
-async def test_probe_and_proxy_agree_on_a_server(head: bytes, kind: ServerKind) -> None:
-    response = head + b"\r\nContent-Length: 0\r\n\r\n"
-    probe = HeartbeatProtocol(b"")
-    probe.data_received(response)
-    async with proxy_rig() as proxy:
-        proxy.connect_client().send(GET)
-        await proxy.settle()
-        proxy.upstream_transports[0].send(response)
-        assert probe.get_server_kind() is proxy.upstreams[0].server_kind is kind
-
-
-@pytest.mark.parametrize(
     ("buffering", "kind", "header", "is_collected"),
     [
-        ("auto", ServerKind.GUNICORN, b"", True),
+        ("auto", ServerKind.WSGI, b"", True),
         ("auto", ServerKind.CLOSING, b"", True),
+        ("auto", ServerKind.UNKNOWN, b"", True),
         ("auto", ServerKind.KEEP_ALIVE, b"", False),
-        ("off", ServerKind.GUNICORN, b"", False),
+        ("off", ServerKind.WSGI, b"", False),
         ("on", ServerKind.KEEP_ALIVE, b"", True),
-        ("on", ServerKind.GUNICORN, b"Content-Type: application/grpc\r\n", False),
+        ("on", ServerKind.WSGI, b"Content-Type: application/grpc\r\n", False),
     ],
 )
 @pytest.mark.parametrize("is_late", [False, True], ids=["in rotation", "starting"])
 def test_decision(buffering: str, kind: ServerKind, header: bytes, is_collected: bool, is_late: bool) -> None:
     async def main() -> None:
-        async with proxy_rig(buffering=buffering, queue_timeout=2) as proxy:
-            proxy.upstreams[0].record_server_kind(kind)
+        async with proxy_rig(buffering=buffering, queue_timeout=2, server_kind=kind) as proxy:
             if is_late:
                 proxy.source.publish(make_snapshot([]))
             client = proxy.connect_client()

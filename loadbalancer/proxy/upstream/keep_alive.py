@@ -1,0 +1,73 @@
+"""Keeps the `ServerKind` of a replica true to what its HTTP/1.1 connections do. No I/O.
+
+The control plane probes a replica before it enters the rotation. But the heartbeat path may behave unlike the
+other paths, and the program behind the address of an external server can change.
+"""
+
+from typing import Final
+
+from loadbalancer.proxy.message.response import ResponseHead
+from loadbalancer.routing.server_kind import ServerKind, classify_server
+from loadbalancer.routing.upstream import Upstream
+
+MAX_CONSECUTIVE_CLOSES: Final = 3
+"""A keep-alive server loses that standing when it has closed this many connections in a row after their first
+response. Any server closes one now and then.
+"""
+
+# Enum member lookups are slow, so the hot path uses these constants.
+_CLOSING: Final = ServerKind.CLOSING
+_KEEP_ALIVE: Final = ServerKind.KEEP_ALIVE
+_WSGI: Final = ServerKind.WSGI
+
+
+class KeepAliveTracker:
+    """Updates `upstream.server_kind` from the events of the upstream's connections."""
+
+    def __init__(self, upstream: Upstream) -> None:
+        self._upstream = upstream
+        self._has_checked_name = False
+        self._consecutive_closes = 0
+        self._has_lost_standing = False
+
+    @property
+    def is_reuse_safe(self) -> bool:
+        """Whether the server is known not to close a connection unannounced, right after a response."""
+        kind = self._upstream.server_kind
+        return kind is _KEEP_ALIVE or kind is _WSGI
+
+    def record_first_response(self, head: ResponseHead) -> None:
+        """Record the response to the first request of a connection."""
+        if not self._has_checked_name:
+            self._has_checked_name = True
+            if classify_server(head.outgoing, keeps_alive=False) is _WSGI:
+                self._upstream.record_server_kind(_WSGI)
+
+        # Keep-alive servers also close the connection after an error or a rejection.
+        if not head.info.keep_alive and 200 <= head.info.status < 300:
+            self.record_close()
+
+    def record_close(self) -> None:
+        """Record that the server has ended a connection with its first response."""
+        self._consecutive_closes += 1
+        if self._consecutive_closes >= MAX_CONSECUTIVE_CLOSES and self._upstream.server_kind is _KEEP_ALIVE:
+            self._has_lost_standing = True
+            self._upstream.record_server_kind(_CLOSING)
+
+    def record_reuse(self) -> None:
+        """Record that the server has responded to a further request on a connection."""
+        self._consecutive_closes = 0
+        self._has_lost_standing = False
+        if not self.is_reuse_safe:
+            self._upstream.record_server_kind(_KEEP_ALIVE)
+
+    def record_kept_open(self) -> None:
+        """Record that the server has left a used connection open until the proxy no longer wanted it.
+
+        This proves no keep-alive, but it gives a lost standing back. A server that closed a few connections
+        while it restarted a worker could otherwise never recover if it gets only POST requests, because those
+        would no longer reuse a connection.
+        """
+        self._consecutive_closes = 0
+        if self._has_lost_standing:
+            self.record_reuse()
