@@ -35,6 +35,7 @@ from loadbalancer.proxy.dispatch.retry import RetryBudget
 from loadbalancer.proxy.dispatch.retry_state import RetryState
 from loadbalancer.proxy.dispatch.sticky import StickyCookie, StickyHeader, compute_cookie_value, make_sticky
 from loadbalancer.proxy.message.raw_head import format_headers, get_header_values
+from loadbalancer.proxy.message.request_ids import RecentIds
 from loadbalancer.routing.ring_lookup import IS_COMPILED, RingLookup, make_ring_lookup
 from loadbalancer.routing.snapshot import Snapshot, SnapshotSource
 from loadbalancer.routing.upstream import Upstream
@@ -96,6 +97,7 @@ class Dispatcher:
         """The snapshot for which `_lookup` was made."""
         self.external_urls = set(external_urls)
         """The configured URLs, and those that have been in rotation. A rollback can make them differ."""
+        self.recent_ids = RecentIds()
         self.sticky = sticky
         self.hsts = (b"strict-transport-security", b"max-age=%d" % hsts) if hsts else None
         """The HSTS header (RFC 6797) for HTTPS responses, or None if it is disabled."""

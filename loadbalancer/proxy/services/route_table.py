@@ -138,7 +138,9 @@ class ProxiedService:
         if self.key is not None:
             lines = request.head if self.key_lines is None else self.key_lines.select(request.head)
             key = self.key(lines, request.target, client, key)
-        if key != request.request_id or request.has_client_id():
+        if key != request.request_id or (
+            request.has_client_id() and self.dispatcher.recent_ids.is_likely_to_recur(key)
+        ):
             key = ClientKey(key)
         if sticky is None:
             return RetryState(key, (), client)
