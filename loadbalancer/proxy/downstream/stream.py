@@ -2,6 +2,7 @@
 
 import math
 from abc import abstractmethod
+from typing import Final
 
 from mypy_extensions import mypyc_attr
 
@@ -29,6 +30,11 @@ from loadbalancer.proxy.message.response import (
 from loadbalancer.proxy.message.websocket_handshake import compute_websocket_accept
 from loadbalancer.proxy.transport.lingering_close import LINGER_SECONDS
 from loadbalancer.proxy.upstream.channel import HandlerSteps
+
+TUNNEL_LINGER_SECONDS: Final = 10.0
+"""How long the client of a WebSocket that the replica has closed gets to read the last messages, and to send
+its own close frame.
+"""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -80,7 +86,7 @@ class DownstreamStream(DownstreamSession):
         """Forward request body or tunnel data to the upstream. `trailers` is None unless the client's data
         ends here.
         """
-        if not self.is_tunnel:
+        if not self.is_tunnel or self.stage is NO_REQUEST:  # Data after the end of a tunnel is discarded.
             self.on_request_body(data, trailers)
         elif self.stage is not TUNNEL:
             self._early_data += data
@@ -136,7 +142,7 @@ class DownstreamStream(DownstreamSession):
         if paused is not self.is_write_paused:
             self.set_write_paused(paused)
         if self.is_lingering:
-            self.deadline = self.context.now + LINGER_SECONDS
+            self.deadline = self.context.now + (TUNNEL_LINGER_SECONDS if self.is_tunnel else LINGER_SECONDS)
         elif self.stage is NO_REQUEST:
             self.deadline = self.context.now + self.context.limits.idle_timeout
         elif self.is_write_paused:

@@ -88,9 +88,9 @@ class Http2ServerState(Http2ConnectionState):
         return self.streams.last_stream_id
 
     def _on_stream_sent(self, stream: Http2Stream) -> None:
-        if stream.state is OPEN and not stream.is_tunnel:
+        if stream.state is OPEN:
             # RFC 9113, section 8.1, allows a reset here, but curl 7 discards a response that arrives together
-            # with one.
+            # with one. A browser that has yet to send its close frame reports its WebSocket as broken.
             stream.state = SENT
             self.streams.discard_body(stream, ends_stream=False)
         else:

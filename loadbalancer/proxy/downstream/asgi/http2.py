@@ -182,7 +182,7 @@ class HypercornHttp2(H2Protocol):
         open for a while and discard that data, as `Http2DownstreamConnection` does.
         """
         h2_stream = self.connection.streams.get(stream.stream_id)
-        if h2_stream is None or h2_stream.closed or stream.is_tunnel:
+        if h2_stream is None or h2_stream.closed:
             self.reset(stream, Http2ErrorCode.NO_ERROR)
         else:
             stream.is_response_sent = True

@@ -2,11 +2,18 @@
 
 import pytest
 
+from loadbalancer.proxy.downstream.stream import TUNNEL_LINGER_SECONDS
 from loadbalancer.proxy.http2.frames import PREFACE, Http2ErrorCode
+from loadbalancer.proxy.message.websocket_handshake import compute_websocket_accept
 from loadbalancer.proxy.transport.lingering_close import LINGER_SECONDS
 from tests.support.fleet.fakes import advance_time, run
 from tests.support.proxy.http2_frames import DATA, END_STREAM, POST, SETTINGS, frame, headers, parse_frames
-from tests.support.proxy.rig import proxy_rig
+from tests.support.proxy.rig import parse_request, proxy_rig
+
+SWITCHING_PROTOCOLS = (
+    b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+    b"Sec-WebSocket-Accept: %b\r\n\r\n"
+)
 
 pytestmark = pytest.mark.parametrize("kind", ["fast", "asgi"])
 
@@ -46,5 +53,35 @@ def test_discards_body_after_early_response(kind: str) -> None:
                 {3: Http2ErrorCode.NO_ERROR},
                 None,
             )
+
+    run(main())
+
+
+def test_websocket_client_has_time_for_its_close_frame(kind: str) -> None:
+    handshake = [
+        (b":method", b"CONNECT"),
+        (b":protocol", b"websocket"),
+        *POST[1:],
+        (b"sec-websocket-version", b"13"),
+    ]
+
+    async def main() -> None:
+        async with proxy_rig(lane=kind) as proxy:
+            client = proxy.connect_client()
+            client.send(PREFACE + frame(SETTINGS))
+            client.send(headers(1, handshake, ends=False) + headers(3, handshake, ends=False))
+            await advance_time(0.5)
+
+            for replica in proxy.upstream_transports:
+                accept = compute_websocket_accept(parse_request(replica.written))
+                replica.send(SWITCHING_PROTOCOLS % accept)
+                replica.send_eof()
+            await advance_time(TUNNEL_LINGER_SECONDS - 2)
+            assert sorted(parse_frames(client.written).ended) == [1, 3]
+            assert not parse_frames(client.written).reset
+
+            client.send(frame(DATA, END_STREAM, 1, b"close frame"))
+            await advance_time(4)
+            assert parse_frames(client.written).reset == {3: Http2ErrorCode.NO_ERROR}
 
     run(main())
