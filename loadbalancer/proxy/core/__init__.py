@@ -6,6 +6,7 @@ The modules, in reading order:
 - `handler`: the request lifecycle, from routing through retries to the response.
 - `access`: runs the request middleware, and checks a waiting request against new access controls.
 - `uploads`: buffers a request body, and forwards the rest of one after an early response.
+- `abandoned_upload`: delivers a buffered request body after its client has left.
 - `attempt`: sends the request to one upstream, and decides whether another attempt follows.
 - `responses`: sends an upstream's response, a local response or an error to the client.
 - `session`: the handler's interface to a client's HTTP/1.1 connection or HTTP/2 or HTTP/3 stream.

@@ -15,13 +15,14 @@ from loadbalancer.errors import (
     UpstreamRemovedError,
     UpstreamUnprocessedError,
 )
+from loadbalancer.proxy.core.abandoned_upload import finish_abandoned_upload
 from loadbalancer.proxy.core.responses import hold_response, send_chunk, stream_response
 from loadbalancer.proxy.core.session import (
     CONNECTING,
     ClientDisconnectedError,
     DownstreamSession,
 )
-from loadbalancer.proxy.core.uploads import wants_rest_of_body
+from loadbalancer.proxy.core.uploads import buffers_for, wants_rest_of_body
 from loadbalancer.proxy.dispatch.retry import can_retry
 from loadbalancer.proxy.dispatch.retry_state import RetryState
 from loadbalancer.proxy.dispatch.skew import (
@@ -34,6 +35,7 @@ from loadbalancer.proxy.message.response import ResponseChunk, ResponseHead
 from loadbalancer.proxy.middleware.headers import replace_configured_headers
 from loadbalancer.proxy.services.request_recorder import RequestStats
 from loadbalancer.proxy.services.route_table import ProxiedService
+from loadbalancer.proxy.transport.spool import RESPONSE_READ_BYTES
 from loadbalancer.proxy.upstream.channel import HandlerSteps, UpstreamChannel
 from loadbalancer.proxy.upstream.connector import UpstreamConnector
 from loadbalancer.proxy.upstream.http1_pool import Http1Pool
@@ -68,6 +70,8 @@ def try_upstream(
         if channel is None:
             ensure_timeline(service, retry_state, stats, upstream, started_at)
             channel = yield from acquire_channel(session, pool, stats, upstream)
+            if buffers_for(session, upstream):
+                channel.limit_reads(RESPONSE_READ_BYTES)  # The first read of a response may go to a spool.
         _send_request(session, channel, upstream, stats)
         chunk: ResponseChunk = yield
         while (head := session.process_heads(chunk)) is None:
@@ -105,6 +109,7 @@ def try_upstream(
     except ClientDisconnectedError:
         ensure_timeline(service, retry_state, stats, upstream, started_at)
         session.mark_abandoned()
+        finish_abandoned_upload(session)
         raise
     finally:
         _end_attempt(session, upstream)

@@ -17,13 +17,14 @@ from mypy_extensions import mypyc_attr
 
 from loadbalancer.config.defaults import get_state_folder
 from loadbalancer.config.settings import Settings
-from loadbalancer.errors import TooManyConnectionsError
+from loadbalancer.errors import BodyTooLargeError, LoadBalancerError, TooManyConnectionsError
 from loadbalancer.log_codes import LogCode
 from loadbalancer.net.fd_limit import FdBudget
 from loadbalancer.proxy.dispatch.dispatcher import UPSTREAM_IDLE_SECONDS, Dispatcher
 from loadbalancer.proxy.message.authority import get_certificate_names
 from loadbalancer.proxy.message.limits import CoarseClock, ProxyLimits
 from loadbalancer.proxy.message.peer import DownstreamPeer
+from loadbalancer.proxy.message.rejected_request import RejectedRequest
 from loadbalancer.proxy.message.request import RequestInfo, RequestReader
 from loadbalancer.proxy.message.request_ids import RequestIdGenerator
 from loadbalancer.proxy.message.trusted_proxies import TrustedProxies, normalize_ip
@@ -145,6 +146,13 @@ class ProxyContext(CoarseClock):
         self.rejection_log = ThrottledLog(
             log.warning, "clients refused", code=LogCode.CLIENTS_REJECTED, limit=1
         )
+        self.stopped_response_log = ThrottledLog(
+            log.warning, "request failed", code=LogCode.REQUEST_FAILED, limit=1
+        )
+        """A replica that stops ends all its event streams at once, and one line says as much as hundreds."""
+        self._large_body_log = ThrottledLog(
+            log.warning, "request failed", code=LogCode.REQUEST_FAILED, limit=1
+        )
         self.admin_overflow: dict[DownstreamConnection, float] = {}
         """The connections that were admitted for an admin request although the server was full (see
         `admission`), mapped to the time at which the server starts closing each.
@@ -195,7 +203,8 @@ class ProxyContext(CoarseClock):
             return f"the limit of {limits.max_connections} connections has been reached"
         if limits.max_client_connections and self._count_by_address[address] >= limits.max_client_connections:
             return f"the limit of {limits.max_client_connections} connections from {address} has been reached"
-        if count >= self.max_clients or self.is_short_of_fds:
+        # Without the files of buffered bodies in the sum, clients would take the replicas' descriptors.
+        if count + self.spool_storage.open_files >= self.max_clients or self.is_short_of_fds:
             return f"out of file descriptors with {count} connections open (ulimit -n {self.fd_budget.limit})"
         return ""
 
@@ -345,6 +354,18 @@ class ProxyContext(CoarseClock):
         """Cancel a task from `spawn` without reporting the cancellation as an error."""
         self._tasks.discard(task)
         task.cancel()
+
+    def record_rejection(self, error: LoadBalancerError, request: RejectedRequest) -> None:
+        """Count a request that was rejected during parsing."""
+        self.accounting.count_rejected(error.status)
+        if isinstance(error, BodyTooLargeError):
+            self.log_large_body(error, request.method, request.target)
+
+    def log_large_body(self, error: BodyTooLargeError, method: bytes, target: bytes) -> None:
+        """Log a body that exceeds a limit. Unlike a client's other mistakes, the cause may be a setting."""
+        self._large_body_log.log(
+            reason=str(error), method=method.decode("latin-1"), target=target.decode("latin-1")
+        )
 
     @staticmethod
     def log_internal_error(error: BaseException) -> None:

@@ -7,9 +7,11 @@ import structlog
 
 from loadbalancer.errors import (
     BadRequestError,
+    BodyTooLargeError,
     LoadBalancerError,
     NoRouteError,
     UpstreamError,
+    UpstreamStoppedError,
 )
 from loadbalancer.local_response import LocalResponse, response_for_error
 from loadbalancer.log_codes import LogCode
@@ -24,6 +26,7 @@ from loadbalancer.proxy.dispatch.skew import (
 )
 from loadbalancer.proxy.message.error_pages import negotiate_error_response
 from loadbalancer.proxy.message.grpc import make_grpc_trailers, to_grpc_response
+from loadbalancer.proxy.message.live_transfers import is_live_response
 from loadbalancer.proxy.message.private_paths import PrivatePathError
 from loadbalancer.proxy.message.response import UNKNOWN_LENGTH, ResponseChunk, ResponseHead
 from loadbalancer.proxy.services.request_recorder import RequestStats
@@ -77,7 +80,9 @@ def stream_response(
 
 
 def _make_stopped_error(upstream: Upstream) -> UpstreamError:
-    return UpstreamError(f"{upstream.hostname} had to stop before it finished its response (--drain-timeout)")
+    return UpstreamStoppedError(
+        f"{upstream.hostname} had to stop before it finished its response (--drain-timeout)"
+    )
 
 
 def _fail_if_stopping(session: DownstreamSession, upstream: Upstream) -> None:
@@ -96,7 +101,7 @@ def _relay_body(
     is_buffering = 0 < head.length <= MAX_BUFFERED_RESPONSE_BYTES
     if is_buffering:
         session.start_buffering()
-    elif not chunk.is_complete and upstream is not None and buffers_for(session, upstream):
+    elif not chunk.is_complete and _should_read_ahead(session, head):
         yield from _read_ahead(session, channel, head, chunk, stats)
         return
     while chunk.trailers is None:
@@ -123,6 +128,11 @@ def _relay_body(
         yield from _end_after_upload(session, channel, chunk, stats)
     else:
         send_chunk(session, channel, chunk, stats)
+
+
+def _should_read_ahead(session: DownstreamSession, head: ResponseHead) -> bool:
+    upstream = session.upstream
+    return upstream is not None and buffers_for(session, upstream) and not is_live_response(head)
 
 
 def _end_after_upload(
@@ -154,16 +164,17 @@ def _read_ahead(
     `send_spooled_response` must follow.
     """
     spool = session.spool_response()
-    spool.append(chunk.body)
+    _move_to_spool(chunk, spool)
     send_chunk(session, None, ResponseChunk(head, spool.take()), stats)
     session.set_deadline()
     while not chunk.is_complete:
         _send_from_spool(session, spool, stats)
         channel.set_read_paused(spool.is_full)
+        channel.limit_reads(spool.max_append_bytes)
         next_chunk: ResponseChunk | None = yield
         if next_chunk is not None:
             chunk = next_chunk
-            spool.append(chunk.body)
+            _move_to_spool(chunk, spool)
             if chunk.error is not None:
                 _send_from_spool(session, spool, stats)
                 raise chunk.error
@@ -171,6 +182,12 @@ def _read_ahead(
         yield from finish_upload(session, channel)
     session.spooled_trailers = chunk.trailers
     _release_channel(session, channel)
+
+
+def _move_to_spool(chunk: ResponseChunk, spool: Spool) -> None:
+    # The suspended generators refer to the chunk, and would keep its body in memory while the client stalls.
+    spool.append(chunk.body)
+    chunk.body = b""
 
 
 def send_spooled_response(
@@ -276,6 +293,10 @@ def handle_error(session: DownstreamSession, stats: RequestStats, error: Excepti
     session.abort_channel()
     if not isinstance(error, LoadBalancerError):
         session.context.log_internal_error(error)
+    elif isinstance(error, BodyTooLargeError):
+        session.context.log_large_body(error, request.method, request.target)
+    elif isinstance(error, UpstreamStoppedError):
+        session.context.stopped_response_log.log(reason=str(error))
     elif not isinstance(error, (BadRequestError, PrivatePathError, NoRouteError)):
         # A client's own mistakes are left to the access log, because any client can cause them at will.
         log.warning(

@@ -57,6 +57,21 @@ def log_stalled_client(seconds: float) -> None:
     )
 
 
+def forward_spooled(spool: Spool, channel: UpstreamChannel, trailers: list[Header] | None) -> bool:
+    """Send as much of a spooled request body as is in memory and the upstream accepts. Return whether the
+    spool has been emptied. `trailers` is None unless the spool holds the end of the body.
+    """
+    while channel.is_uploading and not channel.is_write_paused:
+        data = spool.take()
+        if not spool.size:
+            channel.send_body(data, trailers)
+            return True
+        if not data:
+            break
+        channel.send_body(data, None)
+    return False
+
+
 class ClientDisconnectedError(Exception):
     """The client has disconnected or timed out, so no response is needed."""
 
@@ -362,26 +377,19 @@ class DownstreamSession(HandlerRunner):
                 self.resume(None)
 
     def _on_request_spool_change(self) -> None:
-        if self.request_spool is not None and self.channel is not None and self.body is not None:
-            self._forward_spooled(self.request_spool, self.channel, self.body)
+        spool, channel, body = self.request_spool, self.channel, self.body
+        if spool is not None and channel is not None and body is not None:
+            has_caught_up = forward_spooled(spool, channel, body.trailers)
+
+            # Whatever the client has yet to send can stream from now on.
+            if has_caught_up:
+                spool.close()
+                self.request_spool = None
+
         self.set_deadline()
         self.apply_backpressure()
         if self.stage is COLLECTING or self.is_finishing_upload:
             self.resume(None)
-
-    def _forward_spooled(self, spool: Spool, channel: UpstreamChannel, body: RequestBody) -> None:
-        """Send as much of a spooled request body as is in memory and the upstream accepts."""
-        while channel.is_uploading and not channel.is_write_paused:
-            data = spool.take()
-            if not spool.size:
-                # The replica has caught up, so whatever the client has yet to send can stream.
-                spool.close()
-                self.request_spool = None
-                channel.send_body(data, body.trailers)
-                return
-            if not data:
-                return
-            channel.send_body(data, None)
 
     def send_continue(self) -> None:
         """Ask a client that has sent `Expect: 100-continue` for its body (RFC 9110, section 10.1.1)."""

@@ -15,6 +15,7 @@ from loadbalancer.proxy.core.session import (
     UploadStalledError,
 )
 from loadbalancer.proxy.message.grpc import GrpcCall
+from loadbalancer.proxy.message.live_transfers import is_resumable_upload
 from loadbalancer.proxy.message.raw_head import remove_headers
 from loadbalancer.proxy.message.request import ProxyRequest
 from loadbalancer.proxy.message.request_body import MAX_REPLAY_BYTES, RequestBody
@@ -40,14 +41,26 @@ def buffers_for(session: DownstreamSession, upstream: Upstream) -> bool:
     )
 
 
-def buffers_for_rotation(session: DownstreamSession) -> bool:
+def collects_for(session: DownstreamSession, upstream: Upstream) -> bool:
+    """Return whether the request body is stored in full before it goes to `upstream`."""
+    if not buffers_for(session, upstream):
+        return False
+
+    # A resumable upload streams, so that the application keeps the received part after an interruption. Any
+    # client can claim that type, so `buffering = "on"` makes no exception. Neither does a body without a
+    # length, which a WSGI application would take for empty.
+    request = session.request
+    return request.chunked or session.limits.buffering == "on" or not is_resumable_upload(request)
+
+
+def collects_for_rotation(session: DownstreamSession) -> bool:
     """Return whether the request body is collected before a replica is chosen. The first replica stands for
     all, because they differ only during a deployment. The request handler checks the chosen one again.
     """
     snapshot = session.dispatcher.source.snapshot
     upstreams = snapshot.upstreams
     # Without a replica, or during maintenance, the request may be about to be rejected.
-    return len(upstreams) > 0 and buffers_for(session, upstreams[0]) and not snapshot.maintenance
+    return len(upstreams) > 0 and collects_for(session, upstreams[0]) and not snapshot.maintenance
 
 
 def collect_body(session: DownstreamSession, request: ProxyRequest, body: RequestBody) -> HandlerSteps[None]:

@@ -95,11 +95,13 @@ class AdmissionControl:
         """
         context = self.context
         total = context.connection_count + len(self.opening) + len(self.pending)
+        descriptors = total + context.spool_storage.open_files
         limits = context.limits
         # Far from the limit, the two system calls for finding the next descriptor can wait for `tick`.
         self._has_headroom = (
-            2 * (total + context.counters.open_connections["replica"]) + UNCOUNTED_FDS < self._traffic_limit
-            and total < context.max_clients
+            2 * (descriptors + context.counters.open_connections["replica"]) + UNCOUNTED_FDS
+            < self._traffic_limit
+            and descriptors < context.max_clients
             and not (context.is_short_of_fds or limits.max_client_connections)
             and not 0 < limits.max_connections <= total
         )
@@ -108,7 +110,7 @@ class AdmissionControl:
         next_fd = peek_next_fd()
         context.is_short_of_fds = next_fd >= context.fd_budget.traffic_limit
         if (
-            total < context.max_clients + context.fd_budget.reserve
+            descriptors < context.max_clients + context.fd_budget.reserve
             and next_fd < context.fd_budget.accept_limit
         ):
             return True

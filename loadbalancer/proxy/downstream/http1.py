@@ -8,7 +8,7 @@ from typing import Any
 
 from loadbalancer.errors import HeadTimeoutError, LoadBalancerError
 from loadbalancer.local_response import LocalResponse
-from loadbalancer.net.tcp_transport import MAX_READ_BYTES, fail_unless_finished, get_tcp_transport
+from loadbalancer.net.tcp_transport import fail_unless_finished, get_tcp_transport
 from loadbalancer.proxy.core.context import ProxyContext
 from loadbalancer.proxy.core.handler import handle_request
 from loadbalancer.proxy.core.session import NO_REQUEST, QUEUED, ClientDisconnectedError, DownstreamSession
@@ -43,7 +43,6 @@ from loadbalancer.proxy.transport.lingering_close import (
     has_peer_closed,
     has_peer_reset,
 )
-from loadbalancer.proxy.transport.spool import BLOCK_BYTES
 from loadbalancer.proxy.upstream.channel import HandlerSteps, UpstreamChannel
 from loadbalancer.proxy.upstream.http1 import Http1UpstreamConnection
 from loadbalancer.proxy.upstream.pinned import PinnedConnection
@@ -362,10 +361,9 @@ class Http1DownstreamConnection(DownstreamSession, BatchReceiver):
 
     def spool_request(self, body: RequestBody) -> None:
         super().spool_request(body)
-        # Each upload holds its last read until the disk has it, which adds up with hundreds of them.
         tcp = get_tcp_transport(self.transport)
         if tcp is not None and self.request_spool is not None:
-            tcp.max_read_bytes = MAX_READ_BYTES if self.request_spool.is_large else 2 * BLOCK_BYTES
+            tcp.max_read_bytes = self.request_spool.max_append_bytes
 
     def pin_connection(self, connection: UpstreamChannel) -> bool:
         is_pinned = self.parser.state is not CLOSED and self._pinned.pin(self.upstream, connection)
@@ -462,8 +460,8 @@ class Http1DownstreamConnection(DownstreamSession, BatchReceiver):
             # The request body is invalid, and the replica must not treat it as complete.
             self.fail(error)
         else:
-            self.context.accounting.count_rejected(error.status)
             rejected = self.parser.rejected
+            self.context.record_rejection(error, rejected)
             response = self.context.route_table.build_rejection(error, self.peer.scheme, rejected)
             self._write(encode_closing_response(response, head_only=rejected.is_head))
             self._close(has_unread=True)

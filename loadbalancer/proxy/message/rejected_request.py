@@ -1,6 +1,6 @@
 """Best-effort details of a request that was rejected during parsing, for example for its size.
 
-The head may be incomplete or malformed, so these details only select the format of the error response.
+The head may be incomplete or malformed, so these details serve only the error response and the log.
 """
 
 import re

@@ -27,6 +27,7 @@ from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BodyTooLargeError, LoadBalancerError, ResourcesExhaustedError
 from loadbalancer.log_codes import LogCode
 from loadbalancer.net.fd_limit import FdBudget, peek_next_fd
+from loadbalancer.net.tcp_transport import MAX_READ_BYTES
 from loadbalancer.telemetry.throttled_log import ThrottledLog
 from loadbalancer.util.private_files import make_folder
 
@@ -38,6 +39,13 @@ LARGE_TAKE_BLOCKS = 8
 MAX_LARGE_SPOOLS = 16
 """This many spools of a process get a larger tail and move several blocks at once. While few clients are
 slow, most bodies therefore never reach the disk.
+"""
+
+REQUEST_READ_BYTES = 2 * BLOCK_BYTES
+RESPONSE_READ_BYTES = BLOCK_BYTES
+"""The most that should be read at once for an ordinary spool. Each one holds its last read until the disk has
+it, which adds up with hundreds of slow clients. A response gets less, because it also fills the write buffer
+of its client's connection.
 """
 
 MAX_MERGED_BYTES = 4096
@@ -52,6 +60,8 @@ trip to a thread for each block would keep a replica waiting. A smaller burst on
 MAX_FILE_BYTES = 1 << 30
 MAX_TOTAL_BYTES = 8 << 30
 """The disk space for one body, and for all bodies of a load balancer."""
+
+_FILE_LIMIT_ADVICE = "the most that is buffered; send a Content-Length, or use --buffering off"
 
 MIN_FREE_BYTES = 512 << 20
 """The disk space that spools leave to deployments, logs and databases."""
@@ -70,6 +80,8 @@ class SpoolStorage:
         self.max_bytes = max_bytes
         self.max_file_bytes = min(MAX_FILE_BYTES, max_bytes)
         self.used_bytes = 0
+        self.open_files = 0
+        """The number of spools that have a file. Each takes the file descriptor of a client."""
         self._large_spools = 0
         self._full_log = ThrottledLog(log.warning, "cannot buffer a body", code=LogCode.BUFFER_FULL, limit=1)
 
@@ -89,6 +101,7 @@ class SpoolStorage:
 
     def release(self, file_bytes: int, *, is_large: bool) -> None:
         self.used_bytes -= file_bytes
+        self.open_files -= file_bytes > 0
         self._large_spools -= is_large
 
     def report_full(self, reason: str) -> LoadBalancerError:
@@ -216,8 +229,8 @@ class Spool:
         """Why the file cannot grow anymore, or None if it can. The spool then still works as a queue."""
         self._storage = storage
         self._is_response = is_response
-        self._on_change = on_change
-        self._on_error = on_error
+        self.on_change = on_change
+        self.on_error = on_error
         self._loop = asyncio.get_running_loop()
         self._file = _SpoolFile(storage.directory, storage.fd_budget)
         self._file_bytes = 0
@@ -238,6 +251,20 @@ class Spool:
     def is_full(self) -> bool:
         return self._is_writing or self._tail.size > (LARGE_TAIL_BYTES if self.is_large else BLOCK_BYTES)
 
+    @property
+    def max_append_bytes(self) -> int:
+        """The most that the producer should read at once."""
+        if self._moves_several_blocks:
+            return MAX_READ_BYTES
+        return RESPONSE_READ_BYTES if self._is_response else REQUEST_READ_BYTES
+
+    @property
+    def _moves_several_blocks(self) -> bool:
+        is_bursting = (
+            self._burst_bytes > BURST_BYTES and self._loop.time() - self._taken_at <= BURST_GAP_SECONDS
+        )
+        return self.is_large or is_bursting
+
     def append(self, data: bytes) -> None:
         self._tail.append(data)
         self.size += len(data)
@@ -251,7 +278,7 @@ class Spool:
         if now - self._taken_at > BURST_GAP_SECONDS:
             self._burst_bytes = 0
         self._taken_at = now
-        blocks = LARGE_TAKE_BLOCKS if self.is_large or self._burst_bytes > BURST_BYTES else 1
+        blocks = LARGE_TAKE_BLOCKS if self._moves_several_blocks else 1
         data = self._head
         if data or self._is_reading:
             self._head = b""
@@ -294,8 +321,10 @@ class Spool:
         """Add a free block to the file, or set `overflow`."""
         storage = self._storage
         if self._file_bytes >= storage.max_file_bytes:
-            self.overflow = BodyTooLargeError(storage.max_file_bytes)
+            self.overflow = BodyTooLargeError(storage.max_file_bytes, _FILE_LIMIT_ADVICE)
         elif storage.try_reserve_block(is_response=self._is_response):
+            if not self._file_bytes:
+                storage.open_files += 1
             self._free.append(self._file_bytes)
             self._file_bytes += BLOCK_BYTES
         else:
@@ -326,7 +355,7 @@ class Spool:
             return
         if error is not None:
             # `_is_reading` stays set, so that `take` never returns what follows the gap.
-            self._on_error(
+            self.on_error(
                 LoadBalancerError(f"cannot read the buffered body: {error}", code=ErrorCode.STORAGE_ERROR)
             )
             return
@@ -339,6 +368,6 @@ class Spool:
     def _notify(self) -> None:
         if not self._is_closed:
             try:
-                self._on_change()
+                self.on_change()
             except Exception as error:
-                self._on_error(error)
+                self.on_error(error)

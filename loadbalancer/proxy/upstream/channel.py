@@ -146,6 +146,10 @@ class UpstreamChannel(ABC):
     def set_read_paused(self, paused: bool) -> None:
         """Pause or resume reading the response."""
 
+    def limit_reads(self, max_bytes: int) -> None:
+        """Read at most this much of the response at a time. HTTP/2 has flow control instead."""
+        del max_bytes
+
     @abstractmethod
     def finish(self, is_request_complete: bool) -> None:
         """Release the channel after a complete response. `is_request_complete` says whether the entire

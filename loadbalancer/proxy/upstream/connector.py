@@ -7,7 +7,7 @@ import ssl
 from abc import ABC, abstractmethod
 from collections import Counter
 from functools import partial
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, Final, Generic, TypeVar, cast
 
 from mypy_extensions import mypyc_attr
 
@@ -21,6 +21,9 @@ from loadbalancer.proxy.transport.acceptor import UPSTREAM_KEEPALIVE, enable_tcp
 from loadbalancer.proxy.upstream.connect_attempts import ConnectAttempt, ConnectAttempts, OutcomeCallback
 from loadbalancer.proxy.upstream.keep_alive import KeepAliveTracker
 from loadbalancer.routing.origin import Origin
+
+MAX_CLOSES_PER_SECOND: Final = 20
+"""How many connections to a remote replica may be closed in each second. They block 1,200 of 28,000 ports."""
 
 ConnectionT = TypeVar("ConnectionT")
 """The type of a pool's connections: HTTP/1.1 or HTTP/2."""
@@ -67,6 +70,8 @@ class UpstreamConnector(ABC, Generic[ConnectionT, ChannelT]):
         """
         self.is_remote = bool(port) and not is_loopback(host)
         """Whether the replica is reached over a network. Only TCP keepalive would reveal the loss of it."""
+        self._closes = 0
+        self._closes_counted_since = 0.0
         self._fd_budget = FdBudget.from_rlimit()
         self._plentiful_fds: int = self._fd_budget.traffic_limit - self._fd_budget.side_reserve
         """The descriptor number below which none of the budget's limits applies."""
@@ -97,6 +102,23 @@ class UpstreamConnector(ABC, Generic[ConnectionT, ChannelT]):
 
     def on_closed_before_response(self, connection: ConnectionT) -> None:
         """Called when the replica has closed a connection instead of responding to a request."""
+
+    def should_reset_discarded(self) -> bool:
+        """Count a connection that the proxy ends, and return whether to reset it instead of closing it.
+
+        The side that closes first blocks a port for a minute, except on loopback, so a few hundred closes per
+        second would use up all ports. A reset blocks none, but servers such as Python's `http.server` log a
+        traceback for it. Only the closes beyond a harmless rate therefore become resets.
+        """
+        if not self.is_remote:
+            return False
+
+        now: float = asyncio.get_running_loop().time()
+        if now - self._closes_counted_since >= 1.0:
+            self._closes_counted_since = now
+            self._closes = 0
+        self._closes += 1
+        return self._closes > MAX_CLOSES_PER_SECOND
 
     @abstractmethod
     def release(self, connection: ConnectionT) -> None:

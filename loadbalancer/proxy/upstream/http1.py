@@ -9,7 +9,7 @@ from typing import Any, Final
 from loadbalancer.errors import UpstreamClosedError, UpstreamError, UpstreamStaleError
 from loadbalancer.net.loop_detection import LOOP_HEADER, get_loop_marker
 from loadbalancer.net.sockets import set_tcp_option
-from loadbalancer.net.tcp_transport import fail_unless_finished, get_undelivered_size
+from loadbalancer.net.tcp_transport import fail_unless_finished, get_tcp_transport, get_undelivered_size
 from loadbalancer.net.tls_transport import TlsTransport
 from loadbalancer.proxy.http1.chunked import encode_chunk
 from loadbalancer.proxy.http1.client import (
@@ -242,6 +242,15 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
     def set_read_paused(self, paused: bool) -> None:
         self.transport.set_read_paused(paused)
 
+    def limit_reads(self, max_bytes: int) -> None:
+        tcp = get_tcp_transport(self.transport)
+        if tcp is not None:
+            tcp.max_read_bytes = max_bytes
+
+    def set_driver(self, driver: HandlerRunner) -> None:
+        """Pass the request that is in flight to another handler."""
+        self._driver = driver
+
     def finish(self, is_request_complete: bool) -> None:
         """Release the connection after a complete response.
 
@@ -271,9 +280,8 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
     def discard(self) -> None:
         """End a connection that the replica would have kept open."""
         self.parser.state = CLOSED
-        # The side that closes first blocks a port for a minute, except on loopback. A few hundred errors per
-        # second would use up all ports. A reset blocks none, and both messages have arrived.
-        if self.pool.is_remote and not self._is_response_early:
+        # A reset is harmless only if both messages have arrived.
+        if not self._is_response_early and self.pool.should_reset_discarded():
             self.transport.abort()
         else:
             self.transport.close()

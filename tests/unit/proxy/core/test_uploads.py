@@ -1,5 +1,6 @@
 """When a request body is collected, what happens at the limits, and which exchanges end their connection."""
 
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -8,6 +9,7 @@ from structlog.testing import capture_logs
 from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.http1.chunked import encode_chunk
 from loadbalancer.proxy.transport.spool import LARGE_TAIL_BYTES
+from loadbalancer.proxy.upstream.connector import MAX_CLOSES_PER_SECOND
 from loadbalancer.routing.server_kind import ServerKind
 from tests.support.fleet.fakes import advance_time, make_snapshot, run, scenario
 from tests.support.proxy.rig import proxy_rig
@@ -15,6 +17,7 @@ from tests.support.raw import GET
 
 POST = b"POST /x HTTP/1.1\r\nHost: x\r\n"
 CHUNKED = b"Transfer-Encoding: chunked\r\n\r\n"
+TUS = b"Content-Type: application/offset+octet-stream\r\n"
 EMPTY = b"HTTP/1.1 %d X\r\nContent-Length: 0\r\n\r\n"
 TOO_LARGE_FOR_MEMORY = b"x" * (LARGE_TAIL_BYTES + 1)
 
@@ -103,13 +106,13 @@ async def test_response_that_does_not_fit_pauses_the_replica() -> None:
 
 
 @scenario
-async def test_buffered_events_are_not_delayed_and_a_stalled_client_times_out() -> None:
+async def test_buffered_parts_are_not_delayed_and_a_stalled_client_times_out() -> None:
     async with proxy_rig(buffering="on", idle_timeout=5) as proxy:
         replica = proxy.add_idle_connection()
         client = proxy.connect_client()
         client.send(GET)
-        replica.send(b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n" + CHUNKED)
-        event = encode_chunk(b"data: 1\n\n", None)
+        replica.send(b"HTTP/1.1 200 OK\r\nContent-Type: application/x-ndjson\r\n" + CHUNKED)
+        event = encode_chunk(b"{}\n", None)
         replica.send(event)
         assert client.written.endswith(event)
         client.protocol.pause_writing()
@@ -117,6 +120,147 @@ async def test_buffered_events_are_not_delayed_and_a_stalled_client_times_out() 
             replica.send(event)
             await advance_time(3)
         assert (client.closed, replica.closed) == (True, True)
+
+
+@pytest.mark.parametrize(
+    ("header", "is_held_back"),
+    [
+        (b"X-Accel-Buffering: No", True),
+        (b"Content-Type: multipart/x-mixed-replace; boundary=frame", True),
+        (b"Content-Type: text/event-stream", True),
+        (b"X-Accel-Buffering: yes", False),
+        (b"Content-Type: video/mp4", False),
+    ],
+)
+async def test_slow_client_holds_back_only_a_live_stream(header: bytes, is_held_back: bool) -> None:
+    async with proxy_rig(buffering="on") as proxy:
+        replica = proxy.add_idle_connection()
+        client = proxy.connect_client()
+        client.send(GET)
+        replica.send(b"HTTP/1.1 200 OK\r\n%b\r\n%b" % (header, CHUNKED))
+
+        client.protocol.pause_writing()
+        assert replica.paused is is_held_back
+
+
+@pytest.mark.parametrize(
+    ("buffering", "headers", "is_streamed"),
+    [
+        ("auto", TUS + b"Content-Length: 99\r\n\r\n", True),
+        ("auto", b"Content-Type: application/partial-upload\r\nContent-Length: 99\r\n\r\n", True),
+        ("auto", b"Upload-Complete: ?1\r\nContent-Length: 99\r\n\r\n", True),
+        ("auto", b"X-Accel-Buffering: no\r\nContent-Length: 99\r\n\r\n", False),
+        ("auto", TUS + CHUNKED + b"63\r\n", False),
+        ("on", TUS + b"Content-Length: 99\r\n\r\n", False),
+    ],
+)
+def test_resumable_upload_streams(buffering: str, headers: bytes, is_streamed: bool) -> None:
+    async def main() -> None:
+        async with proxy_rig(buffering=buffering, server_kind=ServerKind.WSGI) as proxy:
+            replica = proxy.add_idle_connection()
+            proxy.connect_client().send(POST + headers + b"first part")
+            await advance_time(0.3)
+
+            written = b"".join(transport.written for transport in proxy.upstream_transports)
+            assert written.endswith(b"first part") is is_streamed
+            assert not replica.closed
+
+    run(main())
+
+
+@pytest.mark.parametrize("departure", ["close", "reset"])
+@pytest.mark.parametrize("does_replica_read", [True, False])
+def test_complete_upload_outlives_its_client(departure: str, does_replica_read: bool) -> None:
+    body = b"x" * (LARGE_TAIL_BYTES - 1)
+
+    async def main() -> None:
+        async with proxy_rig(buffering="on", response_timeout=30) as proxy:
+            replica = proxy.add_idle_connection()
+            replica.protocol.pause_writing()
+            client = proxy.connect_client()
+            client.send(POST + b"Content-Length: %d\r\n\r\n" % len(body))
+            client.send(body[:-1])
+            client.send(body[-1:])
+            await proxy.settle()
+
+            if departure == "close":
+                client.send_eof()
+            else:
+                client.disconnect(ConnectionResetError())
+            await advance_time(10)
+            assert (client.closed, replica.closed) == (True, False)
+
+            with capture_logs() as records:
+                if does_replica_read:
+                    replica.protocol.resume_writing()
+                await advance_time(30)
+            assert replica.closed
+            assert replica.written.endswith(body) is does_replica_read
+            assert [record["code"] for record in records] == [LogCode.UPLOAD_ABORTED] * (
+                not does_replica_read
+            )
+
+    run(main())
+
+
+async def test_body_on_the_disk_counts_as_a_client(tmp_path: Path) -> None:
+    async with proxy_rig(buffering="on") as proxy:
+        proxy.server.max_clients = 2
+        proxy.server.spool_storage.directory = tmp_path
+        uploader = proxy.connect_client()
+        uploader.send(POST + CHUNKED + encode_chunk(b"x", None))
+        assert not proxy.server.get_rejection_reason("")
+
+        uploader.send(b"%x\r\n" % len(TOO_LARGE_FOR_MEMORY) + TOO_LARGE_FOR_MEMORY)
+        for _ in range(3):
+            await proxy.settle()
+        assert proxy.connect_client().written.startswith(b"HTTP/1.1 503")
+
+        uploader.disconnect()
+        assert proxy.server.spool_storage.open_files == 0
+
+
+@pytest.mark.parametrize("framing", [b"Content-Length: 4\r\n\r\n", CHUNKED], ids=["length", "chunked"])
+async def test_body_above_the_limit_is_logged_with_the_option(framing: bytes) -> None:
+    async with proxy_rig(buffering="on", max_body=3) as proxy:
+        with capture_logs() as records:
+            for _ in range(3):
+                client = proxy.connect_client()
+                client.send(POST + framing)
+                client.send(encode_chunk(b"four", []))
+                assert client.written.startswith(b"HTTP/1.1 413")
+
+        (record,) = records
+        assert (record["code"], record["target"]) == (LogCode.REQUEST_FAILED, "/x")
+        assert "--max-body" in record["reason"]
+
+
+async def test_replica_that_stops_with_many_streams_logs_one_line() -> None:
+    async with proxy_rig() as proxy:
+        clients = []
+        for _ in range(5):
+            replica = proxy.add_idle_connection()
+            clients.append(proxy.connect_client())
+            clients[-1].send(GET)
+            replica.send(b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n" + CHUNKED)
+
+        with capture_logs() as records:
+            proxy.upstreams[0].expire()
+        assert all(client.closed for client in clients)
+        assert [record["code"] for record in records] == [LogCode.REQUEST_FAILED]
+
+
+@scenario
+async def test_only_frequent_closes_of_remote_connections_become_resets() -> None:
+    async with proxy_rig() as proxy:
+        (pool,) = proxy.server.pools.values()
+        assert not any(pool.should_reset_discarded() for _ in range(2 * MAX_CLOSES_PER_SECOND))
+
+        pool.is_remote = True
+        for _ in range(2):
+            resets = [pool.should_reset_discarded() for _ in range(MAX_CLOSES_PER_SECOND + 1)]
+            assert resets == [False] * MAX_CLOSES_PER_SECOND + [True]
+            await advance_time(1.1)
 
 
 @scenario
