@@ -53,21 +53,27 @@ def run_beside_nginx(home: Path, behind: str, lane: str, *, http2: bool = False)
     home.chmod(0o777)
     options = ("--half-close", "--eject-after", "0")
     with LoadBalancer("--lane", lane, "--command", replica_command(behind), *options, replicas=1) as lb:
-        port = free_port()
-        config = home / "nginx.conf"
         address = lb.state()["Server-1"]["address"]
-        config.write_text(
-            CONFIG.format(home=home, port=port, address=address, http2="http2" if http2 else "")
-        )
-        process = subprocess.Popen(
-            ["nginx", "-e", "/dev/null", "-c", str(config)], stdout=sys.stderr, stderr=sys.stderr
-        )
-        try:
-            eventually(lambda: bool(exchange(port, b"GET /x HTTP/1.0\r\n\r\n")), "nginx answers")
+        with run_nginx(home, CONFIG, address=address, http2="http2" if http2 else "") as port:
             yield ProxyPorts(lb.port, port)
-        finally:
-            process.terminate()
-            process.wait(WAIT_TIMEOUT)
+
+
+@contextlib.contextmanager
+def run_nginx(home: Path, template: str, **values: str) -> Iterator[int]:
+    """Run nginx, and yield its port. Its configuration is `template`, with `home`, `port` and `values`."""
+    port = free_port()
+    config = home / "nginx.conf"
+    config.write_text(template.format(home=home, port=port, **values))
+
+    process = subprocess.Popen(
+        ["nginx", "-e", "/dev/null", "-c", str(config)], stdout=sys.stderr, stderr=sys.stderr
+    )
+    try:
+        eventually(lambda: bool(exchange(port, b"GET /x HTTP/1.0\r\n\r\n")), "nginx answers")
+        yield port
+    finally:
+        process.terminate()
+        process.wait(WAIT_TIMEOUT)
 
 
 def exchange(
