@@ -1,5 +1,7 @@
 """Reads how much CPU time a running load balancer has used, from its Prometheus metrics."""
 
+import asyncio
+
 import aiohttp
 from prometheus_client.parser import text_string_to_metric_families
 from yarl import URL
@@ -31,10 +33,10 @@ async def fetch_cpu_seconds(url: str) -> float | None:
     The server may be another program, or may protect its metrics with a token or a separate address.
     """
     metrics_url = URL(url).with_path("/lb/metrics")
-    timeout = aiohttp.ClientTimeout(total=TIMEOUT_SECONDS)
     try:
         async with (
-            aiohttp.ClientSession(timeout=timeout) as session,
+            asyncio.timeout(TIMEOUT_SECONDS),
+            aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=None)) as session,
             session.get(metrics_url, ssl=False, allow_redirects=False) as response,
         ):
             if response.status != 200:
