@@ -4,6 +4,7 @@ The pictures show the sample under light traffic, just after the `/add` of the R
 """
 
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from playwright.sync_api import Page, expect, sync_playwright
@@ -29,8 +30,10 @@ def take_pictures(page: Page, lb: LoadBalancer) -> None:
     page.goto(f"http://127.0.0.1:{lb.port}/lb/")
     send_traffic(page, lb, SECONDS_BEFORE_ADD)
 
-    lb.call("POST", "/add", {"n": 2, "hostnames": ["S4"]})
-    send_traffic(page, lb, SECONDS_AFTER_ADD)
+    # `/add` responds when the replicas are up. A pause until then would look like an outage.
+    with ThreadPoolExecutor() as executor:
+        executor.submit(lb.call, "POST", "/add", {"n": 2, "hostnames": ["S4"]})
+        send_traffic(page, lb, SECONDS_AFTER_ADD)
     expect(page.locator("#ring-changes")).to_contain_text("S4")
 
     for scheme in ("light", "dark"):
