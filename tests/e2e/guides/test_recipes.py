@@ -1,4 +1,7 @@
-"""Runs the guides' scripts for secrets, previews and CI as they are printed, with process replicas."""
+"""Runs the guides' scripts for secrets, previews and CI as they are printed, with process replicas.
+
+Users keep their copies of these scripts, so those that earlier releases printed run too.
+"""
 
 import os
 import re
@@ -12,9 +15,12 @@ from pathlib import Path
 import pytest
 
 from tests.support.harness import LoadBalancer
+from tests.support.manual import Manual, sample_manuals
+from tests.support.releases import WITH_HOT_RESTART
 
-GUIDES = Path(__file__).parents[3] / "docs/guides"
-PAGES = "".join((GUIDES / name).read_text() for name in ("variables.md", "previews.md", "ci.md"))
+PAGES = ("variables.md", "previews.md", "ci.md", "recipes.md")
+"""The pages with the recipes. 1.1.0 had them all on the last one."""
+
 DOMAIN = "shop.example.com"
 TOKEN = "0123456789abcdef0123456789abcdef"
 AUTHORIZATION = {"Authorization": f"Bearer {TOKEN}"}
@@ -34,18 +40,27 @@ HTTPServer(("127.0.0.1", int(os.environ["PORT"])), Handler).serve_forever()
 """
 
 
-def find_block(text: str) -> str:
-    """Return the only code block that contains `text`."""
-    blocks: list[str] = re.findall(r"^```\w*\n(.*?)^```", PAGES, re.DOTALL | re.MULTILINE)
-    (block,) = [block for block in blocks if text in block]
+def find_block(manual: Manual, text: str) -> str:
+    """Return the only code block of the recipes that contains `text`."""
+    (block,) = manual.find_blocks(text, *PAGES)
     return block
+
+
+def for_each_variant(*texts: str) -> pytest.MarkDecorator:
+    """Run a test with today's manual, and with that of each release whose blocks with these texts differ."""
+
+    def select(manual: Manual) -> list[str]:
+        return [find_block(manual, text) for text in ("env = [", *texts)]
+
+    return pytest.mark.parametrize("manual", sample_manuals(WITH_HOT_RESTART, select, with_today=True))
 
 
 class Reader:
     """The reader's Git repository and shell, with a home directory of their own."""
 
-    def __init__(self, home: Path, lb: LoadBalancer) -> None:
+    def __init__(self, home: Path, lb: LoadBalancer, manual: Manual) -> None:
         self.lb = lb
+        self._manual = manual
         self.project = home / "laptop/shop"
         self.project.mkdir(parents=True)
         self.env = {
@@ -57,6 +72,9 @@ class Reader:
         self.run("git config --global user.name Reader; git config --global user.email reader@example.com")
         self.run("git init --initial-branch main")
         self.write(".gitignore", ".env\n.env.preview\n.preview.toml\n")
+
+    def find_block(self, text: str) -> str:
+        return find_block(self._manual, text)
 
     def write(self, name: str | Path, text: str) -> None:
         path = self.project / name
@@ -91,14 +109,14 @@ class Reader:
         return {row["service"]: row for row in rows}
 
     def write_project_with_env_file(self, options: str = "") -> None:
-        table = re.sub("(?m)^env = .*", 'env-file = ".env"', find_block("env = ["))
+        table = re.sub("(?m)^env = .*", 'env-file = ".env"', self.find_block("env = ["))
         self.write("lb.toml", table + options)
 
 
 @pytest.fixture
-def reader(tmp_path: Path) -> Iterator[Reader]:
+def reader(tmp_path: Path, manual: Manual) -> Iterator[Reader]:
     with LoadBalancer("--backend", "process", "--empty", "--admin-token", TOKEN, replicas=None) as lb:
-        yield Reader(tmp_path, lb)
+        yield Reader(tmp_path, lb, manual)
 
 
 @pytest.fixture
@@ -116,10 +134,11 @@ def password_store(reader: Reader) -> Iterator[None]:
 
 @pytest.mark.skipif(not shutil.which("pass"), reason="needs pass")
 @pytest.mark.usefixtures("password_store")
+@for_each_variant("# deploy\n")
 def test_secrets_from_a_password_manager(reader: Reader) -> None:
     insert = "echo '{}' | pass insert --multiline --force shop/{}"
-    reader.write("lb.toml", find_block("env = ["))
-    reader.write("deploy", find_block("# deploy\n"))
+    reader.write("lb.toml", reader.find_block("env = ["))
+    reader.write("deploy", reader.find_block("# deploy\n"))
     reader.commit("one")
     reader.run(insert.format("postgres://database/shop", "database-url"))
     reader.run(insert.format('hunter "$2" #', "secret-key"))
@@ -136,12 +155,13 @@ def test_secrets_from_a_password_manager(reader: Reader) -> None:
     assert "hunter" not in output
 
 
+@for_each_variant("# preview.toml", "# preview up|down", "./preview up")
 def test_preview_for_each_branch(reader: Reader) -> None:
     reader.write_project_with_env_file()  # The previews are not part of this project.
-    reader.write("preview.toml", find_block("# preview.toml"))
-    reader.write("preview", find_block("# preview up|down"))
+    reader.write("preview.toml", reader.find_block("# preview.toml"))
+    reader.write("preview", reader.find_block("# preview up|down"))
     reader.write(".env.preview", "SECRET_KEY=preview")
-    up, down = find_block("./preview up").splitlines()
+    up, down = reader.find_block("./preview up").splitlines()
     hosts = {}
     branches = {"one": "feature/basket", "two": "Feature-Basket", "three": "_größe/" + "long_" * 9}
     for code, branch in branches.items():
@@ -157,8 +177,9 @@ def test_preview_for_each_branch(reader: Reader) -> None:
     assert reader.fetch(hosts["two"]) == "two preview"
 
 
+@for_each_variant("# .github/workflows")
 def test_github_workflow(reader: Reader) -> None:
-    command, *variables = find_block("# .github/workflows").rpartition("- run: ")[2].splitlines()
+    command, *variables = reader.find_block("# .github/workflows").rpartition("- run: ")[2].splitlines()
     reader.write_project_with_env_file()
     reader.commit("one")
     reader.env["ENV_FILE"] = "# production\nSECRET_KEY='100% \\n'"
@@ -171,14 +192,15 @@ def test_github_workflow(reader: Reader) -> None:
     assert reader.fetch() == "one 100% \\n"
 
 
+@for_each_variant("git init --bare", "hooks/update", "git remote add")
 def test_git_hook(reader: Reader) -> None:
     home = Path(reader.env["HOME"])
-    reader.run(find_block("git init --bare"))
+    reader.run(reader.find_block("git init --bare"))
     reader.write(home / "shop/.env", "SECRET_KEY=production")
     address = f"{reader.env.pop('LB_URL')} LB_ADMIN_TOKEN={reader.env.pop('LB_ADMIN_TOKEN')}"
-    hook = find_block("hooks/update").replace("unix:/run/loadbalancer/admin.sock", address)
+    hook = re.sub("(?m)^export LB_URL=.*", f"export LB_URL={address}", reader.find_block("hooks/update"))
     reader.write(home / "shop.git/hooks/update", hook)
-    add_remote, push = find_block("git remote add").replace("USER@SERVER:", "~/").splitlines()
+    add_remote, push = reader.find_block("git remote add").replace("USER@SERVER:", "~/").splitlines()
     reader.write_project_with_env_file()
     reader.commit("one")
     reader.run(f"{add_remote}\n{push}")
