@@ -44,5 +44,5 @@ jobs:
         if: matrix.tier == 'long'
         run: |
           sudo env "PATH=$PATH" tools/ci/install
-          sudo apt-get install --yes clang haproxy podman
+          sudo apt-get install --yes clang haproxy nodejs php-cli podman puma python3-waitress
           sudo env "PATH=$PATH" tools/ci/with-services make long
