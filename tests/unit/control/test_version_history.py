@@ -163,7 +163,7 @@ async def test_idempotency_key_survives_restart(world: ControlPlaneRig, method: 
 async def test_rollback_works_on_full_disk(world: ControlPlaneRig) -> None:
     await world.start(SHOP)
     await deploy(world, image="shop:2")
-    with mock.patch.object(ServiceBackend, "write_state", side_effect=FULL_DISK):
+    with mock.patch.object(ServiceBackend, "write_state", autospec=True, side_effect=FULL_DISK):
         await world.admin_request("POST", "/lb/deploy", {"image": "shop:3"})
         assert world.last_error_code is ErrorCode.STORAGE_ERROR
         (logged,) = world.logged(LogCode.REQUEST_FAILED)
@@ -181,7 +181,7 @@ async def test_rollback_works_on_full_disk(world: ControlPlaneRig) -> None:
 async def test_rollout_says_that_it_waits_for_disk(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", replicas=3))
     await world.call("POST", "/shop/deploy", {"image": "shop:2", "bake": 5})
-    with mock.patch.object(ServiceBackend, "write_state", side_effect=FULL_DISK):
+    with mock.patch.object(ServiceBackend, "write_state", autospec=True, side_effect=FULL_DISK):
         await advance_time(30)
         assert (await world.call("GET", "/shop/deploy"))["waiting"] == str(FULL_DISK)
     await world.settle()
