@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually, free_port, replica_command
+from tests.support.variants import STREAMING
 
 CONFIG = """
 daemon off; worker_processes 1; pid {home}/nginx.pid; error_log /dev/null;
@@ -51,7 +52,7 @@ def run_beside_nginx(home: Path, behind: str, lane: str, *, http2: bool = False)
         http2: Whether nginx speaks HTTP/2 with clients; the load balancer speaks both versions.
     """
     home.chmod(0o777)
-    options = ("--half-close", "--eject-after", "0")
+    options = ("--half-close", "--eject-after", "0", *STREAMING)
     with LoadBalancer("--lane", lane, "--command", replica_command(behind), *options, replicas=1) as lb:
         address = lb.state()["Server-1"]["address"]
         with run_nginx(home, CONFIG, address=address, http2="http2" if http2 else "") as port:

@@ -12,3 +12,8 @@ H2C = (
 )
 
 VARIANTS = {"fast": (), "asgi": ("--lane", "asgi"), "workers": ("--workers", "2")}
+
+STREAMING = ("--buffering", "off")
+"""For tests of streamed bodies whose replica also closes connections on request. After a few such closes in a
+row, `auto` would buffer its bodies, so the results would depend on the order of the tests.
+"""

@@ -21,6 +21,7 @@ from tests.support.raw import (
     scripted_request,
     send_and_read_all,
 )
+from tests.support.variants import STREAMING
 
 ADMIN = b"GET /admin?from=a-body HTTP/1.1\r\nHost: x\r\n\r\n"
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
@@ -29,7 +30,7 @@ OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 @pytest.fixture(scope="module")
 def lb(lane: str) -> Iterator[LoadBalancer]:
     """Run the scripted replica, and check that no client request got it ejected."""
-    options = ("--lane", lane, "--command", replica_command("scripted"), "--load-factor", "0")
+    options = ("--lane", lane, "--command", replica_command("scripted"), *STREAMING, "--load-factor", "0")
     with LoadBalancer(*options, replicas=1) as running:
         yield running
         assert running.state()["Server-1"]["state"] == "up"

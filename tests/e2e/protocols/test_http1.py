@@ -10,11 +10,14 @@ import pytest
 
 from tests.support.harness import LoadBalancer, replica_command
 from tests.support.raw import CLOSING_GET, GET, parse_statuses, parse_targets, send_and_read_all
+from tests.support.variants import STREAMING
 
 
 @pytest.fixture(scope="module")
 def lb() -> Iterator[LoadBalancer]:
-    with LoadBalancer("--command", replica_command("odd"), "--load-factor", "0", replicas=1) as running:
+    with LoadBalancer(
+        "--command", replica_command("odd"), *STREAMING, "--load-factor", "0", replicas=1
+    ) as running:
         yield running
 
 

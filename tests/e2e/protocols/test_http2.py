@@ -26,11 +26,12 @@ from tests.support.http2_client import (
 )
 from tests.support.proxy import http2_frames as frames
 from tests.support.raw import read_all
+from tests.support.variants import STREAMING
 
 
 @pytest.fixture(scope="module")
 def lb(lane: str) -> Iterator[LoadBalancer]:
-    options = ("--lane", lane, "--command", replica_command("scripted"), "--load-factor", "0")
+    options = ("--lane", lane, "--command", replica_command("scripted"), *STREAMING, "--load-factor", "0")
     with LoadBalancer(*options, replicas=1) as running:
         yield running
     assert "secret" not in str(running.records), "headers must not be logged"

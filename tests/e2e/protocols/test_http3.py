@@ -31,6 +31,7 @@ from tests.support.fake_engine import FakeEngine
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, has_ipv6_loopback, loadbalancer, replica_command
 from tests.support.harness import wait_until as until
 from tests.support.raw import read_all
+from tests.support.variants import STREAMING
 from tests.support.workers import get_worker_pids as workers_of
 
 ENDPOINT = "loadbalancer.proxy.downstream.http3_endpoint"
@@ -40,7 +41,9 @@ GOAWAY = b"\x07\x01"
 
 def make_load_balancer(*options: str, replicas: int = 1) -> LoadBalancer:
     https = () if "--tls-cert" in options else ("--tls-local",)
-    return LoadBalancer("--command", replica_command("odd"), "--http3", *https, *options, replicas=replicas)
+    return LoadBalancer(
+        "--command", replica_command("odd"), *STREAMING, "--http3", *https, *options, replicas=replicas
+    )
 
 
 def over_tcp(port: int, target: str, head: str = "Host: localhost\r\n") -> str:

@@ -15,11 +15,12 @@ from loadbalancer.log_codes import LogCode
 from tests.support.harness import LoadBalancer, replica_command
 from tests.support.messages import parse_error
 from tests.support.raw import connect, parse_statuses, read_until, scripted_request, send_and_read_all
+from tests.support.variants import STREAMING
 
 
 @pytest.fixture(scope="module")
 def lb(lane: str) -> Iterator[LoadBalancer]:
-    options = ("--lane", lane, "--command", replica_command("scripted"), "--load-factor", "0")
+    options = ("--lane", lane, "--command", replica_command("scripted"), *STREAMING, "--load-factor", "0")
     with LoadBalancer(*options, replicas=1) as running:
         yield running
     assert not [record for record in running.records if record.get("code") == LogCode.INTERNAL_ERROR]

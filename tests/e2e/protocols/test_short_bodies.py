@@ -11,13 +11,16 @@ import pytest
 from tests.support.harness import LoadBalancer, eventually, replica_command
 from tests.support.http2_client import POST, Http2TestClient, count_replica_requests
 from tests.support.raw import connect, read_until
+from tests.support.variants import STREAMING
 
 CHUNKED = b"POST /x HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
 
 
 @pytest.fixture(scope="module")
 def lb(lane: str) -> Iterator[LoadBalancer]:
-    with LoadBalancer("--lane", lane, "--command", replica_command("scripted"), replicas=1) as running:
+    with LoadBalancer(
+        "--lane", lane, "--command", replica_command("scripted"), *STREAMING, replicas=1
+    ) as running:
         yield running
 
 

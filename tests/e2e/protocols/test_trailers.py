@@ -14,6 +14,7 @@ from tests.support.raw import (
     send_and_read_all,
     send_ignoring_reset,
 )
+from tests.support.variants import STREAMING
 
 FORBIDDEN = [
     *("X-Forwarded-For", "X_Forwarded_For", "X-Forwarded-Proto", "Forwarded", "X-Real-IP", "X-Request-Id"),
@@ -24,13 +25,15 @@ FORBIDDEN = [
 @pytest.fixture(scope="module")
 def lb() -> Iterator[LoadBalancer]:
     """Run a load balancer whose replica returns the trailers of a request to `/trailing`."""
-    with LoadBalancer("--command", replica_command("odd"), "--max-body", "1000000", replicas=1) as running:
+    with LoadBalancer(
+        "--command", replica_command("odd"), *STREAMING, "--max-body", "1000000", replicas=1
+    ) as running:
         yield running
 
 
 @pytest.fixture(scope="module")
 def scripted() -> Iterator[LoadBalancer]:
-    with LoadBalancer("--command", replica_command("scripted"), replicas=1) as running:
+    with LoadBalancer("--command", replica_command("scripted"), *STREAMING, replicas=1) as running:
         yield running
 
 

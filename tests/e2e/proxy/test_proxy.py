@@ -15,6 +15,7 @@ import pytest
 
 from tests.support.harness import WAIT_TIMEOUT, HttpResponse, LoadBalancer, eventually, replica_command
 from tests.support.raw import connect, read_until
+from tests.support.variants import STREAMING
 
 LARGE_BODY_BYTES = 1 << 27
 """A body size that exceeds the memory that the load balancer may use."""
@@ -24,7 +25,7 @@ CHUNK = bytes(1 << 18)
 
 @pytest.fixture(scope="module")
 def lb(lane: str) -> Iterator[LoadBalancer]:
-    options = ("--command", replica_command("odd"), "--load-factor", "0")
+    options = ("--command", replica_command("odd"), *STREAMING, "--load-factor", "0")
     with LoadBalancer("--lane", lane, *options, replicas=1) as running:
         yield running
 

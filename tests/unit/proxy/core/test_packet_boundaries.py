@@ -76,7 +76,8 @@ def test_result_is_independent_of_split_point(kind: str, number: int) -> None:
         return await (exchange(lane, parts, [OK]) if number < len(REQUESTS) else exchange(lane, [GET], parts))
 
     async def main() -> None:
-        async with proxy_rig(lane=kind) as lane:
+        # The replica closes every connection, so `auto` would begin to buffer after a few exchanges.
+        async with proxy_rig(lane=kind, buffering="off") as lane:
             uncut = await result(lane, data)
             assert uncut != ([], [])
             for place in range(1, len(data)):
