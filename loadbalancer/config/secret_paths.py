@@ -15,10 +15,11 @@ SECRET_PATH_OPTIONS = frozenset(collect_traits(Settings, NamesSecrets))
 
 _KEY = re.compile(r"""(?<![\w-])([\w-]+)["']?[ \t]*=[ \t]*""")
 
-_VALUE = re.compile(r"""\[[^\]]*|["'][^"'\n]*|[^\s,#}]+""")
-"""A list, a string or a word without quotes. The closing bracket or quote may be missing."""
+_STRING_OR_COMMENT = r""""{3}([^"]*)"{3}|'{3}([^']*)'{3}|"([^"\n]*)"?|'([^'\n]*)'?|#[^\n]*"""
+"""A string, whose text is in one of the groups, or a comment. A string's closing quote may be missing."""
 
-_QUOTED = re.compile(r"""["']([^"'\n]*)["']?""")
+_VALUE = re.compile(rf"\[(?:{_STRING_OR_COMMENT}|[^\]])*|{_STRING_OR_COMMENT}|[^\s,#}}]+")
+"""A list, a string or a word without quotes. The closing bracket may be missing."""
 
 _STRAIGHT_QUOTES = str.maketrans("\u201c\u201d\u2018\u2019", "\"\"''")
 
@@ -48,8 +49,9 @@ def guess_secret_paths(data: bytes, base: Path) -> Iterator[Path]:
             continue
 
         if value := _VALUE.match(text, key.end()):
-            paths = _QUOTED.findall(value[0]) or [value[0]]
-            yield from list_secret_paths({key[1]: paths}, base)
+            strings = ["".join(groups) for groups in re.findall(_STRING_OR_COMMENT, value[0])]
+            for string in filter(None, strings or [value[0]]):
+                yield from list_secret_paths({key[1]: string}, base)
 
 
 def list_tables(value: object) -> list[dict[str, Any]]:
