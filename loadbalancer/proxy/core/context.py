@@ -363,8 +363,10 @@ class ProxyContext(CoarseClock):
 
     def log_large_body(self, error: BodyTooLargeError, method: bytes, target: bytes) -> None:
         """Log a body that exceeds a limit. Unlike a client's other mistakes, the cause may be a setting."""
+        # The query string of an upload often holds a token or a signature.
+        path = target.partition(b"?")[0]
         self._large_body_log.log(
-            reason=str(error), method=method.decode("latin-1"), target=target.decode("latin-1")
+            reason=str(error), method=method.decode("latin-1"), target=path.decode("latin-1")
         )
 
     @staticmethod

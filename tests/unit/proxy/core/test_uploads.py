@@ -221,12 +221,12 @@ async def test_body_on_the_disk_counts_as_a_client(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("framing", [b"Content-Length: 4\r\n\r\n", CHUNKED], ids=["length", "chunked"])
-async def test_body_above_the_limit_is_logged_with_the_option(framing: bytes) -> None:
+async def test_body_above_the_limit_is_logged_without_its_query(framing: bytes) -> None:
     async with proxy_rig(buffering="on", max_body=3) as proxy:
         with capture_logs() as records:
             for _ in range(3):
                 client = proxy.connect_client()
-                client.send(POST + framing)
+                client.send(POST.replace(b"/x", b"/x?token=secret") + framing)
                 client.send(encode_chunk(b"four", []))
                 assert client.written.startswith(b"HTTP/1.1 413")
 
