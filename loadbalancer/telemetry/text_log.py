@@ -64,7 +64,7 @@ def format_record(record: Record, style: TextStyle) -> str:
 
     time = _paint(_format_time(record["timestamp"], style), _DIM, style)
     if code == LogCode.REPLICA_OUTPUT:
-        return f"{time}  {make_printable(record['replica'])} | {make_printable(record['line'])}"
+        return f"{time}  {make_printable(_describe_output(record))}"
 
     headline, *details = _describe(record, style)
     level = record["level"]
@@ -190,6 +190,12 @@ def _count_replicas(count: int) -> str:
 
 def _describe_duration(record: Record) -> str:
     return f" after {record['seconds']:.1f} s" if "seconds" in record else ""
+
+
+def _describe_output(record: Record) -> str:
+    # A job has the same name in every service, such as `release`.
+    service = f"[{record['service']}] " if "service" in record else ""
+    return f"{service}{record['replica']} | {record['line']}"
 
 
 def _describe_starting(record: Record) -> str:

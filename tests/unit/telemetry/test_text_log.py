@@ -49,6 +49,7 @@ def format_lines(code: LogCode, style: TextStyle = WATCHED, **fields: Any) -> li
             ["127.0.0.1:8080"],
         ),
         (LogCode.DESIRED_STATE_RETAINED, {"replicas": 4, "version": 1, "remedy": "rm " * 50}, ["--fresh"]),
+        (LogCode.REPLICA_OUTPUT, {"service": "shop", "replica": "release", "line": "done"}, ["shop", "done"]),
         (LogCode.CHANGE_REQUESTED, {"more": 12, "seconds": 10.0}, ["12"]),
     ],
 )
