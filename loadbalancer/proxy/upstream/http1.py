@@ -275,6 +275,11 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
             self.is_reused = True
             self.pool.release(self)
         else:
+            # With `connection-reuse = "off"`, no second request can ever show that the server keeps
+            # connections open, so its occasional closes would add up.
+            tracker = self.pool.keep_alive
+            if tracker is not None and not (driver.allows_connection_reuse or self._is_response_early):
+                tracker.record_kept_open()
             self.discard()
 
     def discard(self) -> None:

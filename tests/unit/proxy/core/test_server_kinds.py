@@ -150,6 +150,18 @@ def test_ordinary_closes_keep_the_standing(cause: str) -> None:
     run(main())
 
 
+@pytest.mark.parametrize("kind", [ServerKind.KEEP_ALIVE, ServerKind.CLOSING])
+def test_occasional_closes_do_not_add_up_while_reuse_is_off(kind: ServerKind) -> None:
+    async def main() -> None:
+        async with proxy_rig(connection_reuse="off", server_kind=kind) as proxy:
+            for _ in range(MAX_CONSECUTIVE_CLOSES):
+                await exchange(proxy, GET, make_response(b"Connection: close"))
+                await exchange(proxy, GET)
+            assert proxy.upstreams[0].server_kind is kind
+
+    run(main())
+
+
 @scenario
 async def test_name_of_a_wsgi_server_outweighs_its_keep_alive() -> None:
     async with proxy_rig() as proxy:
