@@ -60,6 +60,7 @@ async def announce_ready(
         dashboard=f"{urls.admin}/lb/" if urls.admin else None,
         services=len(fleets),
         not_serving=not_serving,
+        in_maintenance=[name for name, fleet in fleets.items() if fleet.desired.maintenance],
         replicas=sum(len(fleet.snapshot.upstreams) for fleet in fleets.values()),
         desired=sum(fleet.size for fleet in fleets.values()),
     )

@@ -139,6 +139,9 @@ def _format_ready(record: Record, style: TextStyle) -> str:
 
     if record.get("not_serving"):
         lines.append(f"Not serving yet: {', '.join(record['not_serving'])}")
+    if record.get("in_maintenance"):
+        names = ", ".join(record["in_maintenance"])
+        lines.append(f"In maintenance mode: {names}. Requests get 503 until you run `loadbalancer resume`.")
     lines.append(f"Dashboard: {record.get('dashboard') or 'run `loadbalancer dashboard`'}")
     return "\n".join(_paint(make_printable(line), _BOLD, style) for line in lines)
 

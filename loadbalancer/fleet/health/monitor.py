@@ -65,7 +65,7 @@ class HealthProbe(Protocol):
 
     async def identify(self, host: str, port: int, spec: ServiceSpec) -> ServerKind:
         """Find out what kind of server a replica is that has just passed a heartbeat. A prober may leave
-        this method out. The replica's first response to a client then decides.
+        this method out. The proxy then learns the kind from the replica's responses to clients.
         """
         return ServerKind.UNKNOWN
 

@@ -97,6 +97,13 @@ def test_start_without_a_service_names_the_next_command() -> None:
     assert any("loadbalancer up" in line for line in lines)
 
 
+@pytest.mark.wording
+def test_start_in_maintenance_mode_says_so() -> None:
+    counts = {"services": 1, "replicas": 1, "desired": 1}
+    lines = format_lines(LogCode.READY, url="http://127.0.0.1:5000", in_maintenance=["shop"], **counts)
+    assert any("shop" in line and "loadbalancer resume" in line for line in lines)
+
+
 @pytest.mark.parametrize(
     ("spec", "expected"),
     [
