@@ -74,6 +74,8 @@ class DeploymentSchema(_PreviousVersion):
         before: The state of the pre-deploy commands.
         cause: The stable code for the cause of a rollback.
         waiting: Why the rollout waits for the disk.
+        saving: True if a user's rollback is in effect, but a slow write of the state has not ended yet.
+        save_error: Why the state cannot be saved, for a user's rollback. A restart may undo that rollback.
         baked: True while the rollout continues after its canaries have passed.
         checks: The results of the page checks, once all have ended.
         jobs: The IDs of its commands in `/lb/jobs`.
@@ -93,6 +95,8 @@ class DeploymentSchema(_PreviousVersion):
     before: NotRequired[PreDeployState]
     cause: NotRequired[str]
     waiting: NotRequired[str]
+    saving: NotRequired[bool]
+    save_error: NotRequired[str]
     baked: NotRequired[bool]
     checks: NotRequired[list[PageCheckSchema]]
     jobs: NotRequired[list[str]]

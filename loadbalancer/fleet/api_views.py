@@ -207,6 +207,8 @@ class DeploymentState:
         jobs: The IDs of the pre-deploy commands that have started, or None if there are no such commands.
         note: What the user should know about the deployment, or None.
         checks: The results for the `check-paths`.
+        is_unsaved: Whether this is a user's rollback, and the stored state lags behind the one in effect.
+        storage_problem: Why the last write of the state has failed, or an empty string.
     """
 
     id: int
@@ -224,6 +226,8 @@ class DeploymentState:
     jobs: tuple[str, ...] | None = None
     note: str | None = None
     checks: tuple[PageCheck, ...] = ()
+    is_unsaved: bool = False
+    storage_problem: str = ""
 
     def as_dict(self) -> deployments.DeploymentSchema:
         """Return the state as the admin API and the event stream send it."""
@@ -245,6 +249,10 @@ class DeploymentState:
             result["cause"] = self.cause
         if self.waiting is not None:
             result["waiting"] = self.waiting
+        if self.is_unsaved and self.storage_problem:
+            result["save_error"] = self.storage_problem
+        elif self.is_unsaved:
+            result["saving"] = True
         if self.baked is not None:
             result["baked"] = self.baked
         if self.jobs is not None:

@@ -31,7 +31,7 @@ from loadbalancer.config.defaults import (
 from loadbalancer.error_codes import ErrorCode
 
 if TYPE_CHECKING:
-    from loadbalancer.api.deployments import DeploymentSchema, VersionList
+    from loadbalancer.api.deployments import DeploymentSchema, Stage, VersionList
 
 
 FOLDER_TYPE = click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path)
@@ -238,9 +238,10 @@ def rollback(version: int | None, client: AdminClient, yes: bool = False) -> int
     _confirm_discarded_files(client, yes=yes, is_rollback=True, version=version)
     initial = client.roll_back(version)
     # Rolling back further than the latest deployment starts a new deployment, which ends as "done".
-    deploy_progress.wait_for_deployment(
-        initial, client, "rolled-back" if deploy_progress.is_rolling_or_rolled_back(initial) else "done"
-    )
+    goal: Stage = "rolled-back" if deploy_progress.is_rolling_or_rolled_back(initial) else "done"
+    printer = DeploymentPrinter()
+    deploy_progress.wait_for_deployment(initial, client, goal, printer)
+
     history = None
     with suppress(CommandError):  # The rollback has succeeded regardless.
         history = client.list_versions()
@@ -254,6 +255,8 @@ def rollback(version: int | None, client: AdminClient, yes: bool = False) -> int
     if client.address.startswith(CONTAINER_SCHEME):
         _check_compose_workers(client)
     print_result(result)
+
+    deploy_progress.check_rollback_saved(printer.state or initial, client)
     return 0
 
 

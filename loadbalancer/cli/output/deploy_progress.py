@@ -31,6 +31,9 @@ RESTARTED_MESSAGE = "the load balancer restarted and kept its existing replicas;
 POLL_SECONDS = 0.1
 """The interval between polls of a deployment, which is the precision of the printed times."""
 
+SAVE_TIMEOUT_SECONDS = 30.0
+"""How long `rollback` waits for a slow write of the state."""
+
 
 def wait_for_deployment(
     initial: DeploymentSchema,
@@ -211,6 +214,35 @@ def describe_rollback(initial: DeploymentSchema, versions: Sequence[KnownVersion
     commit = next((version.get("commit") for version in versions if version["version"] == number), None)
     origin = f" (commit {shorten_commit(commit)})" if commit else ""
     return f"{subject} is back at version {number}{origin}."
+
+
+def check_rollback_saved(state: DeploymentSchema, client: AdminClient) -> None:
+    """Raise `CommandError` unless the server has saved a finished rollback.
+
+    A deployment waits for the disk. A rollback does not, because it must work in an emergency. Until it is
+    saved, the stored state still names the version that the user has withdrawn.
+    """
+    for _ in waiting.poll(SAVE_TIMEOUT_SECONDS):
+        if not state.get("saving"):
+            break
+        state = client.get_deployment(state["id"], retry_if=waiting.is_restarting)
+
+    if "save_error" in state:
+        reason = state["save_error"]
+    elif state.get("saving"):
+        reason = f"the write has not ended within {SAVE_TIMEOUT_SECONDS:g} s"
+    else:
+        return
+
+    withdrawn = state["to"] if is_rolling_or_rolled_back(state) else state["from"]
+    subject = f"version {withdrawn['version']}" if withdrawn else "the withdrawn version"
+    raise CommandError(
+        f"The rollback is in effect, but it could not be saved: {reason}\n"
+        f"If the load balancer restarts before it is saved, {subject} may serve again.\n"
+        "Free some space or restore access. The load balancer keeps trying, so do not roll back again.\n"
+        f"To see whether the state is still unsaved, run: {cli_hint('status', client.service)}",
+        code=ErrorCode.STORAGE_ERROR,
+    )
 
 
 def is_rolling_or_rolled_back(state: DeploymentSchema) -> bool:

@@ -316,6 +316,8 @@ class Deployer:
             waiting=self._store.problem or None if record.is_running and not record.cause else None,
             baked=True if record.is_rolling_forward and self._has_baked else None,
             checks=record.checks,
+            is_unsaved=record.is_manual_rollback and not self._store.is_persisted,
+            storage_problem=self._store.problem,
         )
 
     @property

@@ -128,6 +128,8 @@ async def test_openapi_uses_wire_field_names() -> None:
     assert set(fields) == {
         "outcome",
         "waiting",
+        "saving",
+        "save_error",
         "baked",
         "data_notes",
         "lacks_route",

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator
+from contextlib import nullcontext
 from typing import Any
 from unittest import mock
 
@@ -10,6 +11,7 @@ import pytest
 
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.deploy import _parse_env_options
+from loadbalancer.cli.commands.root import commands
 from loadbalancer.cli.errors import CommandError, DetachedError, NotRunningError
 from loadbalancer.cli.output.change_progress import follow_changes, make_printers
 from loadbalancer.cli.output.deploy_progress import (
@@ -18,6 +20,7 @@ from loadbalancer.cli.output.deploy_progress import (
     follow_deployment,
     wait_for_deployment,
 )
+from loadbalancer.error_codes import ErrorCode
 from tests.support.cli.responses import make_deployment
 
 
@@ -135,6 +138,22 @@ def test_failure_is_printed_once(
 def test_rollback_names_the_restored_version(stage: str, ending: str) -> None:
     versions: Any = [{"version": 1, "commit": "0123456789"}, {"version": 2}]
     assert describe_rollback(make_deployment(stage), versions, "shop") == f"shop is back at {ending}"
+
+
+@pytest.mark.parametrize("later", [{}, {"save_error": "no space left"}])
+def test_rollback_succeeds_only_once_it_is_saved(
+    later: dict[str, str], capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    state = make_deployment("rolled-back") | {"cause": "manual"}
+    responses = [state | {"saving": True}, {"versions": []}, state | later]
+    monkeypatch.setattr(AdminClient, "send", mock.Mock(side_effect=responses))
+
+    expectation = pytest.raises(CommandError, match=r"no space left\n.*version 2") if later else nullcontext()
+    with expectation as failure:
+        commands(["rollback", "--url", "unix:/absent"], standalone_mode=False)
+
+    assert failure is None or failure.value.code is ErrorCode.STORAGE_ERROR
+    assert "version 1" in capsys.readouterr().out
 
 
 def test_interrupted_change_prints_the_finished_services(

@@ -1,5 +1,6 @@
 """The version history as users see it: what serves, where a rollback goes, and what commands report."""
 
+import asyncio
 import json
 import tomllib
 from typing import Any
@@ -175,6 +176,39 @@ async def test_rollback_works_on_full_disk(world: ControlPlaneRig) -> None:
         await world.restart("kill")
         await world.settle()
         assert (world.running_images(), (await get_history(world))["current"]) == ({"shop": ["shop:1"]}, 1)
+
+
+@scenario
+async def test_rollback_says_that_it_is_unsaved_until_a_write_succeeds(world: ControlPlaneRig) -> None:
+    await world.start(SHOP)
+    await deploy(world, image="shop:2")
+    with mock.patch.object(ServiceBackend, "write_state", side_effect=FULL_DISK):
+        await roll_back(world)
+        state = await world.call("GET", "/shop/deploy")
+        assert (state["state"], state["save_error"]) == ("rolled-back", str(FULL_DISK))
+
+    await advance_time(5)
+    assert not (await world.call("GET", "/shop/deploy")).keys() & {"saving", "save_error"}
+
+
+@scenario
+async def test_rollback_says_that_a_slow_write_has_not_ended(world: ControlPlaneRig) -> None:
+    await world.start(SHOP)
+    await deploy(world, image="shop:2")
+    is_disk_back = asyncio.Event()
+
+    async def write_slowly(*_: object) -> None:
+        await is_disk_back.wait()
+
+    with mock.patch.object(ServiceBackend, "write_state", write_slowly):
+        request = asyncio.create_task(world.call("DELETE", "/shop/deploy"))
+        await advance_time(5)
+        assert (await world.call("GET", "/shop/deploy"))["saving"]
+        is_disk_back.set()
+        await request
+
+    await world.settle()
+    assert "saving" not in await world.call("GET", "/shop/deploy")
 
 
 @scenario
