@@ -27,6 +27,7 @@ from loadbalancer.artifacts.static_store import (
     STALE_MARK,
     StaticManifest,
     StaticStore,
+    add_composed_names,
     compute_value,
 )
 from loadbalancer.artifacts.static_tree import (
@@ -140,6 +141,16 @@ class StaticFileManager:
             stored = await run_disk_io(store.root, partial(store.read_manifest, version.key, {}))
             present = await self._read_files(version, compute_value)
         return present != {path: value for path, value in stored.items() if path.startswith(b"/")}
+
+    async def read_manifest(self, version: StaticVersion) -> StaticManifest:
+        """Return a version's files under all their names. Errors are raised as in `prepare`."""
+        store = self.store
+        await self._store_version(version)  # A standby that has just taken over may still lack them.
+        async with self._cache.locks[self._service]:
+            manifest = await run_disk_io(store.root, partial(store.read_manifest, version.key, {}))
+
+        add_composed_names(manifest)
+        return manifest
 
     def retain(self, plan: StaticPlan | None) -> None:
         """In the background, store the versions that `plan` serves and remove those that it does not list."""

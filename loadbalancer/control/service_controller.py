@@ -39,6 +39,7 @@ from loadbalancer.fleet.model.replica_set import FleetPhase
 from loadbalancer.fleet.model.shared_secret import FleetToken
 from loadbalancer.fleet.state.changes import ChangeStage, ConfigChange
 from loadbalancer.log_codes import LogCode
+from loadbalancer.proxy.static.pages import has_static_page
 from loadbalancer.status.traffic_sampler import TrafficSampler
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.util.backoff import backoff_delays
@@ -148,6 +149,7 @@ class ServiceController:
             name="" if service.name == DEFAULT_SERVICE else service.name,
             wait_for_pause_ack=context.registry.wait_for_pause_ack,
             static_cache=context.static_cache,
+            has_static_page=has_static_page,
             list_neighbors=list_neighbors,
             list_dependencies=list_dependencies,
             hold_controls=self._hold_controls,

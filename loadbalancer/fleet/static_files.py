@@ -1,7 +1,7 @@
 """Decides which versions' static files a service serves, stores them, and publishes the resulting plan."""
 
 import hashlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from typing import IO
 
@@ -9,11 +9,13 @@ import structlog
 
 from loadbalancer.advice import cli_hint
 from loadbalancer.artifacts.static_manager import StaticCache, StaticFileManager, get_image_record
+from loadbalancer.artifacts.static_store import StaticManifest
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.fleet.model.page_check import PageRequest
 from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.log_codes import LogCode
 from loadbalancer.routing.static_plan import StaticPlan, StaticVersion
@@ -21,6 +23,9 @@ from loadbalancer.snapshot_publisher import SnapshotPublisher
 
 MISSING_STATIC_FILES_ERRORS = (ErrorCode.STATIC_DIRECTORY_NOT_FOUND, ErrorCode.STATIC_DIRECTORY_EMPTY)
 """The error codes that mean that a version lacks its static files."""
+
+HasStaticPage = Callable[[StaticPlan, StaticManifest, str], bool]
+"""The proxy's rules for finding a page, which the fleet must not import. See `proxy.static.pages`."""
 
 log = structlog.get_logger(__name__)
 
@@ -56,11 +61,18 @@ class StaticFilePublisher:
     Args:
         cache: Where the files are stored, or None if this fleet stores nothing on disk.
         name: The service name, or an empty string for the unnamed service.
+        has_page: None if no proxy serves the files.
     """
 
     def __init__(
-        self, backend: Backend, publisher: SnapshotPublisher, cache: StaticCache | None, name: str
+        self,
+        backend: Backend,
+        publisher: SnapshotPublisher,
+        cache: StaticCache | None,
+        name: str,
+        has_page: HasStaticPage | None = None,
     ) -> None:
+        self._has_page = has_page
         self._backend = backend
         self._publisher = publisher
         self._name = name
@@ -83,6 +95,38 @@ class StaticFilePublisher:
                 "--static: this load balancer stores nothing on disk", code=ErrorCode.UNSUPPORTED_BY_BACKEND
             )
         await self._manager.prepare(files)
+
+    async def predict_statuses(
+        self, version: ServiceVersion, requests: Sequence[PageRequest], *, has_replicas: bool
+    ) -> dict[str, int]:
+        """Return the status that each request would get from a version's static files, by path. A request
+        that would go to a replica is left out.
+        """
+        files = self._describe(version)
+        if files is None or self._manager is None or self._has_page is None or not requests:
+            return {}
+
+        try:
+            manifest = await self._manager.read_manifest(files)
+        except LoadBalancerError as error:
+            # The proxy could not serve these files either.
+            log.warning("cannot copy static files", code=LogCode.STATIC_FILES_UNAVAILABLE, reason=str(error))
+            manifest = {}
+
+        plan = StaticPlan(
+            str(self._manager.store.root),
+            current=files,
+            spa=version.spec.spa,
+            asset_paths=version.spec.asset_paths,
+            needs_replicas=has_replicas,
+        )
+        statuses = {}
+        for request in requests:
+            if self._has_page(plan, manifest, request.target):
+                statuses[request.path] = 200
+            elif not has_replicas:
+                statuses[request.path] = 404
+        return statuses
 
     async def deploy_edits(self, desired: DesiredFleet, deploy: Callable[[], Awaitable[object]]) -> None:
         """At startup, make a new version if the current one's files came from the working directory and have

@@ -2,11 +2,15 @@
 
 The old version is asked only about a page that fails. Both then respond at nearly the same moment, so an
 outage that they share is not blamed on the new one.
+
+Static files are looked up instead of requested, because the proxy serves a version's files only once that
+version has passed.
 """
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from functools import partial
 
 import structlog
 
@@ -33,6 +37,9 @@ OUTPUT_ATTEMPTS = 5
 OUTPUT_POLL_SECONDS = 0.2
 OUTPUT_TIMEOUT_SECONDS = 10.0
 
+PredictStatuses = Callable[[int], Awaitable[Mapping[str, int]]]
+"""Returns `StaticFilePublisher.predict_statuses` for the version with this number."""
+
 log = structlog.get_logger(__name__)
 
 
@@ -48,11 +55,15 @@ class PageChecker:
     def __init__(
         self,
         replica_set: ReplicaSet,
+        predict_statuses: PredictStatuses,
         old: int | None,
         baseline: Mapping[str, int],
         results: tuple[PageCheck, ...] = (),
     ) -> None:
         self._replica_set = replica_set
+        self._predict_statuses = predict_statuses
+        self._static_statuses: dict[int, Mapping[str, int]] = {}
+        self._has_checked_files = False
         self._old = old
         self._baseline = baseline
         self._lock = asyncio.Lock()
@@ -65,13 +76,26 @@ class PageChecker:
         """
         async with self._lock:
             if not self.results and _has_pages(instance.version.spec):
-                self.results = await self._check_pages(instance)
+                self.results = await self._check_pages(partial(self._check_page, instance))
+        return self._find_failure()
+
+    async def check_static_files(self, version: int) -> PageCheck | None:
+        """Like `check`, for a version that has static files and no web replicas."""
+        async with self._lock:
+            if not self.results and not self._has_checked_files:
+                self.results = await self._check_pages(partial(self._check_static_page, version))
+            self._has_checked_files = True
+        return self._find_failure()
+
+    def _find_failure(self) -> PageCheck | None:
         return next((result for result in self.results if result.outcome == "failed"), None)
 
-    async def _check_pages(self, instance: Instance) -> tuple[PageCheck, ...]:
+    async def _check_pages(
+        self, check_page: Callable[[PageRequest], Awaitable[PageCheck | None]]
+    ) -> tuple[PageCheck, ...]:
         results = []
         for request in self._replica_set.options.page_requests:
-            result = await self._check_page(instance, request)
+            result = await check_page(request)
             if result is None:
                 continue
             results.append(result)
@@ -90,6 +114,7 @@ class PageChecker:
             new = await _request(self._replica_set, instance, request)
             if new.is_grpc and not request.is_listed:
                 return None
+            new = await self._include_static_files(instance.version.number, request, new)
             old = PageResponse() if new.is_ok else await self._request_from_old_version(request)
             outcome = judge_page(request, new, old)
             if outcome != "failed" or not new.may_be_starting or self._clock() >= deadline:
@@ -106,10 +131,60 @@ class PageChecker:
             seconds=round(self._clock() - started_at, 3),
         )
 
+    async def _check_static_page(self, version: int, request: PageRequest) -> PageCheck | None:
+        """Return the result for one page of a version without replicas, or None if it is irrelevant."""
+        started_at = self._clock()
+        status = await self._find_static_status(version, request)
+        if status is None:
+            return None
+
+        new = PageResponse(status)
+        old = PageResponse() if new.is_ok else await self._request_from_old_version(request)
+
+        # Many sets of files have nothing at their root, so the default path matters only if it was lost.
+        if not request.is_listed and not old.is_ok:
+            return None
+
+        return PageCheck(
+            path=request.path,
+            outcome=judge_page(request, new, old),
+            status=new.status,
+            old_status=old.status,
+            message=describe_page(request, new, old, version, self._old),
+            output="",
+            seconds=round(self._clock() - started_at, 3),
+        )
+
     async def _request_from_old_version(self, request: PageRequest) -> PageResponse:
-        if (instance := _find_instance(self._replica_set, self._old)) is None:
-            return PageResponse(self._baseline.get(request.path))
-        return await _request(self._replica_set, instance, request)
+        if self._old is None:
+            return PageResponse()
+
+        instance = _find_instance(self._replica_set, self._old)
+        if instance is not None:
+            response = await _request(self._replica_set, instance, request)
+        elif request.path in self._baseline:
+            response = PageResponse(self._baseline[request.path])
+        else:
+            return PageResponse(await self._find_static_status(self._old, request))
+        return await self._include_static_files(self._old, request, response)
+
+    async def _include_static_files(
+        self, version: int, request: PageRequest, response: PageResponse
+    ) -> PageResponse:
+        """Return the response of a version's static file, if its replica does not know the page.
+
+        A server error stands even if a file hides it from visitors, because it shows a broken application.
+        """
+        if response.is_ok or response.is_server_error:
+            return response
+
+        static = PageResponse(await self._find_static_status(version, request))
+        return static if static.is_ok else response
+
+    async def _find_static_status(self, version: int, request: PageRequest) -> int | None:
+        if version not in self._static_statuses:
+            self._static_statuses[version] = await self._predict_statuses(version)
+        return self._static_statuses[version].get(request.path)
 
 
 async def fetch_baseline(replica_set: ReplicaSet, old: int) -> dict[str, int]:

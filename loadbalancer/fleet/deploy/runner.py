@@ -13,12 +13,12 @@ import sys
 import structlog
 
 from loadbalancer.config.access_controls import select_dropped_access
-from loadbalancer.config.service_spec import WEB, ServiceVersion, get_spec
+from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.errors import (
     BackendError,
     EngineUnavailableError,
 )
-from loadbalancer.fleet.deploy.page_checker import PageChecker
+from loadbalancer.fleet.deploy.page_checker import PageChecker, PredictStatuses
 from loadbalancer.fleet.deploy.rollout import (
     ObservedReplica,
     ReplaceReplica,
@@ -39,6 +39,7 @@ from loadbalancer.fleet.state.desired import (
     DesiredFleet,
 )
 from loadbalancer.fleet.state.store import WRITE_RETRY_SECONDS, StateStore
+from loadbalancer.fleet.static_files import StaticFilePublisher
 from loadbalancer.log_codes import LogCode
 from loadbalancer.util.clock_and_random import WallClock, to_datetime
 
@@ -55,7 +56,13 @@ class DeploymentRun:
     restart.
     """
 
-    def __init__(self, record: Deployment, desired: DesiredFleet, replica_set: ReplicaSet) -> None:
+    def __init__(
+        self,
+        record: Deployment,
+        desired: DesiredFleet,
+        replica_set: ReplicaSet,
+        predict_statuses: PredictStatuses,
+    ) -> None:
         self.record = record
         self.old = desired.find_version(record.old)
         self.new = desired.get_version(record.new)
@@ -64,7 +71,9 @@ class DeploymentRun:
             record = record.update(record.since, canary=100, bake=0.0, batch=sys.maxsize)
         self.state_machine = RolloutStateMachine(record)
         self.stats = VersionStats(record.old, record.new)
-        self.page_checker = PageChecker(replica_set, record.old, record.page_baseline, record.checks)
+        self.page_checker = PageChecker(
+            replica_set, predict_statuses, record.old, record.page_baseline, record.checks
+        )
 
     @property
     def direction(self) -> tuple[ServiceVersion | None, ServiceVersion | None]:
@@ -93,14 +102,16 @@ class RolloutRunner:
         backend: Backend,
         replica_set: ReplicaSet,
         store: StateStore[DesiredFleet],
+        static_files: StaticFilePublisher,
         wall_clock: WallClock,
     ) -> None:
+        self._static_files = static_files
         self._backend = backend
         self._replica_set = replica_set
         self._store = store
         self._wall_clock = wall_clock
         self.run: DeploymentRun | None = None
-        self._initial_checker = PageChecker(replica_set, None, {})
+        self._initial_checker = PageChecker(replica_set, self._predict_statuses, None, {})
         replica_set.observers.append(self)
 
     @property
@@ -116,7 +127,7 @@ class RolloutRunner:
         if record is None:
             self.run = None
         elif run is None or (run.record.id, run.record.rollback_keys) != (record.id, record.rollback_keys):
-            self.run = DeploymentRun(record, desired, self._replica_set)
+            self.run = DeploymentRun(record, desired, self._replica_set, self._predict_statuses)
         self._apply_reserve()
 
     def _apply_reserve(self) -> None:
@@ -149,11 +160,44 @@ class RolloutRunner:
             return  # A rollback is never blocked.
         checker = run.page_checker
         if number != run.new.number:  # Its deployment was superseded while the instance started.
-            checker = PageChecker(self._replica_set, run.record.old, run.record.page_baseline)
+            checker = PageChecker(
+                self._replica_set, self._predict_statuses, run.record.old, run.record.page_baseline
+            )
         if (failed := await checker.check(instance)) is not None:
             reason = Reason(failed.message, ReasonCode.PAGE_CHECK_FAILED, failed.output)
             run.state_machine.record_check_failure(number, reason)
             raise BackendError(reason)
+
+    async def _check_static_pages(self, run: DeploymentRun) -> None:
+        """Check the pages of a new version that consists of static files, and so starts no web instance."""
+        new = run.new
+        if not new.spec.static or self._has_web_replicas(new.spec):
+            return
+        if new.number in self._store.desired.served or not run.state_machine.is_rolling_forward:
+            return  # A rollback is never blocked.
+
+        failed = await run.page_checker.check_static_files(new.number)
+        if failed is not None:
+            reason = Reason(failed.message, ReasonCode.PAGE_CHECK_FAILED)
+            run.state_machine.record_check_failure(new.number, reason)
+
+    async def _predict_statuses(self, number: int) -> dict[str, int]:
+        version = self._store.desired.find_version(number)
+        if version is None:
+            return {}
+
+        requests = self._replica_set.options.page_requests
+        has_replicas = self._has_web_replicas(version.spec)
+        return await self._static_files.predict_statuses(version, requests, has_replicas=has_replicas)
+
+    def _has_web_replicas(self, spec: ServiceSpec) -> bool:
+        """Return whether replicas get a version's requests for which it has no file, even if none runs now.
+
+        An image that only holds static files has a web process too, but is configured with `replicas = 0`.
+        """
+        options = self._replica_set.options
+        is_wanted = spec.command or options.size or options.scaling or self._replica_set.size
+        return spec.has_web and bool(is_wanted)
 
     def resume(self) -> None:
         """Resume the deployment that the previous load balancer process left unfinished, if any."""
@@ -176,6 +220,10 @@ class RolloutRunner:
         if run is None:
             await self.persist_observed_state()
             return math.inf
+
+        # Without replicas, the first step ends the deployment, and the new files are served at once.
+        await self._check_static_pages(run)
+
         is_suspended = self._store.desired.preparing or self._awaits_web_replicas(run)
         actions = [] if is_suspended else await self._plan_replacements(run)
         stage = run.state_machine.stage

@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 from pydantic import ValidationError
 
-from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.config.settings import Settings
 from loadbalancer.control.service_settings import build_page_requests
@@ -21,6 +21,7 @@ from loadbalancer.fleet.health.page_request import request_page
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
 from loadbalancer.fleet.model.page_check import PageRequest, PageResponse, judge_page
 from loadbalancer.fleet.state.desired import DesiredFleet, RollbackCause
+from loadbalancer.fleet.static_files import StaticFilePublisher
 from tests.support.fleet.fakes import (
     FakeBackend,
     advance_time,
@@ -168,6 +169,24 @@ def test_no_replica_of_a_failing_version_enters_the_rotation(order: str, status:
             )
 
     run(check())
+
+
+@pytest.mark.parametrize(("versions_with_page", "end"), [({1, 2}, "done"), ({1}, "rolled-back")])
+def test_static_file_counts_if_the_replica_lacks_the_page(versions_with_page: set[int], end: str) -> None:
+    async def predict(_: object, version: ServiceVersion, *args: object, **options: object) -> dict[str, int]:
+        return {"/": 200} if version.number in versions_with_page else {}
+
+    async def check() -> None:
+        async with checked_fleet(lambda version: 404) as (fleet, _):
+            await configure(fleet, page_requests=(PageRequest("/", is_listed=True),))
+            await fleet.deploy(DeploymentRequest(canary=100, batch=3, bake=0))
+            state = await finish(fleet)
+
+            assert state.state == end
+            assert [one.outcome for one in state.checks] == ["passed" if end == "done" else "failed"]
+
+    with mock.patch.object(StaticFilePublisher, "predict_statuses", predict):
+        run(check())
 
 
 @scenario
