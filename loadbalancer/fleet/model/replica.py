@@ -105,6 +105,8 @@ class Replica:
     """Whether the serving instance was stopped for a `stop-first` replacement that is not up yet."""
     reason: str | None = None
     """Why the replica was last replaced or ejected, or why it cannot start."""
+    _reported_failure: tuple[BackendError | None, str] | None = field(default=None, init=False)
+    """The failure of the last instance that went down or hung, and the `reason` that it has set."""
     since: datetime = field(init=False)
 
     def __post_init__(self) -> None:
@@ -473,6 +475,7 @@ class Replica:
     def mark_down(self, failed: Instance, reason: str, *, is_first_replacement: bool) -> None:
         """Record that the instance `failed` has failed and that the replica now has no serving instance."""
         self.failure, self.failed_version, self.reason = failed.failure, failed.version, reason
+        self._reported_failure = failed.failure, reason
         if self.is_compose_worker and failed.terminating.done():  # `docker compose stop` is no failure.
             self.reason = failed.terminating.result()
             self.down_count = 0  # Otherwise, an earlier crash would make the next start look like a failure.
@@ -487,6 +490,7 @@ class Replica:
         temporary replacement becomes permanent.
         """
         self.reason, self.failed_version = reason, sidelined.version
+        self._reported_failure = sidelined.failure, reason
         self.restarts += 1
 
     def cancel_replacement(self, successor: Instance, serving: Instance) -> None:
@@ -496,6 +500,15 @@ class Replica:
         self.failure, self.target, self.generation = successor.failure, serving.version, serving.generation
 
     # Rotation
+
+    def is_explained_by(self, instance: Instance) -> bool:
+        """Return whether `reason` still reports this instance's failure. The objects are compared, because
+        the next instance may fail with the same words.
+        """
+        if self._reported_failure is None:
+            return False
+        failure, reason = self._reported_failure
+        return failure is instance.failure and reason is self.reason
 
     def explain(self, reason: str) -> None:
         """Record the reason for the replica's current state."""

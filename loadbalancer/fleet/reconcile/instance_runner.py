@@ -85,6 +85,17 @@ STOP_ATTEMPTS_BEFORE_REPORT = 3
 log = structlog.get_logger(__name__)
 
 
+class _InstanceExitedError(BackendError):
+    """An instance has exited after its start. The message lacks its last output, which may arrive later."""
+
+
+def _describe_end(instance: Instance) -> BackendError:
+    """Return the failure of an instance that somebody else is stopping, or that has exited."""
+    if instance.terminating.done():  # Checked first, because it may also have exited by now.
+        return BackendError(instance.terminating.result())
+    return _InstanceExitedError(instance.exited.result())
+
+
 class InstanceRunner:
     """Runs one background task for each instance of a fleet. The task starts, monitors and stops the
     instance.
@@ -371,12 +382,11 @@ class InstanceRunner:
         await wait_for_first(instance.exited, instance.terminating, phase_changed, work=watch())
         if phase_changed.done():
             return
-        if instance.terminating.done():  # Checked first, because it may also have exited by now.
+
+        if instance.terminating.done():
             instance.allow_drain()
-            reason = instance.terminating.result()
-        elif instance.exited.done():
-            reason = instance.exited.result()
-        await self._record_failure(instance, BackendError(reason))
+        has_ended = instance.terminating.done() or instance.exited.done()
+        await self._record_failure(instance, _describe_end(instance) if has_ended else BackendError(reason))
 
     async def _assign_hostname(self, instance: Instance) -> None:
         """Give the instance its replica's hostname if it does not have it yet. Retry with backoff while the
@@ -404,8 +414,7 @@ class InstanceRunner:
         phase_changed = instance.phase_changed
         await wait_for_first(instance.exited, instance.terminating, phase_changed)
         if not phase_changed.done():
-            ended = instance.terminating if instance.terminating.done() else instance.exited
-            await self._record_failure(instance, BackendError(ended.result()))
+            await self._record_failure(instance, _describe_end(instance))
 
     # Stopping
 
@@ -417,7 +426,7 @@ class InstanceRunner:
             await self._linger(replica, instance)
         if instance.upstream is not None and not self._can_respond(instance):
             instance.upstream.fall_silent()  # Without a network, it cannot even close its connections.
-        if instance.exited.done() and replica.reason == str(instance.failure) == instance.exited.result():
+        if isinstance(instance.failure, _InstanceExitedError) and replica.is_explained_by(instance):
             await self._report_log_tail(replica, instance)
         if instance.upstream is not None:
             if instance.can_drain:
@@ -498,7 +507,10 @@ class InstanceRunner:
         `explained` event.
         """
         exit_reason = await instance.wait_for_exit_reason(LOG_TAIL_TIMEOUT_SECONDS)
-        if exit_reason != replica.reason and replica.reason == str(instance.failure):
+        has_output = instance.log_tail.done() and bool(instance.log_tail.result())
+
+        # The replica may have got a newer reason during the wait.
+        if has_output and replica.is_explained_by(instance):
             replica.explain(exit_reason)
             self._replica_set.emit_event("explained", replica, exit_reason)
 
