@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 
+from loadbalancer.api.commands import Command, Message
 from loadbalancer.config.defaults import DEFAULT_SERVICE
 
 MOVED_TAG = "image-id"
@@ -17,7 +18,8 @@ _KEY_LABELS = {"answer-header": "response-header", "container-template": "image 
 
 
 def cli_hint(arguments: str, service: str) -> str:
-    """Return a `loadbalancer` command line to show in a message.
+    """Return a `loadbalancer` command line for the log or for a stored reason. A message that reaches the
+    command line takes a `Command` instead, so that the client can add its options.
 
     Args:
         arguments: The subcommand and its arguments.
@@ -40,7 +42,7 @@ def explain_held_controls(controls: Sequence[str]) -> tuple[str, str]:
     )
 
 
-def advise_on_drift(service: str, fields: Sequence[str], *, is_project: bool) -> list[str]:
+def advise_on_drift(service: str, fields: Sequence[str], *, is_project: bool) -> list[Message]:
     """Return one sentence for each way in which a version differs from its configuration, with the command
     that resolves it in backticks.
 
@@ -51,23 +53,28 @@ def advise_on_drift(service: str, fields: Sequence[str], *, is_project: bool) ->
     """
     sentences = []
     if differing := [field for field in fields if field not in (MOVED_TAG, EDITED_FOLDER)]:
-        advice = "to match the configuration, run: `loadbalancer apply --force FILE`"
+        advice = Message("to match the configuration, run: `", Command("apply", ["--force", "FILE"]), "`")
         if is_project or "code" in differing:
-            advice = "to match the project's directory, run there: `loadbalancer up`"
+            advice = Message("to match the project's directory, run there: `", Command("up"), "`")
         elif any(field.startswith("env.") for field in differing):
             # `apply --force` would delete the variables that only `deploy` has set, which are often secrets.
-            advice = f"to see where each variable came from, run: `{cli_hint('env', service)}`"
+            advice = Message(
+                "to see where each variable came from, run: `", Command("env", service=service), "`"
+            )
         sentences.append(
-            f"the running version differs from the configuration in {format_keys(differing)}; {advice}"
+            Message(
+                f"the running version differs from the configuration in {format_keys(differing)}; ", advice
+            )
         )
     if MOVED_TAG in fields:
-        command = "loadbalancer up" if is_project else cli_hint("deploy", service)
-        sentences.append(f"the image tag now points to another build; to deploy it, run: `{command}`")
+        command = Command("up") if is_project else Command("deploy", service=service)
+        sentences.append(
+            Message("the image tag now points to another build; to deploy it, run: `", command, "`")
+        )
     if EDITED_FOLDER in fields:
         # `up` takes only named services.
-        command = "up" if service not in ("", DEFAULT_SERVICE) else "deploy --folder FOLDER"
-        sentences.append(
-            "the files in the folder have changed, and the service still runs the earlier copy; to deploy "
-            f"them, run: `loadbalancer {command}`"
-        )
+        is_named = service not in ("", DEFAULT_SERVICE)
+        command = Command("up") if is_named else Command("deploy", ["--folder", "FOLDER"])
+        problem = "the files in the folder have changed, and the service still runs the earlier copy"
+        sentences.append(Message(f"{problem}; to deploy them, run: `", command, "`"))
     return sentences

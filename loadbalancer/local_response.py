@@ -9,6 +9,8 @@ from typing import Self
 from loadbalancer.error_codes import ERROR_CODE_HEADER, ErrorCode
 from loadbalancer.errors import LoadBalancerError
 
+ERROR_PREFIX = "<Error> "
+
 
 @dataclass(frozen=True)
 class LocalResponse:
@@ -59,7 +61,7 @@ def failure_response(
         headers: Additional headers, such as `Retry-After`.
         code: The stable error code. It is sent in a header, because the body has a fixed format.
     """
-    text = json.dumps({"message": f"<Error> {message}", "status": "failure"}, ensure_ascii=False)
+    text = json.dumps({"message": f"{ERROR_PREFIX}{message}", "status": "failure"}, ensure_ascii=False)
     # The message may quote a lone surrogate, which UTF-8 cannot encode but JSON can escape.
     body = text.encode(errors="backslashreplace")
     return LocalResponse(

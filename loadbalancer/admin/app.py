@@ -4,6 +4,7 @@ The handlers are in `routes`. They raise errors, and only the functions in `add_
 into responses.
 """
 
+import json
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from email.utils import formatdate
@@ -52,11 +53,12 @@ from loadbalancer.admin.routes.services import (
 )
 from loadbalancer.admin.routes.status import StatusInputs, add_status_route
 from loadbalancer.admin.routes.uploads import add_upload_routes
+from loadbalancer.api.commands import COMMANDS_HEADER, Message, list_commands
 from loadbalancer.api.status import ServiceOwner
 from loadbalancer.config.services import ConfigWarning
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.error_codes import ERROR_CODE_HEADER, ErrorCode
 from loadbalancer.errors import LoadBalancerError, UnknownReplicaError
-from loadbalancer.local_response import failure_response, response_for_error
+from loadbalancer.local_response import ERROR_PREFIX, failure_response, response_for_error
 from loadbalancer.log_codes import LogCode
 from loadbalancer.status.diagnosis import Diagnosis
 from loadbalancer.status.summary import StatusProblem
@@ -229,13 +231,21 @@ def add_error_handlers(app: Quart, services: Mapping[str, ManagedService] | None
                 reason=str(error),
                 exc_info=error,
             )
-        return to_quart_response(local_response)
+
+        response = to_quart_response(local_response)
+        if isinstance(error, LoadBalancerError) and error.args:
+            commands = list_commands(Message(ERROR_PREFIX, error.args[0]))
+            response.headers[COMMANDS_HEADER] = json.dumps(commands)
+        return response
 
     @app.after_request
     async def add_common_headers(response: Response) -> Response:
         response.headers.setdefault("Date", formatdate(usegmt=True))
         response.headers.setdefault("Cache-Control", "no-store")
         response.headers.setdefault("X-Content-Type-Options", "nosniff")
+        if ERROR_CODE_HEADER in response.headers:
+            # The client takes an error without this header for that of a release that lists no commands.
+            response.headers.setdefault(COMMANDS_HEADER, "[]")
         if isinstance(request.routing_exception, RequestRedirect) and "Location" in response.headers:
             response.headers["Location"] = _relative_location(request.routing_exception.new_url)
         return response

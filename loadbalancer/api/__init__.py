@@ -9,6 +9,7 @@ earlier release omits it.
 
 The modules, in reading order:
 
+- `commands`: the commands that a message suggests.
 - `replicas`: replicas, process types and autoscaling.
 - `deployments`: deployments, versions and their variables.
 - `jobs`: jobs and cron jobs.

@@ -5,6 +5,8 @@ from typing import Literal, NotRequired, get_args
 
 from typing_extensions import TypedDict
 
+from loadbalancer.api.commands import SuggestedCommand, list_commands
+
 Action = Literal["add", "update", "remove"]
 
 DataNoteCode = Literal["detaches_data", "shares_data", "leaves_files", "seeds_data"]
@@ -38,6 +40,8 @@ class PlanNote(TypedDict):
     message: str
     needs_confirmation: NotRequired[bool]
     """Whether the step affects data as a side effect. A client then asks its user after the dry run."""
+    commands: NotRequired[list[SuggestedCommand]]
+    """The commands that `message` suggests."""
 
 
 class Plan(TypedDict):
@@ -45,6 +49,17 @@ class Plan(TypedDict):
 
     changes: list[ServiceChange]
     notes: list[PlanNote]
+
+
+class ChangeFailure(TypedDict):
+    """Why a part of a change has failed."""
+
+    service: str | None
+    message: str
+    commands: NotRequired[list[SuggestedCommand]]
+    """The commands that `message` suggests."""
+    deployment: int | None
+    """The ID of the service's deployment whose failure `message` quotes."""
 
 
 class ApplyResult(TypedDict):
@@ -56,7 +71,10 @@ class ApplyResult(TypedDict):
     """The plan's changes as text, for clients before 1.2.0."""
     after_restart: list[str]
     """The changed options that take effect only after a restart."""
+    failure_details: NotRequired[list[ChangeFailure]]
+    """Servers up to 1.2.0 omit it, so clients call `read_failures`."""
     failures: list[str]
+    """The same failures as text, for clients up to 1.2.0."""
     deploying: list[str]
     """The services for which a new version is being deployed."""
     deployments: dict[str, int]
@@ -103,7 +121,10 @@ def list_details(change: ServiceChange) -> list[str]:
 
 def make_data_note(service: str | None, code: DataNoteCode, message: str, *, is_edited: bool) -> PlanNote:
     """Return a note about data. It needs a confirmation unless the user has edited the mount in question."""
-    return PlanNote(service=service, code=code, message=message, needs_confirmation=not is_edited)
+    note = PlanNote(service=service, code=code, message=message, needs_confirmation=not is_edited)
+    if commands := list_commands(message):
+        note["commands"] = commands
+    return note
 
 
 def format_note(note: PlanNote) -> str:
@@ -119,6 +140,24 @@ def format_changes(changes: Iterable[ServiceChange], *, detailed: bool = False) 
             words.append(_ADDED if change["action"] == "add" else _REMOVED)
         lines.append(f"{change['service']}: {', '.join(words)}")
     return lines
+
+
+def add_failure(
+    result: ApplyResult, service: str | None, message: str, deployment: int | None = None
+) -> None:
+    """Add a failure to a response, as data and as text."""
+    failure = ChangeFailure(
+        service=service, message=message, commands=list_commands(message), deployment=deployment
+    )
+    result.setdefault("failure_details", []).append(failure)
+    result["failures"].append(f"{service}: {message}" if service else message)
+
+
+def read_failures(result: ApplyResult) -> list[ChangeFailure]:
+    """Return the failures of a response. An earlier server sends only text, which names the service."""
+    if "failure_details" in result:
+        return result["failure_details"]
+    return [ChangeFailure(service=None, message=text, deployment=None) for text in result["failures"]]
 
 
 def read_plan(result: ApplyResult) -> Plan:

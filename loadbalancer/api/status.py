@@ -4,6 +4,7 @@ from typing import Literal, NotRequired
 
 from typing_extensions import TypedDict
 
+from loadbalancer.api.commands import SuggestedCommand
 from loadbalancer.api.jobs import CronJobView
 from loadbalancer.api.replicas import ProcessTypeState
 
@@ -72,6 +73,8 @@ class CertificateState(TypedDict):
     renews: str | None
     trouble: str | None
     remedy: str | None
+    commands: NotRequired[list[SuggestedCommand]]
+    """The commands that `remedy` suggests. Servers up to 1.2.0 omit it."""
 
 
 class CertificateList(TypedDict):
@@ -100,6 +103,8 @@ class StatusProblem(TypedDict):
     title: str
     trouble: str
     remedy: str
+    commands: NotRequired[list[SuggestedCommand]]
+    """The commands that `remedy` suggests. Servers up to 1.2.0 omit it."""
     output: str
     services: list[str]
     logs: NotRequired[str | None]
@@ -165,6 +170,8 @@ class StatusReport(TypedDict):
 
     level: Severity
     verdict: str
+    verdict_commands: NotRequired[list[SuggestedCommand]]
+    """The commands that `verdict` suggests. Servers up to 1.2.0 omit it."""
     problems: list[StatusProblem]
     services: list[ServiceSummary]
     certificates: list[CertificateState]

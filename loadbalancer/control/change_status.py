@@ -51,6 +51,8 @@ class ChangeStatus:
     stage: ChangeStage
     cause: ConfigFailureCause | None = None
     message: str = ""
+    deployment: int | None = None
+    """The ID of the deployment whose failure `message` quotes."""
 
 
 def is_awaited(active: ServiceEntry, wanted: ServiceEntry) -> bool:
@@ -94,13 +96,15 @@ def _describe_undeployed(
         return _describe_error(active, change.reason or "")
     subject = f"the change to {format_keys(fields)}" if fields else "the change"
     message = f"{subject} was not applied: {change.reason}"
+    deployment = change.deployment
     if change.stage is ChangeStage.ABORTED:
+        deployment = None
         message = (
             f"{subject} was aborted, because a user asked for it; take it out of the configuration, "
             "or deploy it"
         )
     if active.has_routes_of(wanted):
-        return ChangeStatus(change.stage, ConfigFailureCause.ROLLED_BACK, message)
+        return ChangeStatus(change.stage, ConfigFailureCause.ROLLED_BACK, message, deployment)
     if not active.is_new:
         message = f"{'keeps its old route' if active.routes else 'has no route'}: {message}"
-    return ChangeStatus(change.stage, ConfigFailureCause.ADDRESS_KEPT, message)
+    return ChangeStatus(change.stage, ConfigFailureCause.ADDRESS_KEPT, message, deployment)

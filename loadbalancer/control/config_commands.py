@@ -13,12 +13,14 @@ from typing import Any
 import structlog
 
 from loadbalancer.admin.routes.apply import ApplyQuery
+from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.plan import (
     ApplyResult,
     ChangeState,
     Plan,
     PlanNote,
     ProjectResult,
+    add_failure,
     format_changes,
     format_note,
 )
@@ -53,7 +55,7 @@ SHUTDOWN_MESSAGE = (
 )
 REPLACED_MESSAGE = (
     "a later configuration has replaced this change; to restore it, apply it again; if the change was "
-    "deployed first, `loadbalancer versions` lists its version"
+    "deployed first, `versions` lists its version"
 )
 
 log = structlog.get_logger(__name__)
@@ -110,7 +112,8 @@ class ConfigCommands:
             result["after_restart"] = list_restart_options(
                 context.configuration.settings, configuration.settings
             )
-            result["failures"] = manual_certificates.find_certificate_errors(configuration.settings)
+            for error in manual_certificates.find_certificate_errors(configuration.settings):
+                add_failure(result, None, error)
             if query.check:
                 return result
             await yield_if_needed()
@@ -203,9 +206,7 @@ class ConfigCommands:
         for name in names:
             controller = self._manager.controllers.get(name)
             if controller is not None and controller.wanted is None and controller.active.routes:
-                result["failures"].append(
-                    f"{name}: keeps running until another service can take over its route"
-                )
+                add_failure(result, name, "keeps running until another service can take over its route")
         return result
 
     async def describe_change(self, name: str, id: int | None) -> ChangeState:
@@ -247,22 +248,22 @@ class ConfigCommands:
     ) -> None:
         """Wait for the changes to `services`. Add those that have failed or are still running to `result`."""
         if not await self.wait_until_applied(services, project, force=force):
-            result["failures"].append(SHUTDOWN_MESSAGE)
+            add_failure(result, None, SHUTDOWN_MESSAGE)
             return
         controllers = self._manager.controllers
         for name, controller in controllers.items():
             if controller.is_removed_by(project) and (message := controller.status.message):
-                result["failures"].append(f"{name}: {message}")
+                add_failure(result, name, message)
         for entry in services:
             await yield_if_needed()
             name = entry.name
             if name not in controllers or controllers[name].fingerprint != entry.compute_fingerprint():
-                result["failures"].append(f"{name}: {REPLACED_MESSAGE}")
+                add_failure(result, name, REPLACED_MESSAGE)
                 continue
             status = controllers[name].status
             change = controllers[name].change
             if status.message:
-                result["failures"].append(f"{name}: {status.message}")
+                add_failure(result, name, status.message, status.deployment)
                 # A Compose project has a load balancer of its own, so its routes are in nobody's way.
                 if (
                     project
@@ -270,7 +271,7 @@ class ConfigCommands:
                     and entry.routes
                     and "container_template" not in entry.options
                 ):
-                    result["failures"].append(f"{name}: {projects.describe_reserved_routes(entry)}")
+                    add_failure(result, name, projects.describe_reserved_routes(entry))
             elif status.stage is ChangeStage.RUNNING and change is not None:
                 result["running"][name] = change.id
                 deployment = controllers[name].fleet.desired.follow("", change.deployment)
@@ -288,8 +289,11 @@ class ConfigCommands:
         found = next(filter(None, map(self._find_published_directory, services)), "")
         if found and not await self._is_config_file(loaded):
             raise BadRequestError(
-                f"{found}, because `apply` uploads nothing; to upload your files, run `loadbalancer up`; to "
-                "use that directory of the server, set `folder` to its absolute path",
+                Message(
+                    f"{found}, because `apply` uploads nothing; to upload your files, run `",
+                    Command("up"),
+                    "`; to use that directory of the server, set `folder` to its absolute path",
+                ),
                 code=ErrorCode.INVALID_OPTION,
             )
 
@@ -405,6 +409,7 @@ def _build_result(plan: ChangePlan, *, detailed: bool = False) -> ApplyResult:
         plan=Plan(changes=plan.changes, notes=plan.notes),
         changes=format_changes(plan.changes, detailed=detailed),
         after_restart=[],
+        failure_details=[],
         failures=[],
         deploying=[],
         deployments={},

@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import PurePosixPath
 from posixpath import normpath
 
+from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.plan import PlanNote, make_data_note
 from loadbalancer.artifacts.folder_manager import FolderData
 from loadbalancer.artifacts.persistent_paths import REPLACED_DIRECTORY, is_assumed_directory
@@ -84,8 +85,8 @@ def check_shared_volumes(
         elif is_new and is_writable and others:
             other = next((other.name for other in others if other.name in dropped), others[0].name)
             if other in dropped:
-                remedy = f"if you have renamed that service, first run: loadbalancer down {other}"
-            message = f"the service {other} also writes to the volume {source}; {remedy}"
+                remedy = Message("if you have renamed that service, first run: ", Command("down", [other]))
+            message = Message(f"the service {other} also writes to the volume {source}; ", remedy)
             yield make_data_note(entry.name, "shares_data", message, is_edited=other not in dropped)
 
 
@@ -132,7 +133,7 @@ def check_folder_data(
     for path in data.diverged:
         message = (
             f"the running version's `{path}` is not the persistent copy that the next version gets; "
-            f"it stays in {data.running_folder}, and `loadbalancer exec` can copy it from there"
+            f"it stays in {data.running_folder}, and `exec` can copy it from there"
         )
         yield make_data_note(name, "detaches_data", message, is_edited=False)
     for path in data.shadowed:
@@ -150,7 +151,7 @@ def check_folder_data(
         message = (
             f"the running version has written files that no other version gets: {', '.join(listed)}{rest}; "
             f"to keep them, deploy persist = {json.dumps([*persistent, *listed], ensure_ascii=False)} while "
-            "that version runs (`loadbalancer rollback` can return to it)"
+            "that version runs (`rollback` can return to it)"
         )
         yield PlanNote(service=name, code="leaves_files", message=message)
 

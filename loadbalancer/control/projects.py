@@ -6,6 +6,7 @@ configuration, which `apply`, SIGHUP and a start change. Its project is then the
 
 from collections.abc import Collection, Sequence
 
+from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.plan import list_keys
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import HEARTBEAT_FIELDS, ServiceSpec, ServiceVersion, get_spec
@@ -47,11 +48,13 @@ def update_project(
     for entry in services:
         if (owner := owners.get(entry.name, "")) not in ("", entry.project):
             problem = f"the service {entry.name} belongs to the project {owner}"
-            remedy = f"rename the service, or if this is that project, pass --project-name {owner}"
+            remedy = Message(
+                "rename the service, or if this is that project, run: ", Command("up", project=owner)
+            )
             if entry.name in state.retired:
                 problem += ", which has removed it but keeps its versions"
-                remedy += f"; to delete the versions, run: loadbalancer forget {entry.name}"
-            raise ConflictError(f"{problem}; {remedy}", code=ErrorCode.SERVICE_IN_USE)
+                remedy = Message(remedy, "; to delete the versions, run: ", Command("forget", [entry.name]))
+            raise ConflictError(Message(f"{problem}; ", remedy), code=ErrorCode.SERVICE_IN_USE)
     routes = {route for entry in services for route in entry.routes}
     sample = wanted.get(DEFAULT_SERVICE) if runs_sample else None
     if sample is not None and not (sample.options and routes.isdisjoint(sample.routes)):
@@ -185,9 +188,12 @@ def has_unversioned_edit(desired: DesiredFleet, spec: ServiceSpec, keys: Collect
 def describe_reserved_routes(entry: ServiceEntry) -> str:
     """Say that a new service reserves its routes although it has failed to start, and how to free them."""
     routes = ", ".join(map(format_route, entry.routes))
-    return (
-        f"has failed to start, but still holds {routes}; fix the error and run `loadbalancer up` again, "
-        f"or remove the service with `loadbalancer down {entry.name}`"
+    return Message(
+        f"has failed to start, but still holds {routes}; fix the error and run `",
+        Command("up"),
+        "` again, or remove the service with `",
+        Command("down", [entry.name]),
+        "`",
     )
 
 

@@ -17,6 +17,7 @@ from pydantic import ValidationError
 
 from loadbalancer.admin.routes.backup import RestoreRequest
 from loadbalancer.api.backup import RestoreResult
+from loadbalancer.api.commands import Command, Message
 from loadbalancer.artifacts.backup_format import (
     MAX_MANIFEST_BYTES,
     BackupManifest,
@@ -176,8 +177,11 @@ class BackupImporter:
                 raise InvalidBackupError("the backup has an invalid service name; use another backup")
             if service.name in self._manager.store.desired.retired:
                 raise ConflictError(
-                    f"this server keeps the versions of a removed service {service.name}; to delete them, "
-                    f"run: loadbalancer forget {service.name}",
+                    Message(
+                        f"this server keeps the versions of a removed service {service.name}; ",
+                        "to delete them, run: ",
+                        Command("forget", [service.name]),
+                    ),
                     code=ErrorCode.SERVICE_IN_USE,
                 )
 
@@ -224,7 +228,7 @@ class BackupImporter:
         await self._config.wait_until_applied((), "")
         if self._manager.controllers:
             raise ConflictError(
-                "the sample service could not be removed; see `loadbalancer status`",
+                Message("the sample service could not be removed; see `", Command("status"), "`"),
                 code=ErrorCode.SERVICE_IN_USE,
             )
 

@@ -14,7 +14,7 @@ from typing import Protocol
 
 import structlog
 
-from loadbalancer.advice import cli_hint
+from loadbalancer.api.commands import Command, Message
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import ConflictError
 from loadbalancer.fleet.model.replica_set import ReplicaSet
@@ -85,9 +85,9 @@ class PauseController:
             ConflictError: The service is in maintenance mode.
         """
         if self._publisher.snapshot.maintenance:
+            command = Command("resume", service=self._replica_set.name)
             raise ConflictError(
-                "the service is down for maintenance; to end it, run "
-                f"`{cli_hint('resume', self._replica_set.name)}`",
+                Message("the service is down for maintenance; to end it, run `", command, "`"),
                 code=ErrorCode.MAINTENANCE,
             )
         until = asyncio.get_running_loop().time() + seconds

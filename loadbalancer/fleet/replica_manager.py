@@ -9,7 +9,7 @@ import random
 from collections.abc import Callable, Collection, Sequence
 from itertools import count, islice
 
-from loadbalancer.advice import cli_hint
+from loadbalancer.api.commands import Command, Message
 from loadbalancer.config.defaults import DEFAULT_SERVICE
 from loadbalancer.config.service_spec import WEB, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
@@ -188,7 +188,8 @@ class ReplicaManager:
             members = [worker for worker in replica_set.select(process) if worker.is_member]
             if removes_last_healthy(members, members[n:]):
                 target = f"{replica_set.name or DEFAULT_SERVICE}.{process}"
-                alternative = f"first run `loadbalancer scale {target}=0`, which keeps only their volumes"
+                command = Command("scale", [f"{target}=0"])
+                alternative = Message("first run `", command, "`, which keeps only their volumes")
                 raise _make_last_healthy_error(members[0], alternative)
             return desired.scale_workers({process: n})
 
@@ -408,8 +409,10 @@ class ReplicaManager:
         surplus = self._choose_surplus(n - len(named), exclude=named)
         unnamed = [replica for replica in self._replica_set.members() if replica not in named]
         if removes_last_healthy(unnamed, surplus):
-            command = cli_hint("rm HOSTNAME", self._replica_set.name)
-            raise _make_last_healthy_error(unnamed[0], f"remove a replica by name with `{command}`")
+            command = Command("rm", ["HOSTNAME"], self._replica_set.name)
+            raise _make_last_healthy_error(
+                unnamed[0], Message("remove a replica by name with `", command, "`")
+            )
         return [*named, *surplus]
 
     def _choose_surplus(self, n: int, exclude: Collection[Replica] = ()) -> list[Replica]:
@@ -582,11 +585,11 @@ def _has_ready_instance(replica: Replica) -> bool:
 
 
 def _make_last_healthy_error(kept: Replica, alternative: str) -> BadRequestError:
-    return BadRequestError(
+    problem = (
         "cannot scale in: no healthy replica would remain, because replicas with their own data are removed "
-        f"from the highest number down; wait until {kept.hostname} is up, or {alternative}",
-        code=ErrorCode.LAST_HEALTHY_REPLICA,
+        f"from the highest number down; wait until {kept.hostname} is up, or "
     )
+    return BadRequestError(Message(problem, alternative), code=ErrorCode.LAST_HEALTHY_REPLICA)
 
 
 def _make_no_version_error() -> ConflictError:

@@ -141,7 +141,9 @@ class FleetStartup:
             version = await self._make_preparation().run(version, desired, options)
             desired = desired.copy_with([version], current=version.number, applied=options.service)
         except BackendError as error:
-            failure = explain_missing_version(error, options.service, self._replica_set.name)
+            failure = explain_missing_version(
+                error, options.service, self._replica_set.name, is_project=bool(options.project)
+            )
             if failure is None or not (may_wait or self._was_waiting):
                 raise
         await self.remove_instances()
@@ -183,7 +185,9 @@ class FleetStartup:
         self.instances = ()
 
 
-def explain_missing_version(error: LoadBalancerError, spec: ServiceSpec, service: str) -> BackendError | None:
+def explain_missing_version(
+    error: LoadBalancerError, spec: ServiceSpec, service: str, *, is_project: bool = False
+) -> BackendError | None:
     """Return an error that says how to supply the first version of a service, or None if no `deploy` can fix
     `error`.
     """
@@ -192,13 +196,20 @@ def explain_missing_version(error: LoadBalancerError, spec: ServiceSpec, service
     if spec.container_template is not None:  # A Compose project uploads nothing.
         reason = Reason.from_source(error).wrap("waiting for its first version (", ")")
         return BackendError(reason, code=error.code)
-    deploy = cli_hint(f"deploy {'--build' if spec.image else '--folder'} FOLDER", service)
-    command = "loadbalancer up" if spec.code else deploy
-    if service and not spec.code:
-        command += f"; or set {'build' if spec.image else 'folder'} in its table, and run: loadbalancer up"
-    reason = Reason.from_source(error).wrap(
-        "waiting for its first version (", f"); to upload one, run: {command}"
-    )
+
+    # The reason is stored as text, so no client can add its options to a command in it. For a project, it
+    # spells no command line, which would act on production if the service belongs to a destination.
+    key = "build" if spec.image else "folder"
+    if spec.code:
+        advice = "run `up` again"
+    elif is_project:
+        advice = f"set {key} in its table, and run `up` again"
+    else:
+        advice = f"run: {cli_hint(f'deploy --{key} FOLDER', service)}"
+        if service:
+            advice += f"; or set {key} in its table, and run: loadbalancer up"
+
+    reason = Reason.from_source(error).wrap("waiting for its first version (", f"); to upload one, {advice}")
     return BackendError(reason, code=error.code)
 
 

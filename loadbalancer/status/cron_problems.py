@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Iterator
 
-from loadbalancer.advice import cli_hint
+from loadbalancer.api.commands import Command, Message
 from loadbalancer.fleet.cron import CronJobView
 from loadbalancer.fleet.state.cron import MAX_COUNTED_TIMES, CronStatus
 from loadbalancer.status.summary import Severity, StatusProblem
@@ -21,10 +21,11 @@ def list_cron_problems(service: str, hint_name: str, jobs: Iterable[CronJobView]
         if problem.count > 1:
             count = f"{'at least ' if problem.count >= MAX_COUNTED_TIMES else ''}{problem.count}"
             runs = f"{count} runs between {problem.time} and {problem.until}"
-        hint = f"to start it now, run `{cli_hint(f'cron run {job.name}', hint_name)}`"
+        hint: str = Message("to start it now, run `", Command("cron run", [job.name], hint_name), "`")
         if problem.status == CronStatus.SKIPPED:
             hint = f"schedule it less often, or set cron.{job.name}.timeout"
         elif problem.job and problem.status != CronStatus.INTERRUPTED:
-            hint = f"to see its output, run `{cli_hint(f'jobs logs {problem.job}', hint_name)}`; {hint}"
+            logs = Command("jobs logs", [problem.job], hint_name)
+            hint = Message("to see its output, run `", logs, "`; ", hint)
         title = f"the cron job {job.name}{hint_name and ' of '}{hint_name} needs attention"
         yield StatusProblem(Severity.WARN, title, f"{runs}: {problem.reason}", hint, services=(service,))

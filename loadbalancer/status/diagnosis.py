@@ -12,7 +12,7 @@ from enum import StrEnum
 from http import HTTPStatus
 from typing import NamedTuple
 
-from loadbalancer.advice import cli_hint
+from loadbalancer.api.commands import Command, Message
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.telemetry.counters import FailedRequest
@@ -147,11 +147,9 @@ class DiagnosisInputs:
     is_external: bool = False
     blocker_output: str = ""
 
-    def format_command(self, arguments: str) -> str:
-        """Return the `loadbalancer` command line that runs `arguments` on this service, in backticks for use
-        in a hint.
-        """
-        return f"`{cli_hint(arguments, self.service)}`"
+    def format_command(self, name: str, *arguments: str) -> Message:
+        """Return a command for this service, in backticks, as a part of a hint."""
+        return Message("`", Command(name, arguments, self.service), "`")
 
 
 class _Hint(NamedTuple):
@@ -166,7 +164,9 @@ class _Hint(NamedTuple):
 
 _HINTS = (
     _Hint(
-        "correct the code or the configuration, and run `loadbalancer up`, `deploy` or `apply` again",
+        Message(
+            "correct the code or the configuration, and run `", Command("up"), "`, `deploy` or `apply` again"
+        ),
         (ReasonCode.AWAITING_DEPLOYMENT,),
     ),
     _Hint(
@@ -249,7 +249,7 @@ def diagnose(inputs: DiagnosisInputs) -> Diagnosis:
         return web
     state = ServiceStatus.IMPAIRED if inputs.has_web or inputs.workers_up else ServiceStatus.DOWN
     if problem.is_waiting_for_user:
-        hint = "run `loadbalancer up` to start it again"
+        hint = Message("run `", Command("up"), "` to start it again")
         message = f"{problem.hostname} is not running: {problem.reason}"
         return Diagnosis(state, message, hint, problem.hostname, quotes_replica=True)
     return _diagnose_replica(state, "a worker is failing: ", problem, inputs)
@@ -260,7 +260,7 @@ def _diagnose_web(inputs: DiagnosisInputs) -> Diagnosis:
         return Diagnosis(
             ServiceStatus.MAINTENANCE,
             "requests get 503",
-            f"run {inputs.format_command('resume')} to end maintenance mode",
+            Message("run ", inputs.format_command("resume"), " to end maintenance mode"),
         )
     if not inputs.up and inputs.wait_reason is not ServiceStatus.BUSY:
         return _diagnose_no_replicas(inputs)
@@ -268,7 +268,7 @@ def _diagnose_web(inputs: DiagnosisInputs) -> Diagnosis:
         return Diagnosis(
             ServiceStatus.PAUSED,
             "requests are queued",
-            f"run {inputs.format_command('resume')} to end the pause",
+            Message("run ", inputs.format_command("resume"), " to end the pause"),
         )
     if inputs.wait_reason is ServiceStatus.BUSY:
         return Diagnosis(
@@ -314,7 +314,7 @@ def _diagnose_no_replicas(inputs: DiagnosisInputs) -> Diagnosis:
     return Diagnosis(
         ServiceStatus.STOPPED,
         prefix + "the service is scaled to 0",
-        f"run {inputs.format_command('scale 1')} to start a replica",
+        Message("run ", inputs.format_command("scale", "1"), " to start a replica"),
     )
 
 
@@ -374,7 +374,7 @@ def _diagnose_requests(inputs: DiagnosisInputs) -> Diagnosis | None:
         )
     hint = _choose_hint(inputs, "", last_failure.replica, inputs.output)
     if last_failure.status == HTTPStatus.GATEWAY_TIMEOUT:
-        hint = f"the replica responds too slowly: check --response-timeout; {hint}"
+        hint = Message("the replica responds too slowly: check --response-timeout; ", hint)
     message += f" with {last_failure.status} at {last_failure.replica}"
     return Diagnosis(_classify_traffic(traffic), message, hint, last_failure.replica, inputs.output)
 
@@ -386,7 +386,7 @@ def _classify_traffic(traffic: TrafficStats) -> ServiceStatus:
 def _suggest_scale_up(inputs: DiagnosisInputs) -> str:
     if inputs.is_external:
         return "if this persists, add a server to `upstream`"
-    return f"if this persists, run {inputs.format_command('add 1')} to add a replica"
+    return Message("if this persists, run ", inputs.format_command("add", "1"), " to add a replica")
 
 
 def _choose_hint(inputs: DiagnosisInputs, message: str, hostname: str = "", output: str = "") -> str:
@@ -397,10 +397,12 @@ def _choose_hint(inputs: DiagnosisInputs, message: str, hostname: str = "", outp
         for text, codes, pattern in _HINTS
         if reason.code in codes or (pattern and re.search(pattern, third_party_text, re.IGNORECASE))
     )
-    logs = f"run {inputs.format_command(f'logs -f {hostname}')} to see the replica's output"
+    logs = Message("run ", inputs.format_command("logs", "-f", hostname), " to see the replica's output")
     hint = next(matching_hints, logs if hostname else "check the load balancer's log for details")
     if inputs.is_external and hostname:
         hint = "check that the server is running and reachable at its `upstream` URL, and read its log"
     if inputs.can_roll_back and hostname:
-        return f"{hint}; if the problem started with this version, run {inputs.format_command('rollback')}"
+        return Message(
+            hint, "; if the problem started with this version, run ", inputs.format_command("rollback")
+        )
     return hint

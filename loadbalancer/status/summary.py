@@ -11,7 +11,8 @@ from enum import StrEnum
 from typing import Self
 from urllib.parse import urlsplit
 
-from loadbalancer.advice import cli_hint, explain_held_controls
+from loadbalancer.advice import explain_held_controls
+from loadbalancer.api.commands import Command, Message
 from loadbalancer.config.defaults import DEFAULT_SERVICE
 from loadbalancer.config.middleware_options import REJECTING_MIDDLEWARE
 from loadbalancer.config.services import ConfigWarning, ServiceSettings, format_route
@@ -262,12 +263,14 @@ def list_problems(
     problems += _find_certificate_problems(certificates, all_services)
 
     for error in config_errors:
-        hint = "fix the configuration, then run `loadbalancer apply FILE` or send SIGHUP"
+        hint = Message("fix the configuration, then run `", Command("apply", ["FILE"]), "` or send SIGHUP")
         if isinstance(error, ServiceConfigProblem):
             if error.reason in reasons_by_service.get(error.service, ""):
                 continue  # The service's diagnosis reports it.
             if error.service in project_services:  # An `apply` would take the service from its project.
-                hint = "fix the project's code or configuration, then run `loadbalancer up` in its directory"
+                hint = Message(
+                    "fix the project's code or configuration, then run `", Command("up"), "` in its directory"
+                )
             failed = failed_deployments.get(error.service)
             # The service may have further errors, such as an unreadable file.
             if failed and Reason.from_source(failed.reason or "").summary in error.reason:
@@ -293,7 +296,7 @@ def _describe_failed_deployment(service: str, deployment: Deployment, hint: str)
     reason = Reason.from_source(deployment.reason or "")
     name = "" if service == DEFAULT_SERVICE else service
     title = f"version {deployment.new} of {name or 'the service'} was not deployed"
-    hint = f"read `{cli_hint(f'logs --version {deployment.new}', name)}`, {hint}"
+    hint = Message("read `", Command("logs", ["--version", str(deployment.new)], name), "`, ", hint)
 
     # The earlier version still serves. If it does not, the service's diagnosis reports that outage.
     return StatusProblem(
@@ -324,16 +327,19 @@ def describe_config_warning(warning: ConfigWarning) -> StatusProblem:
 
 def describe_recovered_list(reason: str) -> StatusProblem:
     """Return a warning that the saved list of services was damaged."""
-    hint = "check the disk and `loadbalancer services`; the next `up` or `apply` ends this warning"
+    hint = Message(
+        "check the disk and `", Command("services"), "`; the next `up` or `apply` ends this warning"
+    )
     return StatusProblem(Severity.WARN, "the list of services was recovered from a copy", reason, hint)
 
 
 def describe_recovered_service(service: str, fleet_name: str, reason: str) -> StatusProblem:
     """Return a warning that the saved state of a service was damaged."""
     title = f"the state of {fleet_name or 'the service'} was recovered from a copy"
-    hint = (
-        f"check the disk and `{cli_hint('versions', fleet_name)}`; no folder or image is deleted until the "
-        "next deployment succeeds, which ends this warning"
+    hint = Message(
+        "check the disk and `",
+        Command("versions", service=fleet_name),
+        "`; no folder or image is deleted until the next deployment succeeds, which ends this warning",
     )
     trouble = f"the saved state was damaged: {reason}"
     return StatusProblem(Severity.WARN, title, trouble, hint, services=(service,))
@@ -343,7 +349,8 @@ def describe_failed_rollback(service: str, fleet_name: str, deployment: Deployme
     """Return a warning that a deployment could not be rolled back, so that its version may still serve."""
     title = f"the rollback of {fleet_name or 'the service'} has failed"
     message = f"version {deployment.old} did not replace version {deployment.new}: {deployment.reason}"
-    hint = f"fix the cause and run `{cli_hint('rollback', fleet_name)}` again, or deploy another version"
+    command = Command("rollback", service=fleet_name)
+    hint = Message("fix the cause and run `", command, "` again, or deploy another version")
     return StatusProblem(Severity.WARN, title, message, hint, services=(service,), deployment=deployment.id)
 
 
@@ -367,8 +374,8 @@ def describe_reverted_rollback(service: str, fleet_name: str, deployment: Deploy
     """Return a warning that a service still runs the version that a user wanted to leave."""
     title = f"the rollback of {fleet_name or 'the service'} has failed"
     message = f"version {deployment.new} did not replace version {deployment.old}: {deployment.reason}"
-    command = cli_hint(f"rollback {deployment.new}", fleet_name)
-    hint = f"fix the cause and run `{command}` again, or deploy another version"
+    command = Command("rollback", [str(deployment.new)], fleet_name)
+    hint = Message("fix the cause and run `", command, "` again, or deploy another version")
     return StatusProblem(Severity.WARN, title, message, hint, services=(service,), deployment=deployment.id)
 
 
@@ -398,7 +405,8 @@ def summarize_status(
     """
     level = problems[0].level if problems else Severity.GOOD
     if not rows:
-        return level, "No service yet: run `loadbalancer up` in the directory of your project's lb.toml"
+        place = "in the directory of your project's lb.toml"
+        return level, Message("No service yet: run `", Command("up"), f"` {place}")
 
     # A severe problem that names no service, such as an invalid file, leaves every service running.
     broken = {name for problem in problems if problem.level is Severity.BAD for name in problem.services}
@@ -493,9 +501,10 @@ def _describe_unmatched(
         if similar := _find_similar_route(host, path, list(owners)):
             name = owners[similar].name
             message = f"no service matches '{host}{path}'; {name} has the similar route '{''.join(similar)}'"
-            hint = (
-                f"if these requests are for {name}, fix its `host` or `path`, then run `loadbalancer apply "
-                "FILE`"
+            hint = Message(
+                f"if these requests are for {name}, fix its `host` or `path`, then run `",
+                Command("apply", ["FILE"]),
+                "`",
             )
             return StatusProblem(Severity.WARN, "requests get 404", message, hint, services=(name,))
     message = f"no service matches '{''.join(frequent[0])}'"

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Literal
 
+from loadbalancer.api.commands import Command, Message
 from loadbalancer.tls.schedule import DAY_SECONDS, ValidityPeriod
 from loadbalancer.util.clock_and_random import to_datetime
 
@@ -16,9 +17,9 @@ EXPIRY_WARNING_SECONDS, EXPIRY_WARNING_FRACTION = 14 * DAY_SECONDS, 1 / 4
 
 CertificateSource = Literal["acme", "local", "file"]
 
-RETRY_HINT = "`loadbalancer certificates --retry` or SIGHUP"
-REPLACE_HINT = f"install a valid certificate and key, then reload them with {RETRY_HINT}"
-ISSUANCE_HINT = f"see docs/guides/https.md#troubleshooting; to retry now, use {RETRY_HINT}"
+RETRY_HINT = Message("`", Command("certificates", ["--retry"]), "` or SIGHUP")
+REPLACE_HINT = Message("install a valid certificate and key, then reload them with ", RETRY_HINT)
+ISSUANCE_HINT = Message("see docs/guides/https.md#troubleshooting; to retry now, use ", RETRY_HINT)
 
 
 class CertificateStatus(StrEnum):

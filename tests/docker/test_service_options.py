@@ -196,7 +196,7 @@ async def test_version_pins_image_id(fleet: str, image_with: Callable[[str], str
         assert found.version == old
         await later.stop(found, 0)
         docker("rmi", "--force", str(old.image_id))
-        with raises_code(BackendError, ErrorCode.IMAGE_NOT_FOUND, str(old.image_id), "loadbalancer deploy"):
+        with raises_code(BackendError, ErrorCode.IMAGE_NOT_FOUND, str(old.image_id), "`deploy`"):
             await later.start(Instance(identity, old))
 
 

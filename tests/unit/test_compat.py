@@ -14,6 +14,7 @@ from loadbalancer.fleet.model.replica_set import ReplicaSet
 from tests.support.releases import ROOT, WITH_IMPORT_ALIASES, extract_release
 
 REMOVED = {
+    *(f"loadbalancer.cli.output.hints.{name}" for name in ("add_destination", "set_destination")),
     "loadbalancer.control.projects.describe_plan",
     "loadbalancer.fleet.state.reconfiguration.record_sources",
     *(f"loadbalancer.fleet.changed_options.{name}" for name in ("noted", "settled", "to_deploy")),

@@ -7,6 +7,7 @@ internal field is not published by accident.
 from typing import cast
 
 from loadbalancer.api import deployments, jobs, replicas, status, uploads
+from loadbalancer.api.commands import list_commands
 from loadbalancer.artifacts.folder_manager import FolderUploadResult
 from loadbalancer.artifacts.image import ImageUploadResult
 from loadbalancer.fleet.api_views import (
@@ -202,6 +203,7 @@ def serialize_certificate(certificate: CertificateState) -> status.CertificateSt
         "renews": certificate.renews,
         "trouble": certificate.trouble,
         "remedy": certificate.remedy,
+        "commands": list_commands(certificate.remedy),
     }
 
 
@@ -215,6 +217,7 @@ def serialize_problem(problem: StatusProblem) -> status.StatusProblem:
         "title": problem.title,
         "trouble": problem.trouble,
         "remedy": problem.remedy,
+        "commands": list_commands(problem.remedy),
         "output": problem.output,
         "services": [*problem.services],
         "logs": problem.logs,

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Protocol
 
+from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.plan import PlanNote
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import ServiceSettings
@@ -17,7 +18,7 @@ from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.status.traffic_sampler import TrafficSampler
 from loadbalancer.telemetry.event_stream import EventStream
 
-NO_SERVICE_MESSAGE = "there is no service yet; `loadbalancer up` adds one"
+NO_SERVICE_MESSAGE = Message("there is no service yet; `", Command("up"), "` adds one")
 
 
 class UnknownServiceError(LoadBalancerError):

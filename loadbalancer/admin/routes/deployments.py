@@ -18,6 +18,7 @@ from loadbalancer.admin.common.serializers import serialize_deployment, serializ
 from loadbalancer.admin.common.service_context import current_service
 from loadbalancer.admin.common.validation import allow_null, code_for, format_validation_error
 from loadbalancer.admin.idempotency import KEY_HEADER, fingerprint_request
+from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.deployments import DeploymentSchema, VersionList
 from loadbalancer.artifacts.uploads import Digest
 from loadbalancer.config.command_line import describe_shell_operator, find_shell_operator
@@ -324,8 +325,11 @@ def add_deployment_routes(app: Quart) -> None:
             return _respond_with_deployment(fleet.describe_deployment().as_dict())
         fleet.check_open()
         if (record := fleet.desired.follow(key, query.id)) is None:
+            command = Command("versions", service=fleet.name)
             raise UnknownDeploymentError(
-                "no such deployment is recorded; to see which version is running, run `loadbalancer versions`"
+                Message(
+                    "no such deployment is recorded; to see which version is running, run `", command, "`"
+                )
             )
         state = fleet.describe_deployment(record).as_dict()
         state["outcome"] = record.get_outcome(key)

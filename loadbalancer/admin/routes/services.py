@@ -16,6 +16,7 @@ from loadbalancer.admin.common.service_context import (
     current_service,
     get_current_service_name,
 )
+from loadbalancer.api.commands import Message
 from loadbalancer.api.status import ServiceList, ServiceOwner, ServiceState
 from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.error_codes import ErrorCode
@@ -142,7 +143,7 @@ def add_service_routes(
     @hide
     async def unknown(name: str, rest: str) -> Response:
         hint = f"available services: {', '.join(services)}" if services else NO_SERVICE_MESSAGE
-        raise UnknownServiceError(f"unknown service '{name}'; {hint}")
+        raise UnknownServiceError(Message(f"unknown service '{name}'; ", hint))
 
 
 async def _describe_service(managed: ManagedService) -> ServiceState:

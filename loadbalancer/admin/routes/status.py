@@ -26,6 +26,7 @@ from loadbalancer.admin.common.service_context import (
 )
 from loadbalancer.admin.routes.services import has_service_prefix
 from loadbalancer.advice import advise_on_drift
+from loadbalancer.api.commands import list_commands
 from loadbalancer.api.replicas import UsageReport
 from loadbalancer.api.status import StatusReport, TrafficStats
 from loadbalancer.config.service_spec import WEB
@@ -133,6 +134,7 @@ def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None
             StatusReport(
                 level=level.value,
                 verdict=verdict,
+                verdict_commands=list_commands(verdict),
                 problems=[*map(serialize_problem, problems)],
                 services=[*map(serialize_service, rows)],
                 certificates=[*map(serialize_certificate, inputs.certificates)],

@@ -105,7 +105,7 @@ async def resolve_template_images(
         if image is None:
             raise BackendError(
                 f"the image {template.image_id} no longer exists (it was named '{template.image}'); "
-                "to build or pull it again, run loadbalancer up",
+                "to build or pull it again, run `up`",
                 code=ErrorCode.IMAGE_NOT_FOUND,
             )
         images.append(image)
@@ -226,7 +226,7 @@ def describe_missing_image(name: str) -> str:
 def describe_removed_image(version: ServiceVersion) -> str:
     return (
         f"the image {version.image_id} of version {version.number} no longer exists (it was named "
-        f"'{version.image}'); load it again, or roll out another version with loadbalancer deploy"
+        f"'{version.image}'); load it again, or roll out another version with `deploy`"
     )
 
 

@@ -37,7 +37,7 @@ def clone_template(
     if not template.body:
         raise BackendError(
             f"cannot start {identity.hostname}: its container template is missing from the saved state; "
-            "run loadbalancer up",
+            "run `up` again",
             code=ErrorCode.STATE_CORRUPTED,
         )
     config = template.build_request()

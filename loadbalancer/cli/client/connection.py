@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 import click
 
+from loadbalancer.api.commands import COMMANDS_HEADER
 from loadbalancer.cli.client import address
 from loadbalancer.cli.client.address import (
     CONTAINER_SCHEME,
@@ -76,7 +77,9 @@ def create_connector(url: str) -> tuple[aiohttp.BaseConnector, str]:
 
 async def _read_response(response: aiohttp.ClientResponse) -> AdminResponse:
     code = parse_error_code(response.headers.get(ERROR_CODE_HEADER))
-    return AdminResponse(response.status, await response.read(), response.headers.get("Location"), code)
+    commands = response.headers.get(COMMANDS_HEADER)
+    body = await response.read()
+    return AdminResponse(response.status, body, response.headers.get("Location"), code, commands)
 
 
 async def check_stream(response: aiohttp.ClientResponse, url: str, content_type: str) -> None:

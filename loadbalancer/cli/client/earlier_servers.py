@@ -10,6 +10,7 @@ from typing import Any
 
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.errors import CommandError, EndpointNotFoundError
+from loadbalancer.cli.output.hints import format_command
 from loadbalancer.error_codes import ErrorCode
 
 
@@ -17,7 +18,8 @@ from loadbalancer.error_codes import ErrorCode
 def explain_missing_exec(client: AdminClient) -> Iterator[None]:
     """Raise a `CommandError` that asks for an upgrade, if the block fails because the server lacks `exec`."""
     too_old = CommandError(
-        "the load balancer is too old for `exec`; upgrade the server, or use `loadbalancer run`",
+        "the load balancer is too old for `exec`; upgrade the server, or use "
+        f"`{format_command('run', service=client.service)}`",
         code=ErrorCode.UNSUPPORTED_BY_SERVER,
     )
     try:

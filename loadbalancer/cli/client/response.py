@@ -16,6 +16,7 @@ from loadbalancer.cli.errors import (
     PayloadTooLargeError,
     UploadRejectedError,
 )
+from loadbalancer.cli.output.hints import complete_commands
 from loadbalancer.error_codes import ErrorCode
 
 _LEGACY_HTTPS_REQUIRED = "this port speaks HTTPS"
@@ -59,6 +60,8 @@ class AdminResponse:
     """The error code from the response header, or None if the header is missing or holds a code that this
     release does not know.
     """
+    commands: str | None = None
+    """The header that lists the commands which an error suggests, or None if it is missing."""
 
 
 def extract_message(response: AdminResponse, url: str) -> Any:
@@ -98,8 +101,21 @@ def extract_message(response: AdminResponse, url: str) -> Any:
             "the admin token is missing or wrong; pass it with --token or LB_ADMIN_TOKEN", code=code
         )
     if status != "successful":
-        raise error_class(str(message), code=code)
+        raise error_class(_complete_error(str(message), response), code=code)
     return message
+
+
+def _complete_error(message: str, response: AdminResponse) -> str:
+    """Return an error's message with the user's options in the commands that it suggests."""
+    if response.commands is None:
+        # A standby reports an outage without the header, but also without a command.
+        is_outage = response.status in _UNAVAILABLE_STATUSES
+        return message if is_outage else complete_commands(message, None)
+
+    try:
+        return complete_commands(message, json.loads(response.commands))
+    except (ValueError, TypeError, KeyError):  # A proxy has damaged the header, and the error matters more.
+        return complete_commands(message, None)
 
 
 def _choose_error_class(response: AdminResponse) -> type[CommandError]:

@@ -27,6 +27,7 @@ import aiohttp
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.client.connection import AdminConnection, check_stream
 from loadbalancer.cli.errors import AdminUnavailableError, CommandError
+from loadbalancer.cli.output.hints import format_command
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.fleet.model.job_streams import (
     FRAME_HEADER,
@@ -90,7 +91,7 @@ def warn_of_unshared_volumes(job: JobState) -> None:
     if paths := job.get("unshared_volumes"):
         print(
             f"warning: this command gets a new anonymous volume at {', '.join(paths)}; to reach a replica's "
-            "data, use `loadbalancer exec`",
+            f"data, use `{format_command('exec')}`",
             file=sys.stderr,
             flush=True,
         )

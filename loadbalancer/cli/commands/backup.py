@@ -10,6 +10,7 @@ from loadbalancer.cli.client.address import redact_url
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.connection_options import add_load_balancer_options
 from loadbalancer.cli.errors import CommandError
+from loadbalancer.cli.output.hints import format_command
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.util.printable import make_printable
 
@@ -79,7 +80,8 @@ def restore(file: Path, dry_run: bool, yes: bool, client: AdminClient) -> None:
     _print_lines("error", result["failures"])
     if result["failures"]:
         raise CommandError(
-            "the backup is restored, but not every service runs as configured; see `loadbalancer status`",
+            "the backup is restored, but not every service runs as configured; see "
+            f"`{format_command('status')}`",
             code=ErrorCode.DEPLOYMENT_FAILED,
         )
     print(f"Restored {names} on {server}.")

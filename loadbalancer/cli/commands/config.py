@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -28,6 +27,7 @@ from loadbalancer.cli.output.change_progress import (
     print_finished,
 )
 from loadbalancer.cli.output.deployment_steps import DeploymentPrinter
+from loadbalancer.cli.output.hints import format_command
 from loadbalancer.cli.output.plan_notes import print_notes
 from loadbalancer.cli.project.dates import reject_dates
 from loadbalancer.cli.project.lookup import locate_destination
@@ -58,7 +58,7 @@ def apply(file: Path, check: bool, force: bool, client: AdminClient) -> None:
         raise click.UsageError(str(error)) from None
     _reject_destination_file(file, check=check)
     if "project" in table:
-        command = f"loadbalancer up --config {shlex.quote(str(file))}{' --dry-run' if check else ''}"
+        command = format_command("up", "--config", str(file), *(["--dry-run"] if check else []))
         raise CommandError(f"{file} describes a project; run: {command}", code=ErrorCode.UNKNOWN_OPTION)
     reject_dates(table, file)
     query = {name: "true" for name, is_set in (("check", check), ("force", force)) if is_set}
@@ -94,9 +94,9 @@ def _reject_destination_file(file: Path, *, check: bool) -> None:
     if project is None or not project.destination:
         return
     if file.samefile(project.file) or file.samefile(locate_destination(project.file, project.destination)):
+        command = format_command("up", "--dry-run") if check else format_command("up")
         raise CommandError(
-            f"`apply` cannot deploy a destination; run: loadbalancer up{' --dry-run' if check else ''}",
-            code=ErrorCode.UNKNOWN_OPTION,
+            f"`apply` cannot deploy a destination; run: {command}", code=ErrorCode.UNKNOWN_OPTION
         )
 
 

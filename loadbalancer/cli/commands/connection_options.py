@@ -30,7 +30,10 @@ from loadbalancer.cli.client.address import (
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.compose import connection
 from loadbalancer.cli.errors import CommandError, EndpointNotFoundError
-from loadbalancer.cli.output.hints import set_destination
+from loadbalancer.cli.output.hints import (
+    CommandTarget,
+    set_target,
+)
 from loadbalancer.cli.project import known_servers, lookup
 from loadbalancer.cli.shared_options import env_option_kwargs
 from loadbalancer.config.defaults import (
@@ -213,7 +216,7 @@ def _connect(
     """Take the connection options out of `options`. Return a client that is closed when the command ends."""
     context = click.get_current_context()
     context.meta[_PROJECT_KEY] = project
-    set_destination(options.pop("destination"))
+    destination = options.pop("destination")
     url = options.pop("url")
     token = options.pop("token")
     if project is not None and project.server:
@@ -225,7 +228,37 @@ def _connect(
             known_servers.accept_server(project.server)
     if service is not None:
         url = build_service_url(url, service)
-    return context.with_resource(AdminClient(url, token, insecure=options.pop("insecure")))
+
+    insecure = options.pop("insecure")
+    set_target(_describe_target(url, project, destination, insecure=insecure))
+    return context.with_resource(AdminClient(url, token, insecure=insecure))
+
+
+def _describe_target(
+    url: str, project: lookup.Project | None, destination: str, *, insecure: bool
+) -> CommandTarget:
+    """Return what a suggested command must repeat. The token is a secret, and `LB_URL` applies by itself."""
+    context = click.get_current_context()
+    url_source = context.get_parameter_source("url")
+    given_url = redact_url(url) if url_source is ParameterSource.COMMANDLINE else ""
+    if project is None:
+        return CommandTarget(url=given_url, insecure=insecure)
+
+    config = ""
+    usual_file = lookup.find_project_directory() / lookup.PROJECT_FILE
+    if os.path.abspath(project.file) != os.path.abspath(usual_file):
+        config = str(project.file)
+
+    needs_project_url = url_source is ParameterSource.DEFAULT and bool(config or project.server)
+    return CommandTarget(
+        url=given_url,
+        project_url=redact_url(url) if needs_project_url else "",
+        insecure=insecure,
+        config=config,
+        project_name=context.params.get("project_name") or "",
+        destination=destination,
+        has_project=True,
+    )
 
 
 def _is_url_given() -> bool:

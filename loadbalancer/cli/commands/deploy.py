@@ -18,7 +18,9 @@ from loadbalancer.cli.commands.connection_options import add_service_options, ge
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output import deploy_progress
 from loadbalancer.cli.output.deployment_steps import DeploymentPrinter
-from loadbalancer.cli.output.hints import add_destination
+from loadbalancer.cli.output.hints import (
+    format_command,
+)
 from loadbalancer.cli.output.outcome import lacks_workers, print_deployed
 from loadbalancer.cli.output.plan_notes import confirm_notes, print_notes
 from loadbalancer.cli.output.steps import print_result
@@ -223,7 +225,7 @@ def _confirm_discarded_files(
 def _warn_about_local_code(service: str) -> None:
     project = get_project()
     if project is not None and project.services.get(service, {}).keys() & {"build", "folder", "static"}:
-        hint = add_destination("to deploy this directory, run: loadbalancer up")
+        hint = f"to deploy this directory, run: {format_command('up')}"
         print(
             f"warning: `deploy` uploads nothing, and reuses the code on the server; {hint}", file=sys.stderr
         )
@@ -251,7 +253,7 @@ def rollback(version: int | None, client: AdminClient, yes: bool = False) -> int
     if history is not None:
         _print_rollback_notes(history, client)
         if history.get("project") and history.get("drift"):
-            result += add_destination(" The next `loadbalancer up` deploys your directory again.")
+            result += f" The next `{format_command('up')}` deploys your directory again."
     if client.address.startswith(CONTAINER_SCHEME):
         _check_compose_workers(client)
     print_result(result)

@@ -19,7 +19,10 @@ from loadbalancer.cli.commands.connection_options import (
 )
 from loadbalancer.cli.commands.process_targets import find_process_target, find_replica_service
 from loadbalancer.cli.errors import CommandError, EndpointNotFoundError
-from loadbalancer.cli.output.hints import add_destination
+from loadbalancer.cli.output.hints import (
+    complete_commands,
+    format_command,
+)
 from loadbalancer.cli.output.stdout import write_output
 
 if TYPE_CHECKING:
@@ -139,7 +142,7 @@ def services(client: AdminClient) -> None:
 
     message = client.list_services()
     if retired := ", ".join(message.get("retired", ())):
-        hint = add_destination("to delete them, run `loadbalancer forget NAME`")
+        hint = f"to delete them, run `{format_command('forget', 'NAME')}`"
         print(f"removed services with saved versions ({hint}): {retired}", file=sys.stderr)
     report = _fetch_status(client)
     if report and sys.stdout.isatty():
@@ -175,7 +178,7 @@ def certificates(retry: bool, client: AdminClient) -> int:
     for certificate in states:
         console.print(terminal.make_text(status_render.describe_certificate(certificate)), soft_wrap=True)
         if certificate["trouble"]:
-            remedy = add_destination(certificate["remedy"] or "")
+            remedy = complete_commands(certificate["remedy"] or "", certificate.get("commands"))
             console.print(terminal.make_labeled_grid(("Why:", certificate["trouble"]), ("To do:", remedy)))
     if not states:
         print("no certificates are configured; run `loadbalancer help https` to see the HTTPS options")

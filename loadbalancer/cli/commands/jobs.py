@@ -11,13 +11,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from loadbalancer.advice import cli_hint
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.client.earlier_servers import explain_missing_exec
 from loadbalancer.cli.commands.connection_options import add_service_options
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output import job_output
-from loadbalancer.cli.output.hints import add_destination
+from loadbalancer.cli.output.hints import (
+    format_command,
+)
 from loadbalancer.config.command_line import find_shell_operator, is_assignment, mask_program
 from loadbalancer.error_codes import ErrorCode
 
@@ -110,8 +111,8 @@ def run_command(
     run_client.warn_of_unshared_volumes(job)
     id = job["id"]
     print(id)
-    hint = cli_hint(f"jobs logs --follow {id}", client.service)
-    print(add_destination(f"to see its output, run: {hint}"), file=sys.stderr)
+    hint = format_command("jobs logs", "--follow", id, service=client.service)
+    print(f"to see its output, run: {hint}", file=sys.stderr)
     return 0
 
 
@@ -174,7 +175,7 @@ def _resolve_variables(assignments: tuple[str, ...]) -> dict[str, str]:
 def _explain_missing_program(program: str, client: AdminClient) -> str:
     """Return a hint if `program` is really a whole command line or a process type, or else ""."""
     service = client.service
-    shell = cli_hint("run", service) + " -- sh -c 'COMMAND'"
+    shell = format_command("run", service=service) + " -- sh -c 'COMMAND'"
     if is_assignment(program):
         return "to set a variable for one command, pass --env NAME=VALUE"
     if len(program.split()) > 1 or find_shell_operator(program):

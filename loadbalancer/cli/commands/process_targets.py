@@ -7,6 +7,7 @@ import click
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.connection_options import get_scope, select_service
 from loadbalancer.cli.errors import CommandError, EndpointNotFoundError
+from loadbalancer.cli.output.hints import format_command
 from loadbalancer.error_codes import ErrorCode
 
 
@@ -57,7 +58,7 @@ def parse_scale_argument(argument: str, client: AdminClient) -> tuple[ProcessTar
         return target, int(number)
     raise CommandError(
         f"the project {scope.project.name} has no service or process type '{name}'; its services are "
-        f"{', '.join(scope.services)}, and `loadbalancer services` lists all others",
+        f"{', '.join(scope.services)}, and `{format_command('services')}` lists all others",
         code=ErrorCode.UNKNOWN_SERVICE,
     )
 

@@ -24,8 +24,6 @@ from loadbalancer.cli.commands import aliases
 from loadbalancer.cli.commands.operator import operator_commands
 from loadbalancer.cli.commands.repeated_options import check_repeated_options
 from loadbalancer.cli.commands.serve_options import HELP_TOPICS, ServeOptionsCommand
-from loadbalancer.cli.errors import CommandError
-from loadbalancer.cli.output.hints import add_destination
 
 if TYPE_CHECKING:
     from loadbalancer.cli.early_bind import PreboundPort
@@ -137,15 +135,6 @@ class _LazyGroup(click.Group):
         if command is not None and not ctx.resilient_parsing:
             check_repeated_options(click.Context(command, ctx, name), arguments)
         return name, command, arguments
-
-    def invoke(self, ctx: click.Context) -> Any:
-        try:
-            return super().invoke(ctx)
-        except CommandError as error:
-            message = add_destination(error.message)
-            if message == error.message:
-                raise
-            raise type(error)(message, code=error.code) from None
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the body of `--help`: the examples, and then the commands in their groups."""

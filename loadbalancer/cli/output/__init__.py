@@ -5,7 +5,7 @@ The modules, in reading order:
 - `systemd`: generates a systemd unit.
 - `change_progress`: follows the changes that `apply` and `up` have started.
 - `plan_notes`: the notes of a plan, and their confirmation.
-- `hints`: adds `--destination` to the commands that a message suggests.
+- `hints`: writes the commands that a message suggests, with the running command's options.
 - `job_output`: prints the output of jobs as it arrives.
 - `deploy_progress`: follows a deployment, and describes how it has ended.
 - `deployment_steps`: turns the states of a deployment into steps.

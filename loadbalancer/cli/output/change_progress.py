@@ -6,17 +6,19 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from loadbalancer.advice import format_keys
+from loadbalancer.api.plan import read_failures
 from loadbalancer.cli.client import waiting
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.errors import CommandError, DetachedError
 from loadbalancer.cli.output.deploy_progress import POLL_SECONDS, describe_failure, wait_for_deployment
 from loadbalancer.cli.output.deployment_steps import DeploymentPrinter
+from loadbalancer.cli.output.hints import complete_commands
 from loadbalancer.cli.output.outcome import print_deployed
 from loadbalancer.config.defaults import DEFAULT_SERVICE
 from loadbalancer.error_codes import ErrorCode
 
 if TYPE_CHECKING:
-    from loadbalancer.api.plan import ApplyResult, ServiceChange
+    from loadbalancer.api.plan import ApplyResult, ChangeFailure, ServiceChange
 
 
 _ACTION_LABELS = {"add": ["added"], "update": [], "remove": ["removed"]}
@@ -42,7 +44,7 @@ def follow_changes(
     Raises:
         DetachedError: The user has interrupted the command. The finished deployments have been printed.
     """
-    failures = [_report_early_failure(failure, printers) for failure in applied["failures"]]
+    failures = [_report_early_failure(failure, printers) for failure in read_failures(applied)]
     running = applied.get("running", {})
     for service in dict.fromkeys((*applied["deploying"], *running)):
         follower = _ChangeFollower(client.for_service(service), printers.get(service))
@@ -68,15 +70,20 @@ def print_finished(client: AdminClient, printers: Mapping[str, DeploymentPrinter
             print_deployed(client.for_service(name), printer.state["to"]["version"])
 
 
-def _report_early_failure(failure: str, printers: Mapping[str, DeploymentPrinter]) -> str:
-    """Return the message for one of a response's failures, which have the form `SERVICE: MESSAGE`.
+def _report_early_failure(failure: ChangeFailure, printers: Mapping[str, DeploymentPrinter]) -> str:
+    """Return the message for one of a response's failures.
 
     If it only quotes a deployment that has ended during the request, report that deployment like any other.
     """
-    service = failure.partition(": ")[0]
+    message = complete_commands(failure["message"], failure.get("commands"))
+    service = failure["service"]
+    if service is None:
+        return message
+
     state = printers[service].state if service in printers else None
-    if state is None or not state["reason"] or not failure.endswith(state["reason"]):
-        return failure
+    if state is None or state["id"] != failure["deployment"] or not state["reason"]:
+        return f"{service}: {message}"
+
     printers[service].print_failure(state)
     return describe_failure(state, is_rollback=False, service=service)
 

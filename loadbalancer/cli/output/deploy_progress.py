@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
-from loadbalancer.advice import advise_on_drift, cli_hint
+from loadbalancer.advice import advise_on_drift
 from loadbalancer.cli.client import waiting
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.errors import CommandError, DetachedError, OperationInProgressError
@@ -15,7 +15,10 @@ from loadbalancer.cli.output.deployment_steps import (
     DeploymentPrinter,
     is_pre_deploy_running,
 )
-from loadbalancer.cli.output.hints import add_destination
+from loadbalancer.cli.output.hints import (
+    complete_commands,
+    format_command,
+)
 from loadbalancer.cli.output.outcome import name_version, shorten_commit
 from loadbalancer.cli.output.plan_notes import print_notes
 from loadbalancer.cli.output.steps import Step, print_step
@@ -63,7 +66,7 @@ def wait_for_deployment(
     try:
         final = follow_deployment(initial, poll, print_jobs, steps)
     except KeyboardInterrupt:
-        status_command = cli_hint("deploy --status", client.service)
+        status_command = format_command("deploy", "--status", service=client.service)
         raise DetachedError(f"the deployment continues; to check on it, run: {status_command}") from None
     if final["state"] != expected_state:
         if output := format_pre_deploy_output(final):
@@ -179,7 +182,7 @@ def describe_failure(state: DeploymentSchema, *, is_rollback: bool, service: str
     if state["state"] != "rolled-back" or cause == "superseded":
         is_reversal = is_rollback and state["state"] == "failed" and cause == "manual"
         sentence = f"{subject} was not fully {'rolled back' if is_reversal else 'deployed'}."
-        return f"{sentence}\nTo see what is serving, run: {cli_hint('status', service)}"
+        return f"{sentence}\nTo see what is serving, run: {format_command('status', service=service)}"
 
     # A deployment that a user has aborted looks like a rollback too, but that rollback has succeeded.
     if is_rollback and cause != "manual":
@@ -194,8 +197,12 @@ def describe_failure(state: DeploymentSchema, *, is_rollback: bool, service: str
         text += " The service has no route, so no version is serving."
     elif state["from"] is not None:
         text += f" Version {state['from']['version']} is still serving."
-    if cause not in ("manual", "preparation_failed", "shutdown"):
-        text += f"\nFor its output, run: {cli_hint(f'logs --version {number}', service)}"
+
+    # Static files fail a check without a replica, so they have no output.
+    is_static = cause == "check_failed" and not state["total"] and "failure" not in state
+    if cause not in ("manual", "preparation_failed", "shutdown") and not is_static:
+        command = format_command("logs", "--version", str(number), service=service)
+        text += f"\nFor its output, run: {command}"
     return text
 
 
@@ -240,7 +247,7 @@ def check_rollback_saved(state: DeploymentSchema, client: AdminClient) -> None:
         f"The rollback is in effect, but it could not be saved: {reason}\n"
         f"If the load balancer restarts before it is saved, {subject} may serve again.\n"
         "Free some space or restore access. The load balancer keeps trying, so do not roll back again.\n"
-        f"To see whether the state is still unsaved, run: {cli_hint('status', client.service)}",
+        f"To see whether the state is still unsaved, run: {format_command('status', service=client.service)}",
         code=ErrorCode.STORAGE_ERROR,
     )
 
@@ -258,8 +265,11 @@ def describe_unversioned_keys(keys: Sequence[str]) -> str:
 def describe_drift(service: str, fields: Sequence[str], *, is_project: bool = False) -> list[str]:
     """Return the sentences of `advise_on_drift` as lines for a terminal."""
     prefix = f"{service}: " if service else ""
-    sentences = advise_on_drift(service, fields, is_project=is_project)
-    return [prefix + add_destination(sentence, [service]).replace("`", "") for sentence in sentences]
+    lines = []
+    for sentence in advise_on_drift(service, fields, is_project=is_project):
+        text = complete_commands(sentence, sentence.commands, [service])
+        lines.append(prefix + text.replace("`", ""))
+    return lines
 
 
 def get_image_name(image: str | None) -> str | None:

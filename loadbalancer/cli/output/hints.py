@@ -1,50 +1,124 @@
-"""Adds the running command's `--destination` to the commands that a message suggests.
+"""Writes the commands that a message suggests, so that they work as printed.
 
-Without the option, a suggested command would act on production. The server writes many of these messages, but
-only the client knows about destinations. A message therefore spells a suggestion as a full command line, and
-the commands' own definitions decide whether it takes the option. The words around it do not matter.
+A suggested command must reach the same server and the same project as the running one. Without
+`--destination`, for example, it would act on production. The client's own messages call `format_command`.
+Those of the server list their commands (see `api.commands`), and pass through `complete_commands`.
 """
 
-import re
 from collections.abc import Sequence
+from dataclasses import dataclass, replace
 
 import click
 
-_DESTINATION_KEY = "loadbalancer.destination"
+from loadbalancer.api.commands import Command, SuggestedCommand
+from loadbalancer.cli.client.address import CONTAINER_SCHEME
 
-_COMMAND_LINE = re.compile(r"(?<![\w/.-])loadbalancer((?: [a-z][\w-]*){1,2})")
-"""The program's name, and the words that may name a command and its subcommand."""
-
-
-def set_destination(destination: str) -> None:
-    click.get_current_context().meta[_DESTINATION_KEY] = destination
+_TARGET_KEY = "loadbalancer.target"
 
 
-def add_destination(message: str, services: Sequence[str] = ()) -> str:
-    """Return `message` with the option in each command that it suggests.
+@dataclass(frozen=True, slots=True)
+class CommandTarget:
+    """How the running command has selected its server and its project. It holds no secret.
 
     Args:
+        url: The address that `--url` has given.
+        project_url: The address that a command needs if it cannot read the project's files.
+        config: The value of `--config`, unless that is the file which every command finds by itself.
+        has_project: Whether the command has found a project's file.
+    """
+
+    url: str = ""
+    project_url: str = ""
+    insecure: bool = False
+    config: str = ""
+    project_name: str = ""
+    destination: str = ""
+    has_project: bool = False
+
+
+def set_target(target: CommandTarget) -> None:
+    click.get_current_context().meta[_TARGET_KEY] = target
+
+
+def format_command(name: str, *arguments: str, service: str = "") -> str:
+    """Return the command line for a message of the client."""
+    return _add_options(Command(name, arguments, service), _get_target())
+
+
+def complete_commands(
+    message: str, commands: Sequence[SuggestedCommand] | None, services: Sequence[str] = ()
+) -> str:
+    """Return a message with the running command's options in each command that it suggests.
+
+    Args:
+        commands: None if the server is too old to list them.
         services: The services that the message concerns, if they may be outside the destination.
     """
+    target = _get_target()
+    is_in_destination = any(name.endswith(f"-{target.destination}") for name in services)
+    if target.destination and services and not is_in_destination:
+        target = CommandTarget(url=target.url or target.project_url, insecure=target.insecure)
+
+    if commands is None:
+        if not (message and target.destination):
+            return message
+        return f"{message} (add --destination {target.destination} to any suggested command)"
+
+    pieces = []
+    position = 0
+    for listed in commands:
+        command = Command(listed["name"], listed["arguments"], listed["service"], listed["project"])
+        pieces += [message[position : listed["start"]], _add_options(command, target)]
+        position = listed["end"]
+    return "".join(pieces) + message[position:]
+
+
+def _get_target() -> CommandTarget:
     context = click.get_current_context(silent=True)
-    destination = context.meta.get(_DESTINATION_KEY) if context else ""
-    if context is None or not destination:
-        return message
-    if services and not any(name.endswith(f"-{destination}") for name in services):
-        return message
-    # The option appends this suffix to the project's name again.
-    message = re.sub(rf"(--project-name \S+)\.{destination}(?![\w.-])", r"\1", message)
-    root = context.find_root()
-    return _COMMAND_LINE.sub(lambda match: _insert_option(root, match[1].split(), destination), message)
+    target: CommandTarget | None = context.meta.get(_TARGET_KEY) if context else None
+    return target or CommandTarget()
 
 
-def _insert_option(root: click.Context, words: list[str], destination: str) -> str:
-    """Return a command line with the option before its arguments, because `run` passes later options on."""
+def _add_options(command: Command, target: CommandTarget) -> str:
+    """Return a command line with those options of `target` that the command takes."""
+    if target == CommandTarget():
+        return command.format()
+
+    accepted = _list_options(command.name)
+    takes_project = "--project-name" in accepted
+    if target.config and not takes_project:
+        # Only `up` and `down` take another file. Any other command would read lb.toml and its destination,
+        # which may name another server. It needs no file if it gets the address and the service.
+        target = CommandTarget(url=target.url or target.project_url, insecure=target.insecure)
+    if takes_project and not target.has_project and target.url.startswith(CONTAINER_SCHEME):
+        # This is a Compose project, whose `up` and `down` find the container, and refuse an address.
+        target = replace(target, url="")
+    if command.project and target.destination:
+        # `--destination` appends this suffix to the project's name again.
+        command = replace(command, project=command.project.removesuffix(f".{target.destination}"))
+
+    values = {
+        "--config": target.config,
+        "--project-name": "" if command.project else target.project_name,
+        "--destination": target.destination,
+        "--url": target.url,
+    }
+    options = []
+    for option, value in values.items():
+        if value and option in accepted:
+            options += [option, value]
+    if target.insecure and "--insecure" in accepted:
+        options.append("--insecure")
+    return command.format(options)
+
+
+def _list_options(name: str) -> set[str]:
+    """Return the options of a command. One that only a later release has gets none."""
+    root = click.get_current_context().find_root()
     command: click.Command | None = root.command
-    depth = 0
-    while isinstance(command, click.Group) and depth < len(words):
-        command = command.get_command(root, words[depth])
-        depth += 1
-    if command is not None and any(parameter.name == "destination" for parameter in command.params):
-        words = [*words[:depth], "--destination", destination, *words[depth:]]
-    return " ".join(["loadbalancer", *words])
+    for word in name.split():
+        command = command.get_command(root, word) if isinstance(command, click.Group) else None
+
+    if command is None:
+        return set()
+    return {option for parameter in command.params for option in parameter.opts}

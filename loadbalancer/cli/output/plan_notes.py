@@ -7,7 +7,9 @@ import click
 
 from loadbalancer.api.plan import DATA_NOTE_CODES, PlanNote, format_note
 from loadbalancer.cli.errors import CommandError
-from loadbalancer.cli.output.hints import add_destination
+from loadbalancer.cli.output.hints import (
+    complete_commands,
+)
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.util.printable import make_printable
 
@@ -17,7 +19,10 @@ def print_notes(notes: Iterable[PlanNote]) -> None:
         label = "warning" if note["code"] in DATA_NOTE_CODES else "note"
         if note.get("needs_confirmation"):
             label = "needs confirmation"
-        print(f"{label}: {make_printable(add_destination(format_note(note)))}", file=sys.stderr)
+
+        message = complete_commands(note["message"], note.get("commands", []))
+        text = format_note({**note, "message": message})
+        print(f"{label}: {make_printable(text)}", file=sys.stderr)
 
 
 def confirm_notes(notes: Iterable[PlanNote], *, yes: bool, outcome: str = "nothing changed") -> None:

@@ -10,7 +10,10 @@ from rich.console import Group, RenderableType
 
 from loadbalancer.api.status import BufferingSummary
 from loadbalancer.cli.output import deploy_progress
-from loadbalancer.cli.output.hints import add_destination
+from loadbalancer.cli.output.hints import (
+    complete_commands,
+    format_command,
+)
 from loadbalancer.cli.output.outcome import shorten_commit
 from loadbalancer.cli.output.terminal import (
     LEVEL_STYLES,
@@ -169,13 +172,13 @@ def render_summary(status: StatusReport) -> Group:
     """Render the one-line overall status, then each problem with its cause and suggested fix. `status` is the
     report from `/lb/status`.
     """
-    verdict = add_destination(status["verdict"])
+    verdict = complete_commands(status["verdict"], status.get("verdict_commands", []))
     parts: list[RenderableType] = [make_text(verdict, f"bold {LEVEL_STYLES[status['level']]}")]
     for problem in status["problems"]:
         title = make_text(
             problem["title"], "" if problem["level"] == "good" else LEVEL_STYLES[problem["level"]]
         )
-        remedy = add_destination(problem["remedy"] or "", problem["services"])
+        remedy = complete_commands(problem["remedy"] or "", problem.get("commands"), problem["services"])
         lines = make_labeled_grid(
             ("Why:", problem["trouble"]), ("Output:", problem["output"]), ("To do:", remedy)
         )
@@ -201,6 +204,7 @@ def render_services(status: StatusReport) -> Group:
         )
         for service in status["services"]
     ]
+    details_command = format_command("status", service="NAME")
     return Group(
         render_summary(status),
         "",
@@ -209,10 +213,7 @@ def render_services(status: StatusReport) -> Group:
             rows,
             NUMERIC_COLUMNS,
         ),
-        make_text(
-            add_destination("Counts cover one minute. For replicas, run: loadbalancer status --service NAME"),
-            "dim",
-        ),
+        make_text(f"Counts cover one minute. For replicas, run: {details_command}", "dim"),
         *map(make_text, list_drift(status["services"])),
         *(make_text(describe_certificate(certificate)) for certificate in status["certificates"]),
     )

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
-from loadbalancer.advice import cli_hint, format_keys
+from loadbalancer.advice import format_keys
 from loadbalancer.api.plan import list_details, list_keys, read_plan
 from loadbalancer.cli.client import waiting
 from loadbalancer.cli.client.admin_client import AdminClient
@@ -21,7 +21,9 @@ from loadbalancer.cli.output.change_progress import (
     make_printers,
     print_finished,
 )
-from loadbalancer.cli.output.hints import add_destination
+from loadbalancer.cli.output.hints import (
+    format_command,
+)
 from loadbalancer.cli.output.outcome import lacks_workers, print_serving, shorten_commit
 from loadbalancer.cli.output.plan_notes import print_notes
 from loadbalancer.cli.project.code import Code, ImageCode
@@ -197,7 +199,7 @@ class ProjectDeployment:
         if is_changed and row["state"] != "impaired":  # The status names only the most severe problem.
             problems += _describe_missing_replicas(row)
         for problem in problems:
-            print(f"warning: {service.name}: {add_destination(problem)}", file=sys.stderr)
+            print(f"warning: {service.name}: {problem}", file=sys.stderr)
         print_serving(row, self._client.address)
         return ""
 
@@ -206,7 +208,7 @@ def _describe_missing_replicas(row: ServiceSummary) -> Iterator[str]:
     up = row["up"] + sum(worker["up"] for worker in row["workers"])
     desired = row["N"] + sum(worker["desired"] for worker in row["workers"])
     if up < desired:
-        command = cli_hint("status", row["service"])
+        command = format_command("status", service=row["service"])
         yield f"only {up} of {desired} replicas are up; run `{command}` to see why"
 
 
@@ -276,5 +278,5 @@ def explain_project_errors() -> Iterator[None]:
 
 def print_dropped(names: Iterable[str]) -> None:
     for name in names:
-        hint = add_destination(f"to remove it, run: loadbalancer down {name}")
+        hint = f"to remove it, run: {format_command('down', name)}"
         print(f"{name}: is no longer in the file; {hint}", file=sys.stderr)

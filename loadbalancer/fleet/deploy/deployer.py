@@ -13,7 +13,7 @@ from typing import Any, Protocol
 
 import structlog
 
-from loadbalancer.advice import cli_hint
+from loadbalancer.api.commands import Command, Message
 from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS
 from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.error_codes import ErrorCode
@@ -176,8 +176,12 @@ class Deployer:
             check_own_replicas(desired.current_version, "deploy")
             if self.is_running:
                 raise ConflictError(
-                    f"the deployment of version {self.describe().new.version} is running; wait for it to "
-                    f"finish, or roll it back ({cli_hint('rollback', self._replica_set.name)})",
+                    Message(
+                        f"the deployment of version {self.describe().new.version} is running; wait for it "
+                        "to finish, or roll it back (",
+                        Command("rollback", service=self._replica_set.name),
+                        ")",
+                    ),
                     code=ErrorCode.DEPLOYMENT_IN_PROGRESS,
                 )
             spec = desired.current_version.spec if desired.current_version else options.service

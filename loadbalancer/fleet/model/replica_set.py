@@ -11,6 +11,7 @@ from dataclasses import replace
 from enum import Enum, auto
 from typing import Protocol
 
+from loadbalancer.api.commands import Command, Message
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import ConflictError, ShuttingDownError, UnknownReplicaError
@@ -95,7 +96,7 @@ class ReplicaSet:
         """
         if self.phase is FleetPhase.OPENING:
             raise ConflictError(
-                "the service has not started; run `loadbalancer services` to see why",
+                Message("the service has not started; run `", Command("services"), "` to see why"),
                 code=ErrorCode.SERVICE_NOT_STARTED,
             )
         self.check_not_closing()

@@ -14,7 +14,7 @@ from typing import Annotated, Any, Self
 
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, PlainSerializer, model_serializer
 
-from loadbalancer.advice import cli_hint
+from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.deployments import Outcome
 from loadbalancer.config.access_controls import select_dropped_access
 from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS, DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
@@ -647,8 +647,12 @@ class DesiredFleet(StoredState):
             detail = "the service has no version yet"
         elif self.is_rolled_back:
             detail = f"a user already rolled back to version {self.current}"
-        hint = f"; to choose a version, pass one from `{cli_hint('versions', service)}`" if others else ""
-        raise BadRequestError(f"nothing to roll back: {detail}{hint}", code=ErrorCode.NO_PREVIOUS_VERSION)
+
+        message = f"nothing to roll back: {detail}"
+        if others:
+            command = Command("versions", service=service)
+            message = Message(f"{message}; to choose a version, pass one from `", command, "`")
+        raise BadRequestError(message, code=ErrorCode.NO_PREVIOUS_VERSION)
 
     # Configuration changes
 

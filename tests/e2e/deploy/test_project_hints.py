@@ -60,7 +60,9 @@ def test_suggested_commands_stay_in_the_destination(lb: LoadBalancer, shop: Path
     assert get(lb, "/", "staging.test").body == b"new"
 
     assert_succeeds(run(lb, "pause --maintenance -d staging"))
-    assert "resume --destination staging" in " ".join(run(lb, "status -d staging").stderr.split())
+    assert "resume --service web-staging --destination staging" in " ".join(
+        run(lb, "status -d staging").stderr.split()
+    )
     (option,) = re.findall(r"--project-name \S+", run(lb, "up -d staging -p other").stderr)
     assert_succeeds(run(lb, f"up -d staging {option}"))
 
@@ -69,6 +71,25 @@ def test_suggested_commands_stay_in_the_destination(lb: LoadBalancer, shop: Path
     assert "web-staging" not in assert_succeeds(run(lb, "up --dry-run -d staging"))
     assert get(lb, "/").body == b"old"
     assert len(describe(lb, "versions", "web")["versions"]) == 1
+
+
+def test_suggested_commands_repeat_the_file_and_the_address(lb: LoadBalancer, shop: Path) -> None:
+    def suggest_after_up(tables: str) -> list[str]:
+        write_files(shop, {"other site.toml": tables})
+        result = loadbalancer("up", "--config", "other site.toml", "--url", url_of(lb))
+        return shlex.split(re.findall(r"loadbalancer ([^`\n]+)", result.stderr)[-1])
+
+    # The server suggests this command.
+    broken = '[service.extra]\nhost = "extra.test"\nstatic = "public"\nrelease-command = "false"\n'
+    assert_succeeds(loadbalancer(*suggest_after_up(broken)))
+
+    # The client suggests this one.
+    working = broken.replace('release-command = "false"', "")
+    write_files(shop, {"other site.toml": SITE + working})
+    assert_succeeds(run(lb, "up --config 'other site.toml'"))
+    assert_succeeds(loadbalancer(*suggest_after_up(SITE)))
+
+    assert (get(lb, "/").status, get(lb, "/", "extra.test").status) == (200, 404)
 
 
 def test_destination_shares_a_volume_only_if_its_own_file_says_so(tmp_path: Path, shop: Path) -> None:

@@ -122,7 +122,7 @@ def test_rollback_says_what_it_restores_and_what_it_leaves(lb: LoadBalancer, tmp
 
     result = loadbalancer("rollback", "--url", url_of(lb))
     assert_succeeds(result)
-    assert "back at version 1. The next `loadbalancer up` deploys your directory again" in result.stdout
+    assert f"back at version 1. The next `loadbalancer up --url {url_of(lb)}` deploys" in result.stdout
     assert "these keys: response-header\n" in result.stderr
     assert lb.call("GET", "/").body == b"first"
     assert "rolled back in version 2" in run_up(lb, site).stderr

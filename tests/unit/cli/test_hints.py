@@ -1,28 +1,76 @@
-"""Where a message gets the option `--destination`."""
+"""The options that a suggested command gets, and how commands travel beside their message."""
+
+import copy
+import json
+from collections.abc import Iterator
 
 import click
 import pytest
 
+from loadbalancer.api.commands import Command, Message
+from loadbalancer.cli.client.response import AdminResponse, extract_message
 from loadbalancer.cli.commands.root import commands
-from loadbalancer.cli.output.hints import add_destination, set_destination
+from loadbalancer.cli.errors import CommandError
+from loadbalancer.cli.output.hints import CommandTarget, complete_commands, format_command, set_target
+
+STAGING = CommandTarget(destination="test", has_project=True)
+
+OTHER_FILE = CommandTarget(
+    project_url="ssh://a@b", config="my site.toml", destination="test", has_project=True
+)
+
+
+@pytest.fixture(autouse=True)
+def context() -> Iterator[None]:
+    with click.Context(commands):
+        yield
 
 
 @pytest.mark.parametrize(
-    "template",
+    ("target", "name", "options"),
     [
-        "run `loadbalancer up{0}` again, or `loadbalancer down{0} web-test`",
-        "run: loadbalancer jobs logs{0} --follow 1",
-        "run: loadbalancer run{0} -- sh -c 'COMMAND'",
-        "abort it (loadbalancer rollback{0})",
-        "any words may precede loadbalancer up{0}, but `rollback` alone only names a command",
-        "/opt/loadbalancer up is a path, and loadbalancer nonsense is no command",
-        "start `loadbalancer serve`, or run: loadbalancer init",
+        (CommandTarget(), "up", ""),
+        (STAGING, "jobs logs", " --destination test"),
+        (STAGING, "serve", ""),
+        (STAGING, "of a later release", ""),
+        (CommandTarget(url="https://b", insecure=True), "status", " --url https://b --insecure"),
+        (CommandTarget(project_name="shop", has_project=True), "down", " --project-name shop"),
+        (CommandTarget(project_name="shop", has_project=True), "logs", ""),
+        (OTHER_FILE, "down", " --config 'my site.toml' --destination test"),
+        (OTHER_FILE, "logs", " --url ssh://a@b"),
+        (CommandTarget(url="docker://web"), "logs", " --url docker://web"),
+        (CommandTarget(url="docker://web"), "up", ""),
     ],
 )
-def test_option_precedes_the_arguments_of_commands_that_take_it(template: str) -> None:
-    message = template.format("")
-    with click.Context(commands):
-        assert add_destination(message) == message
-        set_destination("test")
-        assert add_destination(message, ["web-test"]) == template.format(" --destination test")
-        assert add_destination(message, ["web"]) == message
+def test_command_gets_the_options_that_it_takes(target: CommandTarget, name: str, options: str) -> None:
+    set_target(target)
+    assert format_command(name) == f"loadbalancer {name}{options}"
+
+
+def test_only_listed_commands_are_completed() -> None:
+    advice = Message(
+        "run `", Command("up", project="shop.test"), "` or `", Command("rollback", ["2"], "web-test")
+    )
+    message = copy.deepcopy(Message("the app printed 'é loadbalancer up'; ", advice, "`"))
+    set_target(STAGING)
+
+    assert complete_commands(message, message.commands) == (
+        "the app printed 'é loadbalancer up'; run `loadbalancer up --project-name shop --destination test` "
+        "or `loadbalancer rollback 2 --service web-test --destination test`"
+    )
+
+
+def test_command_for_another_project_gets_no_destination() -> None:
+    message = Message("run ", Command("resume", service="web"))
+    set_target(CommandTarget(project_url="ssh://a@b", destination="test", has_project=True))
+
+    assert complete_commands(message, message.commands, ["web"]) == f"{message} --url ssh://a@b"
+
+
+@pytest.mark.parametrize("header", [None, "[{", "[1]"])
+def test_error_without_a_list_of_commands_names_the_destination(header: str | None) -> None:
+    body = json.dumps({"message": "<Error> run loadbalancer up again", "status": "failure"}).encode()
+    set_target(STAGING)
+
+    with pytest.raises(CommandError, match=r"run loadbalancer up again.*--destination test"):
+        extract_message(AdminResponse(400, body, commands=header), "http://127.0.0.1")
