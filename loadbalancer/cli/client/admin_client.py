@@ -262,6 +262,10 @@ class AdminClient:
         """Return the deployment `id`, or the latest one."""
         return cast("DeploymentSchema", self.call("GET", _build_path("deploy", id=id), retry_if=retry_if))
 
+    def get_latest_deployment(self, timeout: float) -> DeploymentSchema:
+        """Ask only once, and raise `TimeoutError` after `timeout` seconds."""
+        return cast("DeploymentSchema", self.send("GET", "/lb/deploy", timeout=timeout))
+
     def list_versions(self) -> VersionList:
         return cast("VersionList", self.call("GET", "/lb/versions"))
 

@@ -28,9 +28,11 @@ from loadbalancer.cli.output.change_progress import (
 )
 from loadbalancer.cli.output.deployment_steps import DeploymentPrinter
 from loadbalancer.cli.output.hints import format_command
+from loadbalancer.cli.output.interruption import explain_interrupt
 from loadbalancer.cli.output.plan_notes import print_notes
 from loadbalancer.cli.project.dates import reject_dates
 from loadbalancer.cli.project.lookup import locate_destination
+from loadbalancer.config.defaults import DEFAULT_SERVICE
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
 
@@ -61,6 +63,17 @@ def apply(file: Path, check: bool, force: bool, client: AdminClient) -> None:
         command = format_command("up", "--config", str(file), *(["--dry-run"] if check else []))
         raise CommandError(f"{file} describes a project; run: {command}", code=ErrorCode.UNKNOWN_OPTION)
     reject_dates(table, file)
+
+    if check:
+        _apply(file, table, client, check=True, force=force)
+        return
+
+    undo = "To undo it, apply the previous file."
+    with explain_interrupt(client, _list_service_names(table), undo=undo):
+        _apply(file, table, client, check=False, force=force)
+
+
+def _apply(file: Path, table: dict[str, Any], client: AdminClient, *, check: bool, force: bool) -> None:
     query = {name: "true" for name, is_set in (("check", check), ("force", force)) if is_set}
     # The file may change any number of services, so every step names its own.
     watched = () if check else job_output.list_services_with_commands(table)
@@ -98,6 +111,13 @@ def _reject_destination_file(file: Path, *, check: bool) -> None:
         raise CommandError(
             f"`apply` cannot deploy a destination; run: {command}", code=ErrorCode.UNKNOWN_OPTION
         )
+
+
+def _list_service_names(table: dict[str, Any]) -> list[str]:
+    """Return the services that a file may define. Its top-level options may describe the default one."""
+    services = table.get("service")
+    names = [name.replace("_", "-") for name in services] if isinstance(services, dict) else []
+    return [DEFAULT_SERVICE, *names]
 
 
 def _list_tables(table: dict[str, Any]) -> list[dict[str, Any]]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import sys
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -21,6 +22,7 @@ from loadbalancer.cli.output.deployment_steps import DeploymentPrinter
 from loadbalancer.cli.output.hints import (
     format_command,
 )
+from loadbalancer.cli.output.interruption import explain_interrupt
 from loadbalancer.cli.output.outcome import lacks_workers, print_deployed
 from loadbalancer.cli.output.plan_notes import confirm_notes, print_notes
 from loadbalancer.cli.output.steps import print_result
@@ -196,14 +198,21 @@ def deploy(
         provided |= upload.describe_commit(client, source, commit)
         artifact = upload.upload_artifact(client, source)
 
+    # An interrupt leaves nothing running during an upload, or while `--wait` waits for another deployment.
+    def start_uploaded(fields: Mapping[str, Any]) -> DeploymentSchema:
+        with explain_interrupt(client, [client.service]):
+            return upload.start_deployment(client, {**provided, **fields})
+
     def request() -> DeploymentSchema:
         if artifact:
-            return artifact.deploy(lambda fields: upload.start_deployment(client, provided | fields))
-        return client.deploy(provided)
+            return artifact.deploy(start_uploaded)
+        with explain_interrupt(client, [client.service]):
+            return client.deploy(provided)
 
     initial = deploy_progress.start_when_idle(client, request) if wait else request()
     printer = DeploymentPrinter()
-    deploy_progress.wait_for_deployment(initial, client, "done", printer)
+    with explain_interrupt(client, [client.service]):
+        deploy_progress.wait_for_deployment(initial, client, "done", printer)
     if artifact:
         artifact.on_deployed()
     print_deployed(client, (printer.state or initial)["to"]["version"])
@@ -238,11 +247,13 @@ def _warn_about_local_code(service: str) -> None:
 def rollback(version: int | None, client: AdminClient, yes: bool = False) -> int:
     """Roll back to VERSION, or to the previous version, during or after a deployment."""
     _confirm_discarded_files(client, yes=yes, is_rollback=True, version=version)
-    initial = client.roll_back(version)
-    # Rolling back further than the latest deployment starts a new deployment, which ends as "done".
-    goal: Stage = "rolled-back" if deploy_progress.is_rolling_or_rolled_back(initial) else "done"
+
     printer = DeploymentPrinter()
-    deploy_progress.wait_for_deployment(initial, client, goal, printer)
+    with explain_interrupt(client, [client.service]):
+        initial = client.roll_back(version)
+        # Rolling back further than the latest deployment starts a new deployment, which ends as "done".
+        goal: Stage = "rolled-back" if deploy_progress.is_rolling_or_rolled_back(initial) else "done"
+        deploy_progress.wait_for_deployment(initial, client, goal, printer)
 
     history = None
     with suppress(CommandError):  # The rollback has succeeded regardless.

@@ -58,7 +58,8 @@ from loadbalancer.cli.compose.plan import ImageDefaults, Plan, WebPlan, build_pl
 from loadbalancer.cli.compose.project import Container, load_project
 from loadbalancer.cli.compose.shared_ports import PORT_LABEL, SharedPorts
 from loadbalancer.cli.compose.transaction import Transaction, UndoRecord
-from loadbalancer.cli.errors import CommandError
+from loadbalancer.cli.errors import CommandError, DetachedError
+from loadbalancer.cli.output.hints import format_command
 from loadbalancer.cli.output.plan_notes import confirm_notes, print_notes
 from loadbalancer.cli.output.steps import print_step_output
 from loadbalancer.cli.project.deployment import ProjectDeployment
@@ -431,6 +432,9 @@ class ComposeDeployment:
         try:
             own = self._start_load_balancer(plan, web)
             self._send_first_version(plan, web, table, get_name(own))
+        except DetachedError as error:
+            command = format_command("down", web.web.service)
+            raise DetachedError(f"{error}\nTo remove this first version, run: {command}") from None
         except CommandError as error:
             raise CommandError(
                 f"{error}\n{web.web.service} has no version to fall back on; run `loadbalancer up` again "
@@ -578,7 +582,10 @@ class ComposeDeployment:
         with AdminClient(connection.build_container_url(container)) as client:
             deployment = ProjectDeployment(self._project.name[:63], [table], [table.name], client)
             deployment.print_plan(builds=True, unchanged=f"{table.name}: needs no new version")
-            deployment.run()
+            try:
+                deployment.run(suggests_down=False)
+            except DetachedError as error:
+                raise DetachedError(f"{error}\nTo finish the other steps instead, run `up` again.") from None
 
 
 @contextmanager

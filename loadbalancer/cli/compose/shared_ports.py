@@ -25,7 +25,7 @@ from loadbalancer.cli.compose.host_ports import list_published_ports
 from loadbalancer.cli.compose.model import ProjectRefusedError
 from loadbalancer.cli.compose.plan import Plan, WebPlan, to_valid_name
 from loadbalancer.cli.compose.settings import EXTENSION
-from loadbalancer.cli.errors import CommandError
+from loadbalancer.cli.errors import CommandError, DetachedError
 from loadbalancer.cli.output.change_progress import follow_changes
 from loadbalancer.cli.project.deployment import START_TIMEOUT_SECONDS
 from loadbalancer.cli.server.plan import ServerFacts
@@ -157,7 +157,13 @@ class SharedPorts:
             return
         with self._server.connect(f"the server does not serve the host of {web.web.service}") as client:
             applied = client.update_project(self._owner, _build_request(web, port), check=False)
-            if failures := follow_changes(applied, client, {}):
+            try:
+                failures = follow_changes(applied, client, {})
+            except KeyboardInterrupt:
+                raise DetachedError(
+                    "interrupted, but the change continues; to follow it, run `up` again"
+                ) from None
+            if failures:
                 raise CommandError("\n".join(failures), code=ErrorCode.DEPLOYMENT_FAILED)
             row = _wait_until_forwarding(client, _get_service_name(web.fleet))
         print(f"{web.web.service}: is public at {', '.join(row.get('urls') or row['addresses'])}", flush=True)

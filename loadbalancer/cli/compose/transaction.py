@@ -143,7 +143,10 @@ class Transaction:
         except CommandError as failure:
             outcome = f"`up` cannot restore the previous containers ({failure}); run `loadbalancer up` again"
         if isinstance(error, DetachedError) and not self._record.is_takeover:
-            outcome += "; the previous load balancer continues the deployment, as `status` shows"
+            outcome += (
+                "; the previous load balancer continues the deployment, as `status` shows; while it runs, "
+                "`rollback` aborts it"
+            )
         if isinstance(error, KeyboardInterrupt | DetachedError):
             raise UpInterruptedError(f"interrupted; {outcome}") from None
         if isinstance(error, CommandError):

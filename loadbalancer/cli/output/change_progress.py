@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
@@ -9,7 +10,7 @@ from loadbalancer.advice import format_keys
 from loadbalancer.api.plan import read_failures
 from loadbalancer.cli.client import waiting
 from loadbalancer.cli.client.admin_client import AdminClient
-from loadbalancer.cli.errors import CommandError, DetachedError
+from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output.deploy_progress import POLL_SECONDS, describe_failure, wait_for_deployment
 from loadbalancer.cli.output.deployment_steps import DeploymentPrinter
 from loadbalancer.cli.output.hints import complete_commands
@@ -41,8 +42,7 @@ def follow_changes(
 ) -> list[str]:
     """Follow each change that the response `applied` leaves running, and return all failures.
 
-    Raises:
-        DetachedError: The user has interrupted the command. The finished deployments have been printed.
+    If the user interrupts the command, the results so far are printed.
     """
     failures = [_report_early_failure(failure, printers) for failure in read_failures(applied)]
     running = applied.get("running", {})
@@ -57,9 +57,11 @@ def follow_changes(
         except CommandError as error:
             names_service = error is follower.deployment_error and service != DEFAULT_SERVICE
             failures.append(str(error) if names_service else f"{service}: {error}")
-            if isinstance(error, DetachedError):
-                print_finished(client, printers)
-                raise DetachedError("\n".join(failures)) from None
+        except KeyboardInterrupt:
+            print_finished(client, printers)
+            for failure in failures:
+                print(failure, file=sys.stderr)
+            raise
     return failures
 
 
@@ -109,15 +111,13 @@ class _ChangeFollower:
             self.deployment_error = error
 
     def follow_change(self, id: int) -> None:
-        try:
-            for _ in waiting.poll(interval=POLL_SECONDS):
-                change = self._client.get_change(id)
-                if self.deployment_error and change["deployment"] not in (None, self._deployment):
-                    self.follow_deployment(change["deployment"])
-                elif change["stage"] != "running":
-                    break
-        except KeyboardInterrupt:
-            raise DetachedError("the change continues; to follow it, run the command again") from None
+        for _ in waiting.poll(interval=POLL_SECONDS):
+            change = self._client.get_change(id)
+            if self.deployment_error and change["deployment"] not in (None, self._deployment):
+                self.follow_deployment(change["deployment"])
+            elif change["stage"] != "running":
+                break
+
         if change["stage"] == "failed" and change["deployment"]:
             self.check_deployment()  # Its message has the details.
         if change["stage"] != "done":

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from loadbalancer.advice import advise_on_drift
 from loadbalancer.cli.client import waiting
 from loadbalancer.cli.client.admin_client import AdminClient
-from loadbalancer.cli.errors import CommandError, DetachedError, OperationInProgressError
+from loadbalancer.cli.errors import CommandError, OperationInProgressError
 from loadbalancer.cli.output.deployment_steps import FINAL_STATES as FINAL_STATES
 from loadbalancer.cli.output.deployment_steps import (
     DeploymentPrinter,
@@ -63,11 +63,7 @@ def wait_for_deployment(
     print_notes(initial.get("data_notes", ()))
     is_rollback = initial.get("cause") == "manual"
     steps = printer or DeploymentPrinter()
-    try:
-        final = follow_deployment(initial, poll, print_jobs, steps)
-    except KeyboardInterrupt:
-        status_command = format_command("deploy", "--status", service=client.service)
-        raise DetachedError(f"the deployment continues; to check on it, run: {status_command}") from None
+    final = follow_deployment(initial, poll, print_jobs, steps)
     if final["state"] != expected_state:
         if output := format_pre_deploy_output(final):
             print(output, file=sys.stderr)

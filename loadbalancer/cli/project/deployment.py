@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 from loadbalancer.advice import format_keys
@@ -21,9 +22,11 @@ from loadbalancer.cli.output.change_progress import (
     make_printers,
     print_finished,
 )
+from loadbalancer.cli.output.deployment_steps import DeploymentPrinter
 from loadbalancer.cli.output.hints import (
     format_command,
 )
+from loadbalancer.cli.output.interruption import explain_interrupt
 from loadbalancer.cli.output.outcome import lacks_workers, print_serving, shorten_commit
 from loadbalancer.cli.output.plan_notes import print_notes
 from loadbalancer.cli.project.code import Code, ImageCode
@@ -64,6 +67,7 @@ class ProjectDeployment:
         self._names = names
         self._client = client
         self._lacks_code = False
+        self._added: list[str] = []
         self._printed_notes: list[PlanNote] = []
 
     def print_plan(self, *, builds: bool, unchanged: str = "nothing changes") -> list[PlanNote]:
@@ -87,6 +91,7 @@ class ProjectDeployment:
             result = self._send(check=True)
         self._lacks_code = bool(result["uploads"])
         changes = read_plan(result)["changes"]
+        self._added = [change["service"] for change in changes if change["action"] == "add"]
         code = {service.name: service.code for service in self._services}
         for change in changes:
             keys = [
@@ -104,18 +109,34 @@ class ProjectDeployment:
         print_dropped(result["dropped"])
         return notes
 
-    def run(self) -> None:
+    def run(self, *, suggests_down: bool = True) -> None:
         """Upload what the server lacks, and deploy it.
 
+        Args:
+            suggests_down: Whether `down` takes the names that the services have on the server.
+
         Raises:
+            DetachedError: The user has interrupted the command, but the change continues.
             CommandError: A service does not serve as its table describes it.
         """
-        printers = make_printers([service.name for service in self._services])
+        names = [service.name for service in self._services]
+        printers = make_printers(names)
+        explaining = partial(
+            explain_interrupt,
+            self._client,
+            names,
+            added=self._added if suggests_down else (),
+            undo="To undo it, revert your edit and run `up` again.",
+        )
+
         # The server asks again if a rollback has meanwhile replaced code that it had.
         for _ in range(MAX_UPLOAD_ATTEMPTS + 1):
             # While code is missing, the request deploys nothing, so there is nothing to watch.
-            with job_output.print_in_background(self._client, {} if self._lacks_code else printers):
+            if self._lacks_code:
                 applied = self._send(check=False)
+            else:
+                with explaining(), job_output.print_in_background(self._client, printers):
+                    applied = self._send(check=False)
             self._lacks_code = False
             if not applied["uploads"]:
                 break
@@ -124,6 +145,12 @@ class ProjectDeployment:
                     self._upload(service, service.code)
         else:
             raise CommandError("the server keeps losing the uploaded code; check its log")
+
+        with explaining():
+            self._follow(applied, printers)
+
+    def _follow(self, applied: ProjectResult, printers: Mapping[str, DeploymentPrinter]) -> None:
+        """Follow the changes that the server has accepted, and check that the services serve."""
         # Only now can the server compare the uploaded files with the persistent data.
         notes = [note for note in read_plan(applied)["notes"] if note not in self._printed_notes]
         print_notes(note for note in notes if note["code"] in ("leaves_files", "seeds_data"))

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Iterator
 from contextlib import nullcontext
+from pathlib import Path
 from typing import Any
 from unittest import mock
 
@@ -156,6 +157,31 @@ def test_rollback_succeeds_only_once_it_is_saved(
     assert "version 1" in capsys.readouterr().out
 
 
+@pytest.mark.parametrize("command", ["deploy", "rollback", "apply serve.toml"])
+@pytest.mark.parametrize(
+    ("later", "can_abort"),
+    [
+        (make_deployment("replacing"), True),
+        (make_deployment("rolling-back"), False),
+        (make_deployment("done"), False),
+        (TimeoutError(), False),
+        (KeyboardInterrupt(), False),
+    ],
+)
+def test_interrupt_suggests_a_rollback_only_for_a_running_deployment(
+    command: str, later: object, can_abort: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "serve.toml").write_text("replicas = 2")
+    monkeypatch.setattr(AdminClient, "send", mock.Mock(side_effect=[KeyboardInterrupt(), later]))
+
+    with pytest.raises(DetachedError, match="continues") as interrupted:
+        commands([*command.split(), "--url", "unix:/absent"], standalone_mode=False)
+
+    suggested = re.findall(r"loadbalancer rollback (\S*).* --url unix:/absent", interrupted.value.message)
+    assert suggested == (["1"] if can_abort else [])
+
+
 def test_interrupted_change_prints_the_finished_services(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -164,7 +190,7 @@ def test_interrupted_change_prints_the_finished_services(
     monkeypatch.setattr(AdminClient, "send", mock.Mock(side_effect=responses))
     monkeypatch.setattr(AdminClient, "get_status", lambda _: {"services": []})
     applied: Any = {"failures": [], "deploying": ["api", "blog"]}
-    with pytest.raises(DetachedError):
+    with pytest.raises(KeyboardInterrupt):
         follow_changes(applied, AdminClient(""), make_printers(applied["deploying"]))
     (line,) = capsys.readouterr().out.splitlines()
     assert "api" in line
