@@ -233,7 +233,7 @@ def add_error_handlers(app: Quart, services: Mapping[str, ManagedService] | None
             )
 
         response = to_quart_response(local_response)
-        if isinstance(error, LoadBalancerError) and error.args:
+        if isinstance(error, LoadBalancerError) and error.args and isinstance(error.args[0], Message):
             commands = list_commands(Message(ERROR_PREFIX, error.args[0]))
             response.headers[COMMANDS_HEADER] = json.dumps(commands)
         return response

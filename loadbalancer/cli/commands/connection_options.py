@@ -30,10 +30,7 @@ from loadbalancer.cli.client.address import (
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.compose import connection
 from loadbalancer.cli.errors import CommandError, EndpointNotFoundError
-from loadbalancer.cli.output.hints import (
-    CommandTarget,
-    set_target,
-)
+from loadbalancer.cli.output.hints import CommandTarget, set_target
 from loadbalancer.cli.project import known_servers, lookup
 from loadbalancer.cli.shared_options import env_option_kwargs
 from loadbalancer.config.defaults import (

@@ -19,9 +19,7 @@ from loadbalancer.cli.commands.connection_options import add_service_options, ge
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output import deploy_progress
 from loadbalancer.cli.output.deployment_steps import DeploymentPrinter
-from loadbalancer.cli.output.hints import (
-    format_command,
-)
+from loadbalancer.cli.output.hints import format_command
 from loadbalancer.cli.output.interruption import explain_interrupt
 from loadbalancer.cli.output.outcome import lacks_workers, print_deployed
 from loadbalancer.cli.output.plan_notes import confirm_notes, print_notes

@@ -19,10 +19,7 @@ from loadbalancer.cli.commands.connection_options import (
 )
 from loadbalancer.cli.commands.process_targets import find_process_target, find_replica_service
 from loadbalancer.cli.errors import CommandError, EndpointNotFoundError
-from loadbalancer.cli.output.hints import (
-    complete_commands,
-    format_command,
-)
+from loadbalancer.cli.output.hints import complete_commands, format_command
 from loadbalancer.cli.output.stdout import write_output
 
 if TYPE_CHECKING:

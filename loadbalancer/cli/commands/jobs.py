@@ -16,9 +16,7 @@ from loadbalancer.cli.client.earlier_servers import explain_missing_exec
 from loadbalancer.cli.commands.connection_options import add_service_options
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output import job_output
-from loadbalancer.cli.output.hints import (
-    format_command,
-)
+from loadbalancer.cli.output.hints import format_command
 from loadbalancer.config.command_line import find_shell_operator, is_assignment, mask_program
 from loadbalancer.error_codes import ErrorCode
 

@@ -15,10 +15,7 @@ from loadbalancer.cli.output.deployment_steps import (
     DeploymentPrinter,
     is_pre_deploy_running,
 )
-from loadbalancer.cli.output.hints import (
-    complete_commands,
-    format_command,
-)
+from loadbalancer.cli.output.hints import complete_commands, format_command
 from loadbalancer.cli.output.outcome import name_version, shorten_commit
 from loadbalancer.cli.output.plan_notes import print_notes
 from loadbalancer.cli.output.steps import Step, print_step

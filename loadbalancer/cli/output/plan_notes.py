@@ -7,9 +7,7 @@ import click
 
 from loadbalancer.api.plan import DATA_NOTE_CODES, PlanNote, format_note
 from loadbalancer.cli.errors import CommandError
-from loadbalancer.cli.output.hints import (
-    complete_commands,
-)
+from loadbalancer.cli.output.hints import complete_commands
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.util.printable import make_printable
 

@@ -10,10 +10,7 @@ from rich.console import Group, RenderableType
 
 from loadbalancer.api.status import BufferingSummary
 from loadbalancer.cli.output import deploy_progress
-from loadbalancer.cli.output.hints import (
-    complete_commands,
-    format_command,
-)
+from loadbalancer.cli.output.hints import complete_commands, format_command
 from loadbalancer.cli.output.outcome import shorten_commit
 from loadbalancer.cli.output.terminal import (
     LEVEL_STYLES,

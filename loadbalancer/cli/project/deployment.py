@@ -23,9 +23,7 @@ from loadbalancer.cli.output.change_progress import (
     print_finished,
 )
 from loadbalancer.cli.output.deployment_steps import DeploymentPrinter
-from loadbalancer.cli.output.hints import (
-    format_command,
-)
+from loadbalancer.cli.output.hints import format_command
 from loadbalancer.cli.output.interruption import explain_interrupt
 from loadbalancer.cli.output.outcome import lacks_workers, print_serving, shorten_commit
 from loadbalancer.cli.output.plan_notes import print_notes
