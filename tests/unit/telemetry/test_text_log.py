@@ -60,7 +60,7 @@ def test_ordinary_event_takes_one_line(code: LogCode, fields: dict[str, Any], sh
 
 def test_problem_keeps_every_field_and_its_command_whole() -> None:
     command = "loadbalancer deploy --folder FOLDER --service shop"
-    fields = {
+    fields: dict[str, Any] = {
         "service": "shop",
         "reason": "the disk is full " * 10,
         "output": "No space left",
@@ -87,7 +87,7 @@ def test_record_in_a_file_has_the_date_and_is_not_folded() -> None:
     [(LogCode.REPLICA_OUTPUT, "line"), (LogCode.REPLICA_EJECTED, "reason"), (LogCode.LOGIN, "client")],
 )
 def test_control_characters_are_escaped(code: LogCode, field: str) -> None:
-    (line,) = format_lines(code, replica=NAME, **{field: "a\nb\x1b[2J"})
+    (line,) = format_lines(code, WATCHED, replica=NAME, **{field: "a\nb\x1b[2J"})
     assert line.isprintable()
 
 
@@ -99,7 +99,7 @@ def test_start_without_a_service_names_the_next_command() -> None:
 
 @pytest.mark.wording
 def test_start_in_maintenance_mode_says_so() -> None:
-    counts = {"services": 1, "replicas": 1, "desired": 1}
+    counts: dict[str, Any] = {"services": 1, "replicas": 1, "desired": 1}
     lines = format_lines(LogCode.READY, url="http://127.0.0.1:5000", in_maintenance=["shop"], **counts)
     assert any("shop" in line and "loadbalancer resume" in line for line in lines)
 
