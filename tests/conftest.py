@@ -27,6 +27,7 @@ from loadbalancer.backends.procfs import iter_processes
 pytest.register_assert_rewrite("tests.support")
 
 from tests.support.fuzzing import EXAMPLES, FUZZ_FACTOR  # noqa: E402
+from tests.support.tiers import assign_tiers  # noqa: E402
 from tests.support.time_limit import pytest_exception_interact, pytest_timeout_set_timer  # noqa: E402, F401
 
 Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
@@ -59,7 +60,7 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 
 @pytest.fixture(scope="module", params=["fast", "asgi"])
 def lane(request: pytest.FixtureRequest) -> str:
-    """The value of `--lane`. A test that uses this fixture runs with both HTTP implementations."""
+    """The value of `--lane`. A test that uses this fixture has a case for each HTTP implementation."""
     return str(request.param)
 
 
@@ -140,24 +141,13 @@ def pytest_collection() -> Iterator[None]:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Iterator[None]:
-    _mark_slow_end_to_end_tests(items)
+    assign_tiers(items)
     if (seed := config.getoption("shuffle")) is not None:
         # This comes first, so that pytest can still group the tests that share a parametrized fixture.
         items.sort(key=lambda item: [_rank(seed, item.nodeid.partition("::")[0]), _rank(seed, item.nodeid)])
     yield
     positions = {f"tests/{folder}": position for position, folder in enumerate(SLOW_FOLDERS)}
     items.sort(key=lambda item: positions.get("/".join(item.nodeid.split("/")[:2]), len(SLOW_FOLDERS)))
-
-
-def _mark_slow_end_to_end_tests(items: list[pytest.Item]) -> None:
-    """Leave only the first case of each smoke test in the main tier. The others often start a server."""
-    seen: set[str] = set()
-    for item in items:
-        function = item.nodeid.partition("[")[0]
-        is_smoke_test = item.get_closest_marker("smoke") is not None and function not in seen
-        seen.add(function)
-        if not is_smoke_test and not function.startswith("tests/unit/"):
-            item.add_marker("slow")
 
 
 def _rank(seed: int, name: str) -> float:

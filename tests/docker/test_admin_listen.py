@@ -15,6 +15,7 @@ from tests.support.harness import LoadBalancer, eventually, free_port, request
 pytestmark = pytest.mark.usefixtures("images")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("address", ["127.0.0.1:5001", "unix:/tmp/admin.sock"])
 def test_image_health_check_and_cli_use_admin_address(address: str) -> None:
     project = ComposeProject(LB_ADMIN_LISTEN=address, LB_REPLICAS="0")

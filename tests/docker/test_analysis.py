@@ -13,6 +13,7 @@ def list_volumes(fleet: str) -> list[str]:
     return [name for name in names if name.partition(".")[0].endswith(f"-{fleet}")]
 
 
+@pytest.mark.long
 async def test_experiment_leaves_no_volumes_or_image_tags() -> None:
     # A first replica would take the name Server-1, which `test_compose.py` needs. `/add` picks random names.
     async with run_system("docker", 0, ("--heartbeat-timeout", "20")) as system:

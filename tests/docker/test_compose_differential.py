@@ -153,6 +153,7 @@ def test_containers_survive_restarts(plain: ProbeProject, ours: ProbeProject) ->
     assert docker("volume", "ls", "--quiet", f"--filter=name={ours.name}_web") == ""
 
 
+@pytest.mark.long
 def test_data_and_versions_survive_when_compose_replaces_the_load_balancer(
     plain: ProbeProject, ours: ProbeProject
 ) -> None:

@@ -3,6 +3,8 @@
 import json
 import socket
 
+import pytest
+
 from analysis.harness.docker_cli import docker
 from tests.support.docker.user_project import DOCKERFILE, SECRET, UserProject
 from tests.support.harness import eventually, free_port, request
@@ -86,6 +88,7 @@ def test_a_running_project_gets_deployments_and_rollback(project: UserProject) -
     project.check_rows()
 
 
+@pytest.mark.long
 def test_the_old_version_outlasts_every_failure(project: UserProject) -> None:
     project.write("compose.yaml", WITH_DATABASE)
     project.loadbalancer("up")

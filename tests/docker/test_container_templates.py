@@ -3,6 +3,8 @@
 import json
 from typing import Any
 
+import pytest
+
 from analysis.harness.docker_cli import docker
 from tests.support.docker.user_project import SECRET, UserProject
 from tests.support.harness import eventually, request
@@ -140,6 +142,7 @@ def test_a_replica_equals_the_container_of_compose_except_as_documented(project:
     assert request(project.port, "GET", "/").json == {"release": "one", "secret": SECRET}
 
 
+@pytest.mark.long
 def test_the_current_version_returns_after_a_reboot(project: UserProject) -> None:
     project.write("compose.yaml", WITH_WORKER_AND_STORE)
     project.loadbalancer("up", "web", "--worker", "worker")

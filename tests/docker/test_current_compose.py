@@ -27,6 +27,7 @@ volumes: {data: {}}
 NETWORK_EDIT = 'networks: {default: {driver_opts: {com.docker.network.driver.mtu: "1400"}}}'
 
 
+@pytest.mark.long
 def test_up_keeps_the_database_and_the_network_settings(project: UserProject) -> None:
     if int(docker("version", "--format={{.Server.Version}}").partition(".")[0]) < 28:
         pytest.skip("gw_priority needs Docker Engine 28")

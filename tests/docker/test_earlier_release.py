@@ -79,6 +79,7 @@ def test_deploys_options_changed_during_upgrade(fleet: str, tmp_path: Path) -> N
                 assert all(part in shown for part in ("A=2", "MARK=two", "/t:"))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("commit", "deploys"),
     [(BEFORE_1_0, False), *sample_releases([BEFORE_1_0, *WITH_SERVICES], True)],
@@ -103,7 +104,8 @@ def test_keeps_changes_made_during_downgrade(fleet: str, tmp_path: Path, commit:
                 )
 
 
-@pytest.mark.parametrize("commit", sample_releases(WITH_HOT_RESTART))
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize("commit", sample_releases(WITH_HOT_RESTART[::-1]))
 @pytest.mark.parametrize("earlier", ["leader", "standby"])
 def test_standby_follows_and_replaces_leader_of_another_release(
     fleet: str, tmp_path: Path, commit: str, earlier: str
@@ -130,7 +132,8 @@ def test_standby_follows_and_replaces_leader_of_another_release(
         assert [replica["version"] for replica in standby.state().values()] == [1]
 
 
-@pytest.mark.parametrize("commit", sample_releases(WITH_HOT_RESTART))
+@pytest.mark.sampled
+@pytest.mark.parametrize("commit", sample_releases(WITH_HOT_RESTART[::-1]))
 def test_hot_restart_from_earlier_release_keeps_containers(fleet: str, tmp_path: Path, commit: str) -> None:
     installation = Installation(commit, tmp_path)
     with DockerBalancer(fleet, replicas=1, env=installation.env) as lb:

@@ -10,6 +10,7 @@ from tests.support.docker.user_project import BASE_IMAGE, UserProject
 from tests.support.faulty_versions import ComposeSite, ProjectSite, check_all_faults
 
 
+@pytest.mark.long
 def test_old_container_outlasts_faulty_versions(fleet: str, tmp_path: Path) -> None:
     with DockerBalancer(fleet, "--image", BASE_IMAGE, replicas=0) as lb:
         check_all_faults(ProjectSite(lb, tmp_path, "python", f'image = "{BASE_IMAGE}"'))

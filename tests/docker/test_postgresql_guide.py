@@ -10,6 +10,7 @@ from tests.support.harness import LoadBalancer
 from tests.support.postgres_scenario import PASSWORD, Inserter, check_database, read_guide_config
 
 
+@pytest.mark.long
 def test_no_row_is_lost(fleet: str, tmp_path: Path) -> None:
     if not docker("images", "--quiet", "postgres:17"):
         pytest.skip("the image postgres:17 is missing")

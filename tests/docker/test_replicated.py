@@ -1,5 +1,7 @@
 """Likes in containers, started with the command in the README. A container is killed."""
 
+import pytest
+
 from analysis.harness.docker_cli import docker
 from tests.support.docker.project import ComposeProject
 from tests.support.harness import eventually
@@ -7,6 +9,7 @@ from tests.support.harness import eventually
 TOPIC = "/likes/cats"
 
 
+@pytest.mark.long
 def test_acknowledged_likes_survive_container_crash(images: None) -> None:
     with ComposeProject("likes", LB_REPLICAS="0", LB_START_TIMEOUT="120", LB_ENV="WAIT=1") as project:
         names = [f"{project.name}-{number}" for number in (1, 2, 3)]

@@ -115,6 +115,7 @@ def test_push_survives_unreliable_network_and_sends_only_new_layers(
         assert lb.call("GET", "/home").body == b"1"
 
 
+@pytest.mark.long
 @pytest.mark.wording
 def test_standby_forwards_image(fleet: str, site: Path) -> None:
     data = write_random_file(site, 3_000_000)
@@ -182,6 +183,7 @@ def test_falls_back_to_full_image(fleet: str, tmp_path: Path, monkeypatch: pytes
     assert not os.listdir(tmp_path)
 
 
+@pytest.mark.long
 def test_accepts_layer_with_other_compression(fleet: str, tmp_path: Path) -> None:
     uploads, lower, upper, next_one = (
         UploadStore(tmp_path),

@@ -85,6 +85,7 @@ def test_standby_routes_identically_and_forwards_changes(fleet: str) -> None:
         )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("options", [("--lane", "asgi"), ("--workers", "2")], ids=["asgi", "workers"])
 def test_failover_fails_no_request(fleet: str, options: tuple[str, ...]) -> None:
     with run_leader_and_standby(fleet, *options) as (active, other):
@@ -124,6 +125,7 @@ def test_deposed_leader_changes_nothing(fleet: str, tmp_path: Path) -> None:
         assert {change.caller for change in recorder.changes()[until:]} == {"second"}
 
 
+@pytest.mark.long
 def test_standby_tasks_restart_after_failure(fleet: str, tmp_path: Path) -> None:
     """The other tasks of a load balancer are in `tests/e2e/lifecycle/test_task_cancellation.py`."""
     shutil.copy(agent.__file__, tmp_path / "sitecustomize.py")
@@ -185,6 +187,7 @@ def test_applied_service_survives_failover(fleet: str) -> None:
     remove_fleet_state(f"{fleet}.{name}")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("options", [(), ("--workers", "2")], ids=["alone", "workers"])
 def test_disconnected_standby_discovers_replicas(
     fleet: str, tmp_path: Path, options: tuple[str, ...]

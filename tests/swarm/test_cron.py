@@ -3,6 +3,8 @@
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.support.harness import eventually
 from tests.support.swarm.engines import WAIT_TIMEOUT_SECONDS, OverlayNetwork, SwarmLoadBalancer
 from tests.support.swarm.services import api_service
@@ -19,6 +21,7 @@ CLIENT = (
 )
 
 
+@pytest.mark.long
 def test_job_reaches_the_replicas_by_the_service_name(anchor: OverlayNetwork, tmp_path: Path) -> None:
     (config := tmp_path / "lb.toml").write_text(
         api_service(anchor, 1).replace("env = [", f'env = ["CLIENT={CLIENT}", ') + CRON

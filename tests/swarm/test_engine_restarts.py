@@ -74,6 +74,7 @@ def lb(engines: SwarmCluster) -> Iterator[NodeLoadBalancer]:
     engines.docker("volume", "rm", *engines.docker(*kept, node=node).split(), node=node)
 
 
+@pytest.mark.long
 def test_restores_last_good_version_after_engine_crash(lb: NodeLoadBalancer) -> None:
     with lb:
         assert lb.call("POST", "/add", {"n": 1}).status == 200

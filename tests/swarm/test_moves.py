@@ -3,6 +3,8 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+import pytest
+
 from loadbalancer.fleet.model.reason_codes import ReasonCode
 from loadbalancer.log_codes import LogCode
 from tests.support.harness import eventually
@@ -34,6 +36,7 @@ def get_used_nodes(anchor: OverlayNetwork, replicas: int) -> set[str]:
     return {*anchor.engines.task_nodes(anchor.name).values()}
 
 
+@pytest.mark.long
 def test_evacuation_and_rebalancing_fail_no_request(anchor: OverlayNetwork) -> None:
     first, *others = anchor.engines.nodes
     with SwarmLoadBalancer(anchor, replicas=2) as lb, LoadGenerator(lb) as load:

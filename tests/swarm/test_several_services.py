@@ -3,11 +3,14 @@
 import signal
 from pathlib import Path
 
+import pytest
+
 from tests.support.harness import eventually
 from tests.support.swarm.engines import WAIT_TIMEOUT_SECONDS, OverlayNetwork, SwarmLoadBalancer
 from tests.support.swarm.services import api_service
 
 
+@pytest.mark.long
 def test_add_update_and_remove_services(anchor: OverlayNetwork, tmp_path: Path) -> None:
     config = tmp_path / "lb.toml"
     config.write_text(api_service(anchor, 1))

@@ -118,6 +118,7 @@ def test_stack_serves_and_removes_cleanly(engines: SwarmCluster, stack: None) ->
     )
 
 
+@pytest.mark.long
 def test_stack_handles_signals_and_drains_requests(engines: SwarmCluster, image: None) -> None:
     with deploy_stack(engines, f"python -c '{SLOW_SERVER_SCRIPT}'"):
         lb = wait_for_replicas(engines)

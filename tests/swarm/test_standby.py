@@ -9,6 +9,8 @@ import signal
 import time
 from collections import defaultdict
 
+import pytest
+
 from loadbalancer.log_codes import LogCode
 from tests.support.harness import eventually
 from tests.support.swarm.engines import (
@@ -65,6 +67,7 @@ def test_standby_takes_over_services(anchor: OverlayNetwork) -> None:
         assert list_service_events(anchor, started_at) == {"Server-1": ["remove", "create"]}
 
 
+@pytest.mark.long
 def test_disconnected_standby_serves_through_deployment(anchor: OverlayNetwork) -> None:
     # They look for each other at 127.0.0.1, and each has a network namespace of its own.
     docker, apart = anchor.engines.docker, copy.copy(anchor)

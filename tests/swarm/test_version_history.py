@@ -50,6 +50,7 @@ def build(anchor: OverlayNetwork) -> Iterator[ImageBuilder]:
         docker("rmi", "--force", *left)
 
 
+@pytest.mark.long
 def test_good_version_survives_failed_change_prune_and_restart(
     anchor: OverlayNetwork, build: ImageBuilder, tmp_path: Path
 ) -> None:

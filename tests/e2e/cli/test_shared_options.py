@@ -59,12 +59,17 @@ class Run:
         self.lb = self._make()
         if "acme_email" in options:
             self.pebble = stack.enter_context(pebble.Pebble(folder, free_port(), self.lb.port))
-        self.start(self.lb, LogCode.SERVING, LogCode.REPLICA_UP)
+
+        if options.get("log_format") == "text":
+            # The text has no codes. It shows the dashboard's link once the replicas serve.
+            self.start(self.lb, "/lb/")
+        else:
+            self.start(self.lb, LogCode.SERVING, LogCode.REPLICA_UP)
 
     def _make(self) -> LoadBalancer:
         return LoadBalancer("--config", str(self._file), replicas=None, env=self._env)
 
-    def start(self, lb: LoadBalancer | None, *events: LogCode) -> LoadBalancer:
+    def start(self, lb: LoadBalancer | None, *events: str) -> LoadBalancer:
         """Start a load balancer with the options, and wait for events in its log, whatever its format is."""
         started = lb or self._make()
         for name, value in self._options.items():

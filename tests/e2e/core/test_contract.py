@@ -11,7 +11,7 @@ from loadbalancer.error_codes import ErrorCode
 from loadbalancer.log_codes import LogCode
 from tests.support.harness import HttpResponse, LoadBalancer, replica_command
 
-pytestmark = pytest.mark.smoke
+pytestmark = [pytest.mark.smoke, pytest.mark.conformance]
 
 JSON = {"Content-Type": "application/json"}
 

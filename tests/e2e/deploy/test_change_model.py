@@ -6,6 +6,7 @@ from tests.support.control.change_sequences import check_sequences
 from tests.support.fuzzing import FUZZ_FACTOR
 
 
+@pytest.mark.sampled
 @pytest.mark.timeout(900)  # A shard takes up to a minute of CPU time, on cores that other tests share.
 @pytest.mark.parametrize("shard", range(1, 13))
 def test_random_sequences_agree_with_the_model(shard: int) -> None:

@@ -29,6 +29,7 @@ def assert_empty(lb: LoadBalancer) -> None:
     assert (report["level"], report["services"], report["service"]) == ("good", [], "")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("workers", ["1", "2"])
 def test_an_empty_server_keeps_its_projects_across_restarts(tmp_path: Path, workers: str) -> None:
     shop = write_shop(tmp_path / "shop", 1)

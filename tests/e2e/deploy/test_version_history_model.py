@@ -8,6 +8,7 @@ from tests.support.control.history_machine import VersionHistoryMachine
 from tests.support.fuzzing import FUZZ_FACTOR
 
 
+@pytest.mark.sampled
 @pytest.mark.timeout(900)  # A shard takes up to a minute of CPU time, on cores that other tests share.
 @pytest.mark.parametrize("shard", range(4))
 def test_random_sequences_agree_with_the_model(shard: int) -> None:

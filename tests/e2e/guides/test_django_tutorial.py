@@ -16,6 +16,7 @@ from tests.support.harness import free_port
 DATABASE_URL = os.environ.get("TEST_DATABASE_URL", "")
 
 
+@pytest.mark.long
 @pytest.mark.timeout(1200)
 @pytest.mark.skipif(
     not (DATABASE_URL and all(map(shutil.which, ("uv", "psql", "redis-server")))),

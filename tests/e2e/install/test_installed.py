@@ -125,6 +125,7 @@ def test_explicit_compilation_does_not_fall_back(tmp_path: Path) -> None:
     assert not list(tmp_path.glob("dist/*.whl"))
 
 
+@pytest.mark.long
 def test_sdist_builds_same_wheel(wheel: Path, tmp_path: Path) -> None:
     build = [sys.executable, "-m", "hatchling", "build", "-d", str(tmp_path)]
     subprocess.run([*build, "-t", "sdist"], cwd=ROOT, check=True)

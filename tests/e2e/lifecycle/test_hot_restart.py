@@ -220,6 +220,7 @@ async def test_websocket_gets_the_drain_timeout() -> None:
             assert websocket.close_code == 1001
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("workers", ["1", "2"])
 async def test_https_and_http3(workers: str) -> None:
     plain_port = free_port()

@@ -165,6 +165,7 @@ def kill_all(lb: LoadBalancer, folder: Path, pid: int, outcomes: dict[str, tuple
         kill(lb, folder, pid if outcomes is OUTCOMES else get_worker_pids(lb)[0], name, outcome, text)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "options", [(), ("--lane", "asgi"), ("--workers", "2")], ids=["fast", "asgi", "workers"]
 )

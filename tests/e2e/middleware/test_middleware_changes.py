@@ -138,6 +138,7 @@ def test_forward_auth_wakes_sleeping_service(tmp_path: Path) -> None:
         assert lb.get("shop").status == 302
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("variant", ["fast", "workers"])
 def test_restart_keeps_password_and_maintenance(tmp_path: Path, variant: str) -> None:
     services = {"shop": {}, "blog": {}}  # type: dict[str, dict[str, object]]

@@ -23,6 +23,8 @@ from tests.support.raw import (
 )
 from tests.support.variants import STREAMING
 
+pytestmark = pytest.mark.conformance
+
 ADMIN = b"GET /admin?from=a-body HTTP/1.1\r\nHost: x\r\n\r\n"
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 

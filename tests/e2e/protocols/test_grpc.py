@@ -17,6 +17,8 @@ from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually
 from tests.support.raw import send_and_read_all
 from tests.support.variants import H2C
 
+pytestmark = pytest.mark.conformance
+
 
 @pytest.fixture(scope="module")
 def log(tmp_path_factory: pytest.TempPathFactory) -> Path:

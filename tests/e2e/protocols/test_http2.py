@@ -28,6 +28,8 @@ from tests.support.proxy import http2_frames as frames
 from tests.support.raw import read_all
 from tests.support.variants import STREAMING
 
+pytestmark = pytest.mark.conformance
+
 
 @pytest.fixture(scope="module")
 def lb(lane: str) -> Iterator[LoadBalancer]:

@@ -11,6 +11,8 @@ from websockets.typing import Subprotocol
 from tests.support.clock import ManualClock
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually, replica_command, wait_until
 
+pytestmark = pytest.mark.conformance
+
 
 @pytest.fixture(scope="module")
 def lb(lane: str) -> Iterator[LoadBalancer]:

@@ -76,6 +76,7 @@ def test_reserves_admin_connections_over_tls_and_http2(lane: str, issued: Certif
         assert "serving" in str(request_over_http2(issued.connect(lb.port, "h2"), "/lb/health"))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("options", [(), ("--lane", "asgi"), ("--workers", "2")], ids=str)
 def test_file_exhaustion_spares_open_connections(options: tuple[str, ...]) -> None:
     with with_file_limit(200, *options) as lb, ExitStack() as held:

@@ -1,0 +1,52 @@
+"""Decides in which tier each case of a test runs. `tests/README.md` describes the markers."""
+
+import re
+from collections import defaultdict
+
+import pytest
+
+
+def assign_tiers(items: list[pytest.Item]) -> None:
+    """Add the markers `slow` and `long` to the cases that have them by rule."""
+    cases_by_test: defaultdict[str, list[pytest.Item]] = defaultdict(list)
+    for item in items:
+        cases_by_test[item.nodeid.partition("[")[0]].append(item)
+
+    for test, cases in cases_by_test.items():
+        _mark_asgi_cases(cases)
+        _mark_cases_beyond_sample(cases)
+        if not test.startswith("tests/unit/"):
+            _mark_end_to_end_cases(cases)
+
+
+def _mark_asgi_cases(cases: list[pytest.Item]) -> None:
+    """Leave the cases with `--lane asgi` to `make long`, unless they are part of the conformance sample.
+
+    Both lanes share everything behind the client's connection, so most tests would repeat themselves. A test
+    that has no other case is about that lane, and stays.
+    """
+    asgi_cases = [case for case in cases if re.search(r"\[.*\basgi\b", case.name)]
+    if len(asgi_cases) == len(cases):
+        return
+
+    for case in asgi_cases:
+        if case.get_closest_marker("conformance") is None:
+            case.add_marker("long")
+
+
+def _mark_cases_beyond_sample(cases: list[pytest.Item]) -> None:
+    marker = cases[0].get_closest_marker("sampled")
+    if marker is None:
+        return
+
+    count = marker.args[0] if marker.args else 1
+    remaining = [case for case in cases if case.get_closest_marker("long") is None]
+    for case in remaining[count:]:
+        case.add_marker("long")
+
+
+def _mark_end_to_end_cases(cases: list[pytest.Item]) -> None:
+    """Leave only the first case of a smoke test in the main tier. The others often start a server."""
+    is_smoke_test = cases[0].get_closest_marker("smoke") is not None
+    for case in cases[1:] if is_smoke_test else cases:
+        case.add_marker("slow")
