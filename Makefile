@@ -166,7 +166,7 @@ check: $(VENV)/.installed-dev ## check format, lint, types, imports, unused code
 	$(BIN)/ruff check .
 	$(BIN)/mypy
 	$(BIN)/mypy docs/conf.py
-	$(BIN)/lint-imports --no-logo --config tools/lint/imports.toml
+	$(BIN)/lint-imports --no-logo tools/lint/imports.toml
 	$(BIN)/python -m tools.lint.chance
 	$(BIN)/python -m tools.lint.timeouts
 	$(BIN)/python -m tools.lint.circles
