@@ -105,6 +105,7 @@ async def test_falls_back_to_http2_when_udp_is_blocked(quic_browser: Browser, ce
             assert len(silent.recv(2000)) >= 1200, "it has tried"
 
 
+@pytest.mark.long
 async def test_worker_crash_loses_no_request(quic_browser: Browser, certificate: str) -> None:
     async with open_site(quic_browser, certificate, "--workers", "2") as (lb, context):
         lb.wait_for(LogCode.WORKERS_READY)

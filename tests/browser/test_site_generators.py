@@ -163,6 +163,7 @@ async def browse(page: Page, url: str, number: int) -> None:
     await expect(heading).to_have_text(f"About {number}")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("generator", "build"),
     [

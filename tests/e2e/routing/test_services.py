@@ -231,6 +231,7 @@ def test_failed_version_deploys_after_fix(tmp_path: Path) -> None:
         assert (status, "api" in changed_services(output)) == (0, False)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("workers", ["1", "2"])
 def test_upstream_protocol_change_loses_no_request(tmp_path: Path, workers: str) -> None:
     """Replicas of both versions serve at once, each in its own protocol."""

@@ -79,6 +79,7 @@ def test_counterexample_reproduces_from_its_options(
     assert len(summarize_results([result])) < 600
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("exercise", "mistake"),
     [
@@ -112,11 +113,13 @@ def test_random_ids_need_enough_bits(number: str, grade: str) -> None:
     assert grade_source("unique-ids", source, is_brief=True)[-1].grade.name == grade
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("exercise", EXERCISES)
 def test_alternative_solutions_pass_the_start_of_each_trial(exercise: str) -> None:
     assert grade_source(exercise, correct_solution(exercise), is_brief=True)[-1].grade is TrialGrade.RIGHT
 
 
+@pytest.mark.long
 def test_messages_keep_their_type_through_all_trials() -> None:
     results = grade_source("counter", PREAMBLE + COUNTER_IN_A_RING)
     assert {result.grade for result in results} == {TrialGrade.RIGHT}
@@ -145,6 +148,7 @@ def test_budget_rejects_gossip_between_all_nodes(period: str) -> None:
     assert (result.cost["messages"] > 4, result.cost["seconds"] > 3) == (period == "1.0", period == "4.0")
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("exercise", EXERCISES)
 def test_a_sample_of_mutants_is_rejected(exercise: str) -> None:
     mutants = mutation.list_mutants(exercise)

@@ -69,6 +69,7 @@ def format_mistake(exercise: str, mistake: str) -> str:
     return reference_solution(exercise) + SHARED_CODE + RARE_MISTAKES[exercise][mistake]
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("exercise", "mistake", "family"),
     [
@@ -122,6 +123,7 @@ class Mine(Register):
 """
 
 
+@pytest.mark.long
 def test_nested_requests_do_not_time_out_without_faults() -> None:
     assert grade_source("copies", CHAIN_REPLICATION)[-1].grade is TrialGrade.RIGHT
 

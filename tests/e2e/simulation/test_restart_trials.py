@@ -104,6 +104,7 @@ def run_restart_trial(exercise: str, path: Path, source: str, about: str = "rest
     return result
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("exercise", "source", "mistake"),
     [
