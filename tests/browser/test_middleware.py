@@ -28,11 +28,12 @@ def lb(chromium: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mult
 async def test_dashboard_shows_middleware_and_rejections(page: Page, lb: MultiServiceLoadBalancer) -> None:
     assert [lb.get(site).status for site in ("www.shop", "staging", "staging")] == [308, 401, 401]
     await open_dashboard(page, lb)
-    middleware, rejected = (page.locator(f"#services tbody td:nth-child({column})") for column in (4, 8))
+    middleware = page.locator("#services tbody td:nth-child(4)")
+    rejected = page.locator("#services tbody td:last-child")
     await expect(middleware).to_have_text(
         ["redirect-host, rate-limit, response-header", "basic-auth, compress", re.compile("^[^-,]*$")]
     )
-    await expect(rejected).to_have_text(["1", "2", "0"])
+    await expect(rejected).to_have_text(["1", "2", ""])  # The blog has no middleware that could reject.
     await check_layout_and_accessibility(page)
 
     await page.get_by_role("link", name="staging", exact=True).click()
