@@ -22,7 +22,7 @@ def test_data_and_migration_stay_on_their_node(anchor: OverlayNetwork) -> None:
     engines = anchor.engines
     *_, node = engines.nodes
     label = f"loadbalancer.volumes.{anchor.name}.web-1"
-    engines.docker("node", "update", "--label-add", label, node)
+    engines.update_node("--label-add", label, node)
     options = ("--volume", f"{anchor.name}:/data", "--update-order", "stop-first", "--stop-timeout", "1")
     with SwarmLoadBalancer(anchor, *options, replicas=1) as lb:
         replica = lb.state()["Server-1"]

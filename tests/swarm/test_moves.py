@@ -21,11 +21,11 @@ from tests.support.swarm.engines import (
 def evacuate_nodes(engines: SwarmCluster, *nodes: str) -> Iterator[None]:
     try:
         for node in nodes:
-            engines.docker("node", "update", "--label-add", "loadbalancer.drain", node)
+            engines.update_node("--label-add", "loadbalancer.drain", node)
         yield
     finally:
         for node in nodes:
-            engines.docker("node", "update", "--label-rm", "loadbalancer.drain", node)
+            engines.update_node("--label-rm", "loadbalancer.drain", node)
 
 
 def get_used_nodes(anchor: OverlayNetwork, replicas: int) -> set[str]:
@@ -66,14 +66,14 @@ def test_last_replica_serves_during_node_drain(anchor: OverlayNetwork) -> None:
         before = lb.state()["S1"]["id"]
         try:
             with LoadGenerator(lb) as load:
-                engines.docker("node", "update", "--availability", "drain", last)
+                engines.update_node("--availability", "drain", last)
                 eventually(
                     lambda: (one := lb.state()["S1"])["id"] != before and one["state"] == "up",
                     "another serves",
                     WAIT_TIMEOUT_SECONDS,
                 )
         finally:
-            engines.docker("node", "update", "--availability", "active", last)
+            engines.update_node("--availability", "active", last)
     # On a busy machine the Swarm ends it before the successor is ready. But it is not given up for the drain.
     lb.assert_not_logged(LogCode.REPLICA_DOWN, reason_code=ReasonCode.NODE_DRAINED)
     assert load.failures == []

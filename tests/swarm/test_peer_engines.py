@@ -123,8 +123,8 @@ def test_standby_extends_the_leader_to_its_node(anchor: OverlayNetwork) -> None:
         stack.callback(remove_images, anchor)
         promotion = stack.enter_context(ExitStack())
         # With this label, everything runs on the second node if it can.
-        engines.docker("node", "update", "--label-add", "loadbalancer.drain", first)
-        stack.callback(engines.docker, "node", "update", "--label-rm", "loadbalancer.drain", first)
+        engines.update_node("--label-add", "loadbalancer.drain", first)
+        stack.callback(engines.update_node, "--label-rm", "loadbalancer.drain", first)
         leader = stack.enter_context(SwarmLoadBalancer(anchor, *options, replicas=1, command=SERVER))
 
         # A node without a load balancer gets neither the image nor a replica.

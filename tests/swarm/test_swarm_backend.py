@@ -74,13 +74,13 @@ def test_node_drain_fails_no_request(lb: SwarmLoadBalancer) -> None:
     try:
         with LoadGenerator(lb) as load:
             mark = lb.mark()
-            engines.docker("node", "update", "--availability", "drain", drained)
+            engines.update_node("--availability", "drain", drained)
             down = lb.wait_for(LogCode.REPLICA_DOWN, after=mark, replica=name)
             assert down["reason_code"] == ReasonCode.NODE_DRAINED
             lb.wait_for(LogCode.REPLICA_UP, after=mark, replica=name)
         assert load.failures == []
     finally:
-        engines.docker("node", "update", "--availability", "active", drained)
+        engines.update_node("--availability", "active", drained)
 
 
 def test_deployment_fails_no_request(lb: SwarmLoadBalancer) -> None:

@@ -9,6 +9,7 @@ import time
 import uuid
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
@@ -24,6 +25,8 @@ IMAGE = "python:3.13-slim"
 REPLICA = Path(__file__).parents[2] / "replicas" / "released.py"
 WAIT_TIMEOUT_SECONDS = 120.0
 """Seconds after which a wait fails. Several engines on one busy machine are slow."""
+
+MAX_UPDATE_ATTEMPTS = 3
 
 CLONE_NEWNET = 0x40000000
 
@@ -74,6 +77,18 @@ class SwarmCluster:
         )
         assert done.returncode == 0, f"docker {' '.join(args)}: {done.stderr}"
         return done.stdout.strip()
+
+    def update_node(self, *args: str) -> None:
+        """Run `docker node update`.
+
+        That command reads the node, and writes it back with the version that it has read. The Swarm refuses
+        the write if it has recorded a status of the node in between, and expects the client to start over.
+        """
+        for _ in range(MAX_UPDATE_ATTEMPTS - 1):
+            with suppress(AssertionError):
+                self.docker("node", "update", *args)
+                return
+        self.docker("node", "update", *args)
 
     def services(self, fleet: str) -> dict[str, str]:
         """Return the name and the id of each service of a fleet."""
