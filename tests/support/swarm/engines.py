@@ -157,7 +157,7 @@ class OverlayNetwork:
         for node in self.engines.nodes:
             for label in self.engines.node_labels(node):
                 if self.name in label:
-                    docker("node", "update", "--label-rm", label, node)
+                    self.engines.update_node("--label-rm", label, node)
         if tags := docker(
             "images", "--format", "{{.Repository}}:{{.Tag}}", f"loadbalancer-kept:{self.name}*"
         ):
