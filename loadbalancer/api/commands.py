@@ -2,7 +2,7 @@
 
 The server knows which command would help, but only the client knows the options with which its user reaches
 the server and the project. A message therefore spells each command without them, for the log, the dashboard
-and earlier clients. The response also lists the commands, so that the client can write each of them anew.
+and earlier clients. The response also lists the commands, so that the client can rewrite each of them.
 """
 
 import shlex

@@ -4,7 +4,7 @@ The modules, in reading order:
 
 - `systemd`: generates a systemd unit.
 - `change_progress`: follows the changes that `apply` and `up` have started.
-- `interruption`: says what goes on after Ctrl-C, and how to abort it.
+- `interruption`: says what continues after Ctrl-C, and how to abort it.
 - `plan_notes`: the notes of a plan, and their confirmation.
 - `hints`: writes the commands that a message suggests, with the running command's options.
 - `job_output`: prints the output of jobs as it arrives.

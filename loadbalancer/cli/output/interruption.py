@@ -1,4 +1,4 @@
-"""Says what goes on after Ctrl-C has ended a command that changes a service, and how to abort that.
+"""Says what continues after Ctrl-C has ended a command that changes a service, and how to abort that.
 
 The server finishes a change without its client, so that a lost connection cannot leave it half done.
 """

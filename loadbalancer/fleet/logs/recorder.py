@@ -77,7 +77,9 @@ class LogRecorder:
         """Add a line to the output of a replica that has gone down. A killed program writes none itself."""
         if event != "down" or reason is None:
             return
-        failed = next((one for one in replica.instances if one.failure is replica.failure), None)
+        failed = next(
+            (instance for instance in replica.instances if instance.failure is replica.failure), None
+        )
         if failed is None or failed.origin is not None:  # An external server has no output.
             return
 
