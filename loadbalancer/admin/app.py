@@ -92,6 +92,7 @@ class AdminContext:
         describe_change: Returns the state of a configuration change of the addressed service.
         projects: Carries out `up` and `down`.
         backups: Carries out `backup` and `restore`.
+        backend: The name of the backend that runs the replicas.
     """
 
     auth: AdminAuth
@@ -110,6 +111,7 @@ class AdminContext:
     backups: BackupCommands | None = None
     recovery: Callable[[], str] = str
     startup_problems: Callable[[], Sequence[StatusProblem]] = tuple
+    backend: str = ""
 
 
 def create_admin_app(context: AdminContext, role: str = "", *, needs_token: bool) -> Quart:
@@ -163,7 +165,9 @@ def create_admin_app(context: AdminContext, role: str = "", *, needs_token: bool
     add_log_routes(app)
     add_event_routes(app)
     add_ring_routes(app)
-    add_service_routes(app, context.services, context.config_errors, context.retired, context.owners)
+    add_service_routes(
+        app, context.services, context.config_errors, context.retired, context.owners, context.backend
+    )
     add_apply_route(app, context.apply, context.forget)
     if context.describe_change is not None:
         add_change_route(app, context.describe_change)

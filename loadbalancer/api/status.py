@@ -60,6 +60,8 @@ class ServiceList(TypedDict):
     mistakes: list[str]
     retired: list[str]
     owners: NotRequired[dict[str, ServiceOwner]]
+    backend: NotRequired[str]
+    """What runs the replicas: `process`, `docker` or `swarm`. Servers up to 1.2.0 omit it."""
 
 
 class CertificateState(TypedDict):

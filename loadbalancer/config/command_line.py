@@ -1,7 +1,9 @@
 """Finds what a command line expects of a shell, and describes it without revealing a secret. No I/O.
 
-No shell runs a command. Its first word is taken for the program even if it is an assignment such as
-`KEY=value`, or a whole command line in quotes. An operator such as `>` becomes an argument.
+A backend runs a command without a shell. Its first word is taken for the program even if it is an assignment
+such as `KEY=value`, or a whole command line in quotes. An operator such as `>` becomes an argument. `up` and
+`deploy` therefore put such a command into a shell first. The options of `serve` stay as they are written,
+because earlier releases ran them that way, and some programs take `|` or `>` as an argument.
 """
 
 import re

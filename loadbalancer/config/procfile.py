@@ -133,7 +133,9 @@ def wrap_in_shell(command: str) -> str:
     Where possible, the shell is replaced by the last program (`exec`). Otherwise the shell would get a
     container's SIGTERM, and its exit would kill the program.
     """
-    if (position := _find_last_program(command)) is not None:
+    # A line break can separate commands or end a comment, which the search for the last program ignores.
+    is_script = re.search(r"(?<!&&)\n", command.strip()) is not None
+    if not is_script and (position := _find_last_program(command)) is not None:
         command = f"{command[:position]}exec {command[position:]}"
     return shlex.join(["/bin/sh", "-c", command])
 

@@ -21,9 +21,10 @@ from loadbalancer.admin.idempotency import KEY_HEADER, fingerprint_request
 from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.deployments import DeploymentSchema, VersionList
 from loadbalancer.artifacts.uploads import Digest
-from loadbalancer.config.command_line import describe_shell_operator, find_shell_operator
+from loadbalancer.config.command_line import find_shell_operator
 from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS, DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
 from loadbalancer.config.option_types import Seconds
+from loadbalancer.config.procfile import wrap_in_shell
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.config.services import list_unversioned_keys
 from loadbalancer.config.uploaded_options import (
@@ -91,11 +92,7 @@ def _check_command(command: str, field: str = "command") -> str:
         raise PydanticCustomError(
             "command", "{field} must be valid UTF-8 without NUL characters", {"field": field}
         )
-    if operator := find_shell_operator(command):
-        raise PydanticCustomError(
-            "command", "{field} {problem}", {"field": field, "problem": describe_shell_operator(operator)}
-        )
-    return command
+    return wrap_in_shell(command) if find_shell_operator(command) else command
 
 
 def _check_image(image: str) -> str:

@@ -113,6 +113,7 @@ def add_service_routes(
     config_errors: Callable[[], Sequence[str]] = tuple,
     retired: Callable[[], Sequence[str]] = tuple,
     owners: Callable[[], dict[str, ServiceOwner]] = dict,
+    backend: str = "",
 ) -> None:
     """Register `/lb/services`. `AdminContext` describes the arguments."""
 
@@ -132,11 +133,12 @@ def add_service_routes(
     async def every_service() -> Response:
         """List the services with their routes and replica counts."""
         summaries = [await _describe_service(managed) for managed in [*services.values()]]
-        return success_response(
-            ServiceList(
-                services=summaries, mistakes=[*config_errors()], retired=[*retired()], owners=owners()
-            )
+        listed = ServiceList(
+            services=summaries, mistakes=[*config_errors()], retired=[*retired()], owners=owners()
         )
+        if backend:
+            listed["backend"] = backend
+        return success_response(listed)
 
     @app.route("/lb/services/<name>", defaults={"rest": ""}, methods=["GET", "POST", "DELETE"])
     @app.route("/lb/services/<name>/<path:rest>", methods=["GET", "POST", "PUT", "DELETE"])

@@ -278,7 +278,7 @@ def _check_detach(project: lookup.Project, options: dict[str, Any]) -> None:
         raise click.UsageError(f"-d means --detach here; write --destination {word}")
 
 
-def _get_default_url() -> str:
+def get_default_url() -> str:
     is_installed_by_setup = sys.prefix.startswith(f"{SERVER_FOLDER}/")
     default = SERVER_SOCKET if is_installed_by_setup else f"{DEFAULT_HOST}:{DEFAULT_PORT}"
     return format_listen_url(os.environ.get("LB_ADMIN_LISTEN") or default)
@@ -288,7 +288,7 @@ def _add_options(command: CommandFunction) -> CommandFunction:
     token = click.option("--token", **env_option_kwargs("ADMIN_TOKEN", "Admin token of the load balancer."))
     url = click.option(
         "--url",
-        default=_get_default_url,
+        default=get_default_url,
         show_default=f"LB_ADMIN_LISTEN, or http://{DEFAULT_HOST}:{DEFAULT_PORT}",
         **env_option_kwargs(
             "URL", "URL of the load balancer, ssh://USER@HOST, unix:PATH, or docker://CONTAINER."

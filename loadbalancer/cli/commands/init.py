@@ -8,9 +8,11 @@ from pathlib import Path
 
 import click
 
+from loadbalancer.cli.client.admin_client import AdminClient
+from loadbalancer.cli.commands.connection_options import get_default_url
 from loadbalancer.cli.compose.connection import COMPOSE_FILES, read_remembered_projects
 from loadbalancer.cli.errors import CommandError
-from loadbalancer.cli.project.detection import Guess, guess_service
+from loadbalancer.cli.project.guess import Guess
 from loadbalancer.cli.project.known_servers import accept_server
 from loadbalancer.cli.project.lookup import PROJECT_FILE, choose_project_name, find_project_key_error
 from loadbalancer.config.defaults import DEFAULT_SERVICE
@@ -28,6 +30,8 @@ _COMMENTS = {
     "build-command": "This runs on the server, once for each upload.",
     "release-command": "This runs before a new version gets requests.",
     "static": "The load balancer serves these files itself.",
+    "persist": "These files and directories are kept across versions.",
+    "replicas": "This many instances of the program share the requests.",
     "env-file": "The variables are sent to the server, but the file is not.",
 }
 
@@ -37,10 +41,12 @@ _COMMENTS = {
 @click.option("--server", metavar="ADDRESS", help="USER@HOST for SSH, or the URL of the load balancer.")
 @click.option("--host", metavar="HOST", help="Host to serve, such as shop.example.com; default: every host.")
 def init(name: str | None, server: str | None, host: str | None) -> None:
-    """Write an lb.toml from a Dockerfile, a Procfile, package.json, a Python project or static files.
+    """Write an lb.toml from a Dockerfile, a Procfile, a Python, Node or Go project, or a static site.
 
-    The command says what it has guessed, and what you must add. It overwrites nothing.
+    The command asks the server whether it runs containers or processes. It says what it has guessed, and what
+    you must add. For an image, it also completes .dockerignore. It overwrites nothing.
     """
+    from loadbalancer.cli.project.ignore_file import complete_ignore_files
     from loadbalancer.config.loader.service_tables import HOST_PATTERN
 
     if server and "://" not in server and not server.startswith("unix:"):
@@ -55,8 +61,11 @@ def init(name: str | None, server: str | None, host: str | None) -> None:
         raise CommandError(f"{file} exists already; edit it, or deploy it with: loadbalancer up")
     if read_remembered_projects():
         raise CommandError(f"this directory is deployed with Compose, so `loadbalancer up` needs no {file}")
+
+    backend = _fetch_backend(server)
     try:
-        guess = _inspect_directory()
+        guess = _inspect_directory(backend, host)
+        ignored = complete_ignore_files(Path.cwd()) if "build" in guess.options else {}
         text = _render(choose_project_name(file), name, server, host, guess.options)
         with file.open("x", encoding="utf-8") as output:
             output.write(text)
@@ -64,35 +73,52 @@ def init(name: str | None, server: str | None, host: str | None) -> None:
         raise CommandError(f"cannot write {file}: {error}") from None
     if server:
         accept_server(server)
+
     print(f"Found {guess.found}. Wrote {file}:")
     for key, option in guess.options.items():
         print(f"  {_format_assignment(key, option)}")
+    for ignore_file, lines in ignored.items():
+        print(f"Added to {ignore_file}: {' '.join(lines)}")
     if guess.steps:
         print("Before you deploy:", *(f"  - {step}" for step in guess.steps), sep="\n")
     print("To deploy, run: loadbalancer up")
 
 
-def _inspect_directory() -> Guess:
-    from loadbalancer.artifacts.dockerignore import is_in_build_context
+def _fetch_backend(server: str | None) -> str | None:
+    """Ask the server to which `up` will connect for its backend. Return None if it does not tell."""
+    named = os.environ.get("LB_URL") or server
+    try:
+        with AdminClient(named or get_default_url(), os.environ.get("LB_ADMIN_TOKEN")) as client:
+            return client.for_service("").list_services().get("backend")
+    except CommandError as error:
+        if named:
+            message = f"warning: cannot ask the server whether it runs containers or processes: {error}"
+            click.echo(message, err=True)
+        return None
 
-    directory = Path.cwd()
+
+def _inspect_directory(backend: str | None, host: str | None) -> Guess:
+    from loadbalancer.cli.project.detection import guess_service
+
     compose_file = next(filter(os.path.exists, COMPOSE_FILES), None)
-    guess = guess_service(directory)
+    guess = guess_service(Path.cwd(), backend, host)
     if guess is None:
         remedy = "run `init` in the application's directory, or add a Procfile with the line `web: COMMAND`"
         if compose_file:
             remedy = f"to deploy {compose_file}, run: loadbalancer up"
         raise CommandError(
-            f"found no Dockerfile, Procfile, package.json, Python project or index.html; {remedy}",
+            f"found no Dockerfile, Procfile, package.json, go.mod, Python project or static site; {remedy}",
             code=ErrorCode.FILE_NOT_FOUND,
         )
-    if os.path.isfile(".env") and guess.options.keys() != {"static"}:
-        guess.found += ", and .env"
-        guess.options["env-file"] = ".env"
-        if "build" in guess.options and is_in_build_context(directory, directory / "Dockerfile", ".env"):
-            guess.steps.append("add the line .env to .dockerignore, so that the image has no secrets")
-    elif example := next(filter(os.path.isfile, (".env.example", ".env.sample")), None):
-        guess.steps.append(f'copy {example} to .env, fill it in, and add env-file = ".env" to lb.toml')
+
+    # A site that is uploaded as it is has nothing that could read a variable.
+    if not guess.options.keys().isdisjoint(("build", "folder")):
+        if os.path.isfile(".env"):
+            guess.found += ", and .env"
+            guess.options["env-file"] = ".env"
+        elif example := next(filter(os.path.isfile, (".env.example", ".env.sample")), None):
+            guess.steps.append(f'copy {example} to .env, fill it in, and add env-file = ".env" to lb.toml')
+
     if compose_file:
         guess.steps.append(f"delete lb.toml if `up` should deploy all services of {compose_file} instead")
     return guess
@@ -121,4 +147,7 @@ def _render_key(key: str, value: object, *, example: str = "") -> str:
 
 
 def _format_assignment(key: str, value: object) -> str:
+    if isinstance(value, dict):
+        pairs = [_format_assignment(json.dumps(name), item) for name, item in value.items()]
+        return f"{key} = {{ {', '.join(pairs)} }}"
     return f"{key} = {json.dumps(value, ensure_ascii=False)}"

@@ -6,7 +6,8 @@ The modules, in reading order:
 - `known_servers`: the servers that may get the admin token.
 - `origin`: tells the repositories of two projects apart.
 - `scope`: the services of a server that belong to the project.
-- `detection`: the rules of `init`.
+- `detection`: the rules of `init`, with `guess`, `python_rules` and `node_rules`.
+- `ignore_file`: the `.dockerignore` that `init` writes.
 - `file`: reads a project's file, and resolves its paths on the client.
 - `dates`: rejects the TOML values that JSON lacks, for `apply` too.
 - `code`: the folder or image of a project's service.

@@ -3,58 +3,46 @@
 The first rule that recognizes the directory wins. No rule runs any code of the project.
 """
 
-import json
 import re
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
 
+from loadbalancer.cli.project import node_rules, python_rules
+from loadbalancer.cli.project.guess import Guess, list_files, read_source
+from loadbalancer.config.defaults import DEFAULT_REPLICAS
 from loadbalancer.config.text_file import read_text
 
-
-@dataclass
-class Guess:
-    """What a rule has found, the keys that follow from it, and what the user must still do."""
-
-    found: str
-    options: dict[str, str | int | bool]
-    steps: list[str] = field(default_factory=list)
+_GO_BUILD = "go build -o bin/"
 
 
-_COMMAND_STEP = "set `command` in lb.toml to a command that serves HTTP on $PORT"
+def guess_service(directory: Path, backend: str | None = None, host: str | None = None) -> Guess | None:
+    """Apply the rules. Raise `ValueError` if a file that they need is unreadable.
 
-_NODE_INSTALLERS = {
-    "package-lock.json": "npm ci --include=dev",
-    "pnpm-lock.yaml": "npx --yes pnpm install --frozen-lockfile",
-    "yarn.lock": "npx --yes yarn install --frozen-lockfile",
-    "package.json": "npm install --include=dev",
-}
+    Args:
+        backend: The server's backend, or None if it is unknown.
+        host: The host that the service will have.
+    """
+    guess = None
+    if backend != "process":
+        guess = _guess_dockerfile(directory)
+    guess = guess or _guess_folder(directory, host)
 
-_PYTHON_INSTALLERS = {
-    "requirements.txt": "python3 -m venv .venv && .venv/bin/pip install -r requirements.txt",
-    "uv.lock": "uv sync --frozen",
-    "Pipfile": "python3 -m venv .venv && .venv/bin/pip install pipenv && .venv/bin/pipenv install",
-    "pyproject.toml": "python3 -m venv .venv && .venv/bin/pip install .",
-}
+    if guess is None and (directory / "Dockerfile").is_file():
+        step = "the server runs processes, so set `build-command` and `command` to what the Dockerfile does"
+        guess = Guess("a Dockerfile", {"folder": "."}, [step])
+    if guess is None:
+        return None
 
-_PYTHON_MODULES = ("app.py", "main.py", "wsgi.py", "server.py", "app/main.py", "app/__init__.py")
-
-_GUNICORN = "gunicorn --bind 127.0.0.1:$PORT"
-
-_PYTHON_SERVERS = {"Flask": _GUNICORN, "FastAPI": "uvicorn --port $PORT"}
-
-_STATIC_BUILDERS = {"vite": "dist", "react-scripts": "build"}
-
-
-def guess_service(directory: Path) -> Guess | None:
-    """Apply the rules. Raise `ValueError` if a file that they need is unreadable."""
-    return next(filter(None, (rule(directory) for rule in _RULES)), None)
+    if backend not in (None, "process") and "folder" in guess.options:
+        guess = _adapt_to_containers(guess)
+    if guess.has_replicas:
+        guess.options.setdefault("replicas", DEFAULT_REPLICAS)
+    return guess
 
 
 def find_exposed_port(dockerfile: Path) -> int | None:
     """Return the first TCP port that the last stage exposes, or else the one in its command."""
-    stage = re.split(r"(?im)^\s*FROM\s", dockerfile.read_text("utf-8-sig", errors="replace"))[-1]
+    stage = re.split(r"(?im)^\s*FROM\s", read_source(dockerfile))[-1]
     match = re.search(r"(?im)^\s*EXPOSE\s+(\d{1,5})(?:/tcp)?(?!\S)", stage)
     match = match or re.search(r"(?im)^\s*CMD\s.*(?:--port\W+|0\.0\.0\.0:)(\d{1,5})\b", stage)
     return int(match[1]) if match else None
@@ -69,53 +57,121 @@ def _guess_dockerfile(directory: Path) -> Guess | None:
     return Guess("a Dockerfile", {"build": "."}, [step])
 
 
-def _guess_procfile(directory: Path) -> Guess | None:
-    if not (directory / "Procfile").is_file():
+def _guess_folder(directory: Path, host: str | None) -> Guess | None:
+    """Return the keys for a server that runs processes."""
+    guess = next(filter(None, (rule(directory) for rule in _RULES)), None)
+    if guess is None:
         return None
-    build = [*_list_node_steps(directory), *_find_installer(directory, _PYTHON_INSTALLERS)]
-    steps = [] if build else ["set `build-command` in lb.toml if the program has dependencies to install"]
-    if re.search(r"(?m)^web\s*:(?!.*PORT)", read_text(directory / "Procfile")):
-        steps.append("make sure that the Procfile's web command listens on $PORT")
-    options = {**_describe_folder(build), "procfile": "Procfile"}
-    return Guess("a Procfile", options, [*steps, *_list_django_steps(directory)])
 
+    if guess.has_replicas:
+        python_rules.add_python_data(guess, directory, host)
 
-def _guess_django(directory: Path) -> Guess | None:
-    module = min(directory.glob("*/wsgi.py"), default=None)
-    if module is None or not (directory / "manage.py").is_file():
-        return None
-    guess = _describe_python(directory, "Django", f"{_GUNICORN} {module.parent.name}.wsgi")
-    guess.options["release-command"] = "python manage.py migrate --noinput"
-    guess.steps += _list_django_steps(directory)
+    if guess.build:
+        guess.options = {"folder": ".", "build-command": " && ".join(guess.build), **guess.options}
+    elif guess.has_replicas:
+        guess.options = {"folder": ".", **guess.options}
     return guess
 
 
-def _guess_python_framework(directory: Path) -> Guess | None:
-    for name in _PYTHON_MODULES:
-        source = read_text(directory / name, is_python=True) if (directory / name).is_file() else ""
-        if match := re.search(rf"(?m)^(\w+)(?:: \w+)? *= *(?:\w+\.)?({'|'.join(_PYTHON_SERVERS)})\(", source):
-            module = name.removesuffix(".py").removesuffix("/__init__").replace("/", ".")
-            return _describe_python(directory, match[2], f"{_PYTHON_SERVERS[match[2]]} {module}:{match[1]}")
-    return None
+def _adapt_to_containers(guess: Guess) -> Guess:
+    """Return what a server of containers needs in place of a folder. It runs no `build-command`."""
+    if guess.has_replicas:
+        step = "the server runs containers, so add a Dockerfile whose program listens on 0.0.0.0:$PORT"
+        options = {key: value for key, value in guess.options.items() if key == "replicas"}
+        return Guess(guess.found, {"build": ".", **options}, [step])
+
+    step = f"the server runs containers, so build the site here before each `up`: {guess.build[-1]}"
+    options = {key: value for key, value in guess.options.items() if key in ("static", "spa")}
+    return Guess(guess.found, options, [step])
 
 
-def _guess_node(directory: Path) -> Guess | None:
-    if not (directory / "package.json").is_file():
+def _guess_procfile(directory: Path) -> Guess | None:
+    if not (directory / "Procfile").is_file():
         return None
-    scripts = _read_scripts(directory)
-    options = _describe_folder(_list_node_steps(directory))
-    for builder, output in _STATIC_BUILDERS.items():
-        if f"{builder} build" in str(scripts.get("build")) and builder in str(scripts.get("start", builder)):
-            return Guess(f"a site that {builder} builds", {**options, "static": output, "spa": True})
-    if "start" in scripts or (directory / "server.js").is_file():
-        step = "make sure that the program listens on process.env.PORT"
-        return Guess("a package.json", {**options, "command": "npm start"}, [step])
-    return Guess("a package.json without a start script", options, [_COMMAND_STEP])
+
+    text = read_text(directory / "Procfile")
+    match = re.search(r"(?m)^web\s*:\s*(.*)", text)
+    web = match[1].strip() if match else ""
+    guess = Guess("a Procfile", {"procfile": "Procfile"})
+    if (directory / "manage.py").is_file() and not re.search(r"(?m)^release\s*:|^[^#\n]*migrate", text):
+        guess.options["release-command"] = python_rules.DJANGO_MIGRATION
+
+    servers = re.findall(r"\b(gunicorn|uvicorn)\b", web)[:1]
+    guess.build = [
+        *node_rules.list_node_steps(directory),
+        *python_rules.list_python_steps(directory, *servers),
+    ]
+    if programs := _find_go_programs(directory):
+        guess.build.append(f"{_GO_BUILD} {' '.join(programs.values())}")
+        # Heroku has bin/ on the PATH, so a Procfile for it names the program without its directory.
+        if web.partition(" ")[0] in programs:
+            guess.options["command"] = f"bin/{web}"
+
+    if not guess.build:
+        guess.steps.append("set `build-command` in lb.toml if the program has dependencies to install")
+    # gunicorn reads $PORT by itself.
+    reads_port = (
+        "PORT" in web or re.search(r"\bgunicorn\b(?!.* (-b|--bind))", web) or _reads_port_in_go(directory)
+    )
+    if web and not reads_port:
+        guess.steps.append("make sure that the Procfile's web command listens on $PORT")
+    return guess
 
 
-def _guess_python(directory: Path) -> Guess | None:
-    build = _find_installer(directory, _PYTHON_INSTALLERS)
-    return Guess("a Python project", _describe_folder(build), [_COMMAND_STEP]) if build else None
+def _guess_hugo(directory: Path) -> Guess | None:
+    has_old_config = (directory / "config.toml").is_file() and (directory / "archetypes").is_dir()
+    if not (has_old_config or list_files(directory, ("hugo.toml", "hugo.yaml", "config/_default/hugo.*"))):
+        return None
+    return Guess("a site that Hugo builds", {"static": "public"}, build=["hugo"])
+
+
+def _guess_mkdocs(directory: Path) -> Guess | None:
+    if not (directory / "mkdocs.yml").is_file():
+        return None
+
+    theme = "mkdocs-material" if "material" in read_source(directory / "mkdocs.yml") else "mkdocs"
+    build = python_rules.list_python_steps(directory, theme)
+    build = build or ["python3 -m venv .venv", f".venv/bin/pip install {theme}"]
+    return Guess("a site that MkDocs builds", {"static": "site"}, build=[*build, "mkdocs build"])
+
+
+def _guess_go(directory: Path) -> Guess | None:
+    programs = _find_go_programs(directory)
+    if not programs:
+        return None
+
+    name = next((name for name in ("server", "web", "api") if name in programs), next(iter(programs)))
+    guess = Guess("a Go module", {"command": f"bin/{name}"})
+    guess.build = [*node_rules.list_node_steps(directory), f"{_GO_BUILD}{name} {programs[name]}"]
+
+    if len(programs) > 1:
+        guess.steps.append(f"make sure that {programs[name]} is the web server")
+    if not _reads_port_in_go(directory):
+        guess.steps.append(
+            "make the program listen on 127.0.0.1:$PORT, or add its flag for that to `command`"
+        )
+    return guess
+
+
+def _reads_port_in_go(directory: Path) -> bool:
+    return '"PORT"' in read_source(*list_files(directory, ("*.go", "*/*.go", "*/*/*.go")))
+
+
+def _find_go_programs(directory: Path) -> dict[str, str]:
+    """Return the path of each main package of a Go module, by the name that `go build` gives its program."""
+    module = re.search(r"(?m)^module\s+(\S+)", read_source(*list_files(directory, ("go.mod",))))
+    if module is None:
+        return {}
+
+    programs = {}
+    for file in list_files(directory, ("*.go", "cmd/*.go", "cmd/*/*.go")):
+        if not re.search(r"(?m)^package main\b", read_source(file)):
+            continue
+        if file.parent == directory:
+            programs[re.sub(r"/v\d+$", "", module[1]).rpartition("/")[2]] = "."
+        else:
+            programs[file.parent.name] = f"./{file.parent.relative_to(directory).as_posix()}"
+    return programs
 
 
 def _guess_static(directory: Path) -> Guess | None:
@@ -126,61 +182,14 @@ def _guess_static(directory: Path) -> Guess | None:
 
 
 _RULES: tuple[Callable[[Path], Guess | None], ...] = (
-    _guess_dockerfile,
     _guess_procfile,
-    _guess_django,
-    _guess_python_framework,
-    _guess_node,
-    _guess_python,
+    python_rules.guess_django,
+    python_rules.guess_flask_or_fastapi,
+    python_rules.guess_streamlit,
+    _guess_hugo,
+    _guess_go,
+    node_rules.guess_node,
+    _guess_mkdocs,
+    python_rules.guess_python,
     _guess_static,
 )
-
-
-def _describe_python(directory: Path, framework: str, command: str) -> Guess:
-    build = _find_installer(directory, _PYTHON_INSTALLERS)
-    steps = [] if build else ["list the dependencies in requirements.txt"]
-    build = build or [_PYTHON_INSTALLERS["requirements.txt"]]
-    # Many projects list no production server. One that they do list keeps its version.
-    pip = "uv pip" if build == [_PYTHON_INSTALLERS["uv.lock"]] else ".venv/bin/pip"
-    build.append(f"{pip} install {command.split()[0]}")
-    return Guess(f"a {framework} project", {**_describe_folder(build), "command": command}, steps)
-
-
-def _list_django_steps(directory: Path) -> list[str]:
-    if not (directory / "manage.py").is_file():
-        return []
-    files = [*directory.glob("*/settings.py"), *directory.glob("*/settings/*.py")]
-    source = "\n".join(read_text(file, is_python=True) for file in files)
-    names = sorted({*re.findall(r"""(?:getenv|environ|environ\.get)[(\[]["'](\w+)""", source)})
-    return [
-        *([f"set the variables that the site needs in an `env-file`: {', '.join(names)}"] if names else []),
-        "add the site's host to Django's ALLOWED_HOSTS",
-        "add `python manage.py collectstatic --noinput` to `build-command` if the site has static files",
-        'add persist = ["db.sqlite3"] to lb.toml if the site uses SQLite',
-    ]
-
-
-def _describe_folder(build: list[str]) -> dict[str, str | int | bool]:
-    if not (command := " && ".join(build)):
-        return {"folder": "."}
-    return {"folder": ".", "build-command": f"sh -c '{command}'" if "&&" in command else command}
-
-
-def _find_installer(directory: Path, installers: dict[str, str]) -> list[str]:
-    return [command for name, command in installers.items() if (directory / name).is_file()][:1]
-
-
-def _list_node_steps(directory: Path) -> list[str]:
-    if not (directory / "package.json").is_file():
-        return []
-    build = ["npm run build"] if "build" in _read_scripts(directory) else []
-    return [*_find_installer(directory, _NODE_INSTALLERS), *build]
-
-
-def _read_scripts(directory: Path) -> dict[str, Any]:
-    try:
-        package = json.loads(read_text(directory / "package.json"))
-    except json.JSONDecodeError as error:
-        raise ValueError(f"package.json is not valid JSON: {error}") from None
-    scripts = package.get("scripts") if isinstance(package, dict) else None
-    return scripts if isinstance(scripts, dict) else {}

@@ -6,6 +6,7 @@ The server validates all other keys, so that a newer or older client cannot disa
 import copy
 import os
 import re
+import shlex
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -13,19 +14,25 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from pydantic import ValidationError
+from pydantic import BaseModel, ValidationError
 
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.project import code as project_code
 from loadbalancer.cli.project.dates import reject_dates
 from loadbalancer.cli.project.detection import find_exposed_port
 from loadbalancer.cli.project.lookup import TOP_LEVEL_KEYS, Project, locate_destination
+from loadbalancer.config.command_line import find_shell_operator, is_assignment
+from loadbalancer.config.cron_options import CronOptions
 from loadbalancer.config.htpasswd import read_htpasswd
 from loadbalancer.config.loader.option_origins import normalize_keys, suggest_name
 from loadbalancer.config.loader.upstream_checks import extract_certificates
+from loadbalancer.config.option_traits import HoldsCommand, collect_traits
 from loadbalancer.config.option_types import split_lines
+from loadbalancer.config.process_options import ProcessOptions
+from loadbalancer.config.procfile import wrap_in_shell
 from loadbalancer.config.replica_options import ReplicaOptions
 from loadbalancer.config.secret_paths import list_secret_paths
+from loadbalancer.config.service_options import ServiceOptions
 from loadbalancer.config.settings import GLOBAL_OPTIONS
 from loadbalancer.config.text_file import read_text
 from loadbalancer.error_codes import ErrorCode
@@ -160,6 +167,7 @@ def read_services(project: Project, names: Sequence[str]) -> tuple[list[ServiceT
     secrets = [path for table in tables.values() for path in list_secret_paths(table.options, file.parent)]
     services = [table for name, table in tables.items() if not names or name in names]
     steps: list[Callable[[ServiceTable], None]] = [
+        _wrap_shell_commands,
         _warn_about_references,
         resolve_paths,
         partial(_qualify_references, project=project),
@@ -196,6 +204,31 @@ def _resolve_code(service: ServiceTable, secrets: Sequence[Path]) -> None:
                     f"the Dockerfile exposes port {port}; if the program ignores $PORT, add this line to "
                     f"{service.locate()}: replica-port = {port}"
                 )
+
+
+def _wrap_shell_commands(service: ServiceTable) -> None:
+    """Make each command that needs a shell run in one, as a line of a Procfile does."""
+    tables: list[tuple[type[BaseModel], Table]] = [(ServiceOptions, service.options)]
+    tables += [(ProcessOptions, table) for process, table in _list_tables(service) if process]
+    jobs = service.options.get("cron")
+    if isinstance(jobs, dict):
+        tables += [(CronOptions, table) for table in jobs.values() if isinstance(table, dict)]
+
+    for model, table in tables:
+        for key in collect_traits(model, HoldsCommand):
+            command = table.get(key)
+            # An entry point gets the command as further arguments, which a shell would drop.
+            if key == "entrypoint" or not isinstance(command, str):
+                continue
+
+            # The entry point of an image may expect KEY=value as its first argument.
+            may_be_arguments = (
+                model is ServiceOptions and key in ("command", "before") and "folder" not in table
+            )
+            if find_shell_operator(command) or (is_assignment(command) and not may_be_arguments):
+                with service.reading(key):
+                    shlex.split(command)  # The server could no longer see an unclosed quote.
+                table[key] = wrap_in_shell(command)
 
 
 def _warn_about_references(service: ServiceTable) -> None:

@@ -1,5 +1,7 @@
-"""What `init` writes, and how `up` reads a project's files."""
+"""How `up` reads a project's files."""
 
+import json
+import shlex
 from pathlib import Path
 
 import pytest
@@ -11,7 +13,6 @@ from loadbalancer.config.loader.project_tables import list_option_errors
 from loadbalancer.error_codes import ErrorCode
 from tests.support.assertions import assert_mentions, expect_error
 from tests.support.folders import write_files
-from tests.support.harness import loadbalancer
 
 
 @pytest.fixture(autouse=True)
@@ -22,33 +23,6 @@ def _enter_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 def read(files: dict[str, str], destination: str = "") -> ServiceTable:
     write_files(Path.cwd(), files)
     return read_services(read_project(Path("lb.toml"), destination), ())[0][0]
-
-
-@pytest.mark.parametrize(
-    ("files", "key", "value"),
-    [
-        ({"Dockerfile": "FROM a\nEXPOSE 1\nFROM b\nexpose 8000/tcp"}, "replica_port", 8000),
-        ({"Procfile": "web: run", "requirements.txt": ""}, "procfile", "Procfile"),
-        ({"package.json": '{"scripts": {"start": "node ."}}'}, "command", "npm start"),
-        ({"package.json": '{"scripts": {"build": "tsc && vite build"}}'}, "static", ["/=dist"]),
-        ({"manage.py": "", "a/wsgi.py": ""}, "command", "gunicorn --bind 127.0.0.1:$PORT a.wsgi"),
-        ({"app/main.py": "api = FastAPI()"}, "command", "uvicorn --port $PORT app.main:api"),
-        ({"public/index.html": ""}, "static", ["/=public"]),
-    ],
-)
-def test_init_writes_a_valid_file_once(files: dict[str, str], key: str, value: object) -> None:
-    write_files(Path.cwd(), files)
-    assert loadbalancer("init", "--name", "shop").returncode == 0
-    assert loadbalancer("init", "--name", "other").returncode == 1
-    service = read({})
-    assert (service.name, service.options[key]) == ("shop", value)
-    assert not [*list_option_errors(service.options, "")]
-
-
-def test_init_names_what_the_user_must_supply() -> None:
-    files = {"Procfile": "web: serve", "manage.py": "", "a/settings.py": "os.environ['DATABASE_URL']"}
-    write_files(Path.cwd(), files)
-    assert_mentions(loadbalancer("init").stdout, "$PORT", "DATABASE_URL", "ALLOWED_HOSTS")
 
 
 def test_destination_refers_only_to_its_own_services() -> None:
@@ -66,6 +40,35 @@ def test_destination_shares_a_volume_only_if_its_own_file_says_so(key: str) -> N
 
     assert "shared_volume" not in read({"lb.test.toml": ""}, "test").options
     assert "shared_volume" in read({"lb.test.toml": f'service.app.{key} = "data"'}, "test").options
+
+
+@pytest.mark.parametrize(
+    ("key", "command", "script"),
+    [
+        ("command", "migrate && serve $PORT", "migrate && exec serve $PORT"),
+        ("command", "MODE=live serve", "MODE=live exec serve"),
+        ("release-command", "check &&\n migrate", "check &&\n exec migrate"),
+        ("release-command", "a && b\nc", "a && b\nc"),
+        ("process.worker.health-command", "ping | grep PONG", "ping | grep PONG"),
+        ("cron.dump.command", "dump > file", "exec dump > file"),
+    ],
+)
+def test_command_that_needs_a_shell_gets_one(key: str, command: str, script: str) -> None:
+    value = read({"lb.toml": f'[service.a]\nfolder = "."\n{key} = {json.dumps(command)}', "file": ""}).options
+    for name in key.replace("-", "_").split("."):
+        value = value[name]
+    assert shlex.split(str(value)) == ["/bin/sh", "-c", script]
+
+
+@pytest.mark.parametrize("command", ["serve $PORT", "sh -c 'a && b'", "serve --match=a|b", "mode=live"])
+def test_command_that_ran_without_a_shell_stays_as_it_is(command: str) -> None:
+    service = read({"lb.toml": f'[service.a]\nimage = "a"\ncommand = "{command}"'})
+    assert service.options["command"] == command
+
+
+def test_unclosed_quote_is_refused_before_a_shell_gets_it() -> None:
+    with expect_error(CommandError, ErrorCode.INVALID_OPTION, "command", "[service.a]"):
+        read({"lb.toml": '[service.a]\nimage = "a"\ncommand = "a && b \'c"'})
 
 
 def test_unexpanded_references_cause_warnings(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -86,44 +89,6 @@ def test_errors_of_paths_and_keys_are_reported_together() -> None:
     with pytest.raises(CommandError) as raised:
         read({"lb.toml": '[service.a]\nbuild = "."\nenv-file = "absent"\ndomain = "a.test"'})
     assert_mentions(raised.value.message, "env-file", "build", "domain")
-
-
-@pytest.mark.parametrize(
-    ("files", "hint", "remedy"),
-    [
-        ({}, "web: COMMAND", {"Procfile": "web: serve $PORT"}),
-        ({"Dockerfile": "FROM a", ".env": ""}, ".dockerignore", {".dockerignore": ".env"}),
-        ({"app.py": "app = Flask()"}, "list the dependencies", {"requirements.txt": "flask"}),
-    ],
-)
-def test_file_that_init_asks_for_ends_the_hint(
-    files: dict[str, str], hint: str, remedy: dict[str, str]
-) -> None:
-    write_files(Path.cwd(), files)
-    first = loadbalancer("init")
-    assert_mentions(first.stdout + first.stderr, hint)
-    Path("lb.toml").unlink(missing_ok=True)
-    write_files(Path.cwd(), remedy)
-    second = loadbalancer("init")
-    assert second.returncode == 0
-    assert hint not in second.stdout
-
-
-@pytest.mark.parametrize(
-    ("names", "key", "value"),
-    [
-        (["Dockerfile"], "replica-port", "8000"),
-        (["requirements.txt"], "command", '"serve $PORT"'),
-        (["Procfile"], "build-command", '"make"'),
-        (["Procfile", ".env.example"], "env-file", '".env"'),
-        (["manage.py", "a/wsgi.py"], "persist", '["db.sqlite3"]'),
-    ],
-)
-def test_key_that_init_asks_for_can_be_appended(names: list[str], key: str, value: str) -> None:
-    write_files(Path.cwd(), dict.fromkeys(names, ""))
-    assert_mentions(loadbalancer("init").stdout.partition("Before you deploy")[2], key)
-    service = read({"lb.toml": f"{Path('lb.toml').read_text()}{key} = {value}", ".env": "A=1"})
-    assert not [*list_option_errors(service.options, "")]
 
 
 @pytest.mark.parametrize(

@@ -6,6 +6,7 @@ from pathlib import Path
 import click
 import pytest
 
+from loadbalancer.admin.routes.deployments import DeployRequest
 from loadbalancer.artifacts import procfile_reader
 from loadbalancer.cli.commands.deploy import deploy
 from loadbalancer.config.service_spec import ServiceVersion
@@ -36,13 +37,9 @@ async def test_start_warns_about_a_shell_operator_and_apply_rejects_it(world: Co
 
 
 @pytest.mark.parametrize("field", ["command", "before"])
-@scenario
-async def test_deploy_rejects_a_shell_operator(world: ControlPlaneRig, field: str) -> None:
-    await world.start(service_table("shop"))
-    status, message = await world.admin_request("POST", "/lb/services/shop/deploy", {field: "a s3cret && b"})
-    assert status == 400
-    assert_mentions(message, field, "sh -c")
-    assert "s3cret" not in message
+def test_deploy_runs_a_command_with_an_operator_in_a_shell(field: str) -> None:
+    request = DeployRequest.model_validate({field: "a && b"})
+    assert getattr(request, field) == "/bin/sh -c 'a && exec b'"
 
 
 @scenario

@@ -1,0 +1,47 @@
+"""The result of a rule of `init`, and what several rules share."""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+
+Value = str | int | bool | list[str] | dict[str, str]
+
+COMMAND_STEP = "set `command` in lb.toml to a command that serves HTTP on $PORT"
+
+
+@dataclass
+class Guess:
+    """What a rule has found, the keys that follow from it, and what the user must still do.
+
+    Args:
+        build: The commands that make up `build-command`.
+    """
+
+    found: str
+    options: dict[str, Value]
+    steps: list[str] = field(default_factory=list)
+    build: list[str] = field(default_factory=list)
+
+    @property
+    def has_replicas(self) -> bool:
+        """Whether a program runs. Otherwise, the service is a static site."""
+        return "static" not in self.options or not self.options.keys().isdisjoint(("command", "procfile"))
+
+
+def find_installer(directory: Path, installers: Mapping[str, str]) -> list[str]:
+    """Return a list with the command of the first file that exists, or an empty list."""
+    for name, command in installers.items():
+        if (directory / name).is_file():
+            return [command]
+    return []
+
+
+def list_files(directory: Path, patterns: Iterable[str]) -> list[Path]:
+    """Return the files that match, in the order of the patterns. Hidden directories are left out."""
+    files = [file for pattern in patterns for file in sorted(directory.glob(pattern)) if file.is_file()]
+    return [file for file in files if file.parent == directory or not file.parent.name.startswith(".")]
+
+
+def read_source(*files: Path) -> str:
+    """Return the text of files, for a search. Their encoding does not matter for that."""
+    return "\n".join(file.read_text("utf-8-sig", errors="replace") for file in files)

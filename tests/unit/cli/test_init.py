@@ -1,0 +1,219 @@
+"""What `init` writes for each kind of directory."""
+
+import json
+import tomllib
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from loadbalancer.cli.project.detection import guess_service
+from loadbalancer.cli.project.file import read_services
+from loadbalancer.cli.project.lookup import read_project
+from loadbalancer.config.loader.project_tables import list_option_errors
+from tests.support.assertions import assert_mentions
+from tests.support.folders import git, write_files
+from tests.support.harness import CommandResult, loadbalancer
+
+DJANGO = {"manage.py": "", "shop/wsgi.py": "", "requirements.txt": "django"}
+GO = {"go.mod": "module example.com/shop/v2"}
+GO_MAIN = 'package main\nvar port = os.Getenv("PORT")'
+FLASK = {"requirements.txt": "flask", "app.py": "app = Flask(__name__)"}
+
+
+@pytest.fixture(autouse=True)
+def _enter_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def init(files: dict[str, str], *options: str) -> CommandResult:
+    """Run `init` with the address of a server that does not run."""
+    write_files(Path.cwd(), files)
+    return loadbalancer("init", "--name", "shop", *options, env={"LB_URL": "unix:absent.sock"})
+
+
+def read_valid_table() -> dict[str, Any]:
+    """Return the service's table as it is written, after the checks of `up`."""
+    (service,), _ = read_services(read_project(Path("lb.toml")), ())
+    assert not list(list_option_errors(service.options, ""))
+    table: dict[str, Any] = tomllib.loads(Path("lb.toml").read_text())["service"]["shop"]
+    return table
+
+
+def package(scripts: dict[str, str], **fields: object) -> dict[str, str]:
+    return {"package.json": json.dumps({"scripts": scripts, **fields})}
+
+
+@pytest.mark.parametrize(
+    ("files", "keys"),
+    [
+        ({"Dockerfile": "FROM a\nEXPOSE 1\nFROM b\nexpose 8000/tcp"}, {"replica-port": 8000, "replicas": 3}),
+        ({"Procfile": "web: run", "requirements.txt": ""}, {"procfile": "Procfile"}),
+        ({"public/index.html": ""}, {"static": "public", "replicas": None, "folder": None}),
+        (package({"start": "node ."}), {"command": "npm start"}),
+        (package({"start": "next start"}), {"command": "npm start -- --hostname 127.0.0.1"}),
+        (package({"build": "tsc && vite build"}), {"static": "dist", "spa": True}),
+        (package({"build": "vite build", "start": "node server.js"}), {"static": None}),
+        (package({"build": "astro build"}, dependencies={"@astrojs/node": "9"}), {"static": None}),
+        (
+            package({"build": "eleventy", "start": "eleventy --serve"}),
+            {"static": "_site", "command": None, "spa": None, "replicas": None},
+        ),
+        (
+            {**package({}, devDependencies={"@11ty/eleventy": "3"}), ".eleventy.js": "dir: {output: 'out'}"},
+            {"static": "out", "build-command": "npm install --include=dev && npx @11ty/eleventy"},
+        ),
+        ({"hugo.toml": "", **GO}, {"static": "public", "build-command": "hugo"}),
+        ({"mkdocs.yml": ""}, {"static": "site"}),
+        ({**GO, "main.go": GO_MAIN}, {"build-command": "go build -o bin/shop .", "command": "bin/shop"}),
+        (
+            {**GO, "cmd/admin/main.go": GO_MAIN, "cmd/web/main.go": GO_MAIN},
+            {"build-command": "go build -o bin/web ./cmd/web"},
+        ),
+        ({**GO, "main.go": GO_MAIN, "Procfile": "web: shop -v"}, {"command": "bin/shop -v"}),
+        (DJANGO, {"command": "gunicorn --bind 127.0.0.1:$PORT shop.wsgi"}),
+        ({**DJANGO, "Procfile": "web: run"}, {"release-command": "python manage.py migrate --noinput"}),
+        ({**DJANGO, "Procfile": "web: run\nrelease: prepare"}, {"release-command": None}),
+        ({"app/main.py": "api = FastAPI()"}, {"command": "uvicorn --port $PORT app.main:api"}),
+        (
+            {"blog/__init__.py": "def create_app():\n  Flask().instance_path"},
+            {"command": "gunicorn --bind 127.0.0.1:$PORT 'blog:create_app()'", "persist": ["instance/"]},
+        ),
+        ({**FLASK, "db.py": "connect('jobs.db')", "tests/db.py": "'test.db'"}, {"persist": ["jobs.db"]}),
+        ({"chart.py": "import streamlit as st"}, {"replicas": 1, "heartbeat-path": "/_stcore/health"}),
+    ],
+)
+def test_writes_a_valid_file_once(files: dict[str, str], keys: dict[str, object]) -> None:
+    assert init(files).returncode == 0
+    assert init({}).returncode == 1
+
+    table = read_valid_table()
+    assert {key: table.get(key) for key in keys} == keys
+
+
+@pytest.mark.parametrize(
+    ("fields", "lock_version", "version"),
+    [({"packageManager": "pnpm@9.1.4+sha512.ab"}, "9.0", "9.1.4"), ({}, "9.0", "10"), ({}, "6.0", "8")],
+)
+def test_pins_pnpm(fields: dict[str, str], lock_version: str, version: str) -> None:
+    init({**package({"build": "make"}, **fields), "pnpm-lock.yaml": f"lockfileVersion: '{lock_version}'"})
+    assert_mentions(read_valid_table()["build-command"], f"pnpm@{version} install", f"pnpm@{version} run")
+
+
+@pytest.mark.parametrize("media", ['BASE_DIR / "var" / "media"', "os.path.join(BASE_DIR, 'var/media/')"])
+def test_keeps_the_data_of_django(media: str) -> None:
+    settings = f"""
+ALLOWED_HOSTS = ["shop.test"]
+DATABASES = {{"default": {{"NAME": BASE_DIR / "db.sqlite3"}}}}
+MEDIA_ROOT = {media}  # uploads
+STATIC_URL = "static/"
+STATIC_ROOT = BASE_DIR / "assets"
+"""
+    assert (
+        "Before you deploy"
+        not in init({**DJANGO, "shop/settings.py": settings}, "--host", "shop.test").stdout
+    )
+
+    table = read_valid_table()
+    assert (table["persist"], table["static"]) == (["db.sqlite3", "var/media/"], {"/static": "assets"})
+    assert_mentions(table["build-command"], "collectstatic")
+
+
+def test_committed_database_is_not_persistent() -> None:
+    write_files(Path.cwd(), {**FLASK, "db.py": "connect('films.db')", "films.db": ""})
+    git(Path.cwd(), "init")
+    git(Path.cwd(), "add", "films.db")
+
+    init({})
+    assert "persist" not in read_valid_table()
+
+
+def test_names_what_the_user_must_supply() -> None:
+    files = {"Procfile": "web: serve", "manage.py": "", "a/settings.py": "os.environ['DATABASE_URL']"}
+    result = init({**files, "a/models.py": "photo = models.ImageField()"})
+    assert_mentions(result.stdout, "$PORT", "DATABASE_URL", "ALLOWED_HOSTS", "MEDIA_ROOT")
+    assert_mentions(result.stderr, "absent.sock")
+
+
+@pytest.mark.parametrize(
+    ("backend", "files", "keys", "step"),
+    [
+        (
+            "process",
+            {**FLASK, "Dockerfile": "EXPOSE 80"},
+            {"folder", "build-command", "command", "replicas"},
+            "",
+        ),
+        ("process", {"Dockerfile": "EXPOSE 80"}, {"folder", "replicas"}, "`command`"),
+        ("docker", {**FLASK, "Dockerfile": "EXPOSE 80"}, {"build", "replica-port", "replicas"}, ""),
+        ("docker", FLASK, {"build", "replicas"}, "Dockerfile"),
+        ("docker", package({"build": "vite build"}), {"static", "spa"}, "npm run build"),
+        ("docker", {"index.html": ""}, {"static"}, ""),
+    ],
+)
+def test_keys_fit_the_backend(backend: str, files: dict[str, str], keys: set[str], step: str) -> None:
+    guess = guess_service(write_files(Path.cwd(), files), backend)
+    assert guess is not None
+    assert guess.options.keys() == keys
+    assert [step in text for text in guess.steps] == ([True] if step else [])
+
+
+def test_new_dockerignore_keeps_secrets_out_and_committed_inputs_in() -> None:
+    write_files(Path.cwd(), {"Dockerfile": "FROM a\nCOPY .git .git", ".env": "A=1", ".env.production": ""})
+    git(Path.cwd(), "init")
+    git(Path.cwd(), "add", ".env.production")
+
+    assert_mentions(init({}).stdout, ".dockerignore")
+    assert read_valid_table()["env-file"] == ".env"
+    lines = Path(".dockerignore").read_text().split()
+    assert lines == [".env", "lb*.toml", ".env.*", "!.env.production", ".venv", "node_modules"]
+
+
+@pytest.mark.parametrize(
+    ("name", "before", "after"),
+    [
+        (".dockerignore", "dist", "dist\n.env\nlb*.toml\n"),
+        (".dockerignore", ".env*\n*.toml\n", ".env*\n*.toml\n"),
+        ("Dockerfile.dockerignore", "dist\n", "dist\n.env\nlb*.toml\n"),
+    ],
+)
+def test_existing_dockerignore_gets_only_what_it_lacks(name: str, before: str, after: str) -> None:
+    init({"Dockerfile": "FROM a", ".env": "A=1", name: before})
+    read_valid_table()
+    assert Path(name).read_text() == after
+
+
+@pytest.mark.parametrize(
+    ("files", "hint", "remedy"),
+    [
+        ({}, "web: COMMAND", {"Procfile": "web: serve $PORT"}),
+        ({"app.py": "app = Flask()"}, "list the dependencies", {"requirements.txt": "flask"}),
+        ({**GO, "main.go": "package main"}, "$PORT", {"main.go": GO_MAIN}),
+    ],
+)
+def test_file_that_init_asks_for_ends_the_hint(
+    files: dict[str, str], hint: str, remedy: dict[str, str]
+) -> None:
+    first = init(files)
+    assert_mentions(first.stdout + first.stderr, hint)
+
+    Path("lb.toml").unlink(missing_ok=True)
+    second = init(remedy)
+    assert second.returncode == 0
+    assert hint not in second.stdout
+
+
+@pytest.mark.parametrize(
+    ("names", "key", "value"),
+    [
+        (["Dockerfile"], "replica-port", "8000"),
+        (["requirements.txt"], "command", '"serve $PORT"'),
+        (["Procfile"], "build-command", '"make"'),
+        (["Procfile", ".env.example"], "env-file", '".env"'),
+    ],
+)
+def test_key_that_init_asks_for_can_be_appended(names: list[str], key: str, value: str) -> None:
+    assert_mentions(init(dict.fromkeys(names, "")).stdout.partition("Before you deploy")[2], key)
+
+    write_files(Path.cwd(), {"lb.toml": f"{Path('lb.toml').read_text()}{key} = {value}", ".env": "A=1"})
+    assert key in read_valid_table()
