@@ -26,7 +26,8 @@ def build_replica_env(
     """
     replica_env = {
         "PORT": str(port),
-        "HOSTNAME": identity.hostname,
+        # Next.js and others take HOSTNAME for the address to listen on, so the user's value wins.
+        "HOSTNAME": dict(version.spec.env).get("HOSTNAME", identity.hostname),
         "SERVER_ID": identity.hostname,
         "SERVER_NUMBER": str(identity.number),
         "SERVER_VERSION": str(version.number),

@@ -5,6 +5,7 @@ The modules, in reading order:
 - `global_options`: the options of the whole load balancer, with their types, defaults, limits and help texts.
 - `service_options`: the options of one service, declared in the same way.
 - `settings`: `Settings`, which combines the two, and the names of their flags and variables.
+- `key_spelling`: writes the flags in a message as the keys of a file.
 - `defaults`: the defaults and names that the client commands share with the server.
 - `option_types`: validated types for option values.
 - `option_traits`: the traits with which a declaration says how its option is treated.

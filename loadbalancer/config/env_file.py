@@ -102,10 +102,12 @@ class ParsedEnvFile:
                 "if that line is meant to be a variable, close the quote before it"
             )
         if self.reserved:
-            port = "; use --replica-port to set a container's port" if "PORT" in self.reserved else ""
-            warnings.append(
-                f"{file}: {', '.join(self.reserved)}: ignored, because the load balancer sets it{port}"
-            )
+            warning = f"{file}: {', '.join(self.reserved)}: ignored, because the load balancer sets it"
+            if "PORT" in self.reserved:
+                warning += "; use --replica-port to set a container's port"
+            if "HOSTNAME" in self.reserved:
+                warning += "; use --env to override HOSTNAME"
+            warnings.append(warning)
         return warnings
 
 
@@ -152,7 +154,8 @@ def parse_env_file(text: str, environ: Mapping[str, str]) -> ParsedEnvFile:
             parsed.errors.append(f"line {line}: the value of {name} {problem}")
         elif _ASSIGNMENT_LINE.search(raw):
             parsed.enclosing.append(name)
-        if name in RESERVED_VARIABLES:
+        # A file that `env` has written has the HOSTNAME of its machine, which no replica must get.
+        if name in RESERVED_VARIABLES or name == "HOSTNAME":
             parsed.reserved.append(name)
         elif head["sign"]:
             parsed.values.pop(name, None)

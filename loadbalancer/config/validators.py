@@ -11,9 +11,7 @@ from posixpath import normpath
 NameValuePairs = tuple[tuple[str, str], ...]
 """Name-value pairs in their original order."""
 
-RESERVED_VARIABLES = frozenset(
-    {"PORT", "HOSTNAME", "SERVER_ID", "SERVER_NUMBER", "SERVER_VERSION", "FLEET_TOKEN"}
-)
+RESERVED_VARIABLES = frozenset({"PORT", "SERVER_ID", "SERVER_NUMBER", "SERVER_VERSION", "FLEET_TOKEN"})
 """Environment variables that the load balancer sets for each replica, and that users therefore cannot set."""
 
 RESERVED_LABEL_PREFIX = "loadbalancer."

@@ -4,6 +4,7 @@ If a command name from those tools has one clear equivalent here, such as `ps` f
 an alias. For other names, the error message suggests what to run instead.
 """
 
+import re
 import shlex
 from collections.abc import Callable, Iterable, Sequence
 from difflib import get_close_matches
@@ -118,10 +119,19 @@ def find_first_positional(args: Sequence[str], command: click.Command) -> int | 
     return None
 
 
-def suggest_command(name: str, names: Iterable[str]) -> str:
+def suggest_command(name: str, names: Iterable[str], target: str = "") -> str:
     """Return a hint for the unknown command `name`: a predefined hint, else the most similar of `names`, else
     a pointer to `--help`.
+
+    Args:
+        target: The word after the command, such as the process type in `stop worker`.
     """
+    if re.fullmatch(r"[a-z0-9][a-z0-9_.-]*", target):
+        if name in ("stop", "kill"):
+            return f"`loadbalancer scale {target}=0` stops the replicas of a process type or a service"
+        if name == "start":
+            return f"`loadbalancer scale {target}=1` starts a replica of a process type or a service"
+
     for aliases, hint in _COMMAND_HINTS.items():
         if name in aliases:
             return hint

@@ -39,7 +39,10 @@ if TYPE_CHECKING:
 FOLDER_TYPE = click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path)
 
 _YES_OPTION = click.option(
-    "--yes", "-y", is_flag=True, help="Compose: accept the loss of a database file outside the volumes."
+    "--yes",
+    "-y",
+    is_flag=True,
+    help="Ask no question. Compose: accept the loss of a database file outside the volumes.",
 )
 
 
@@ -183,7 +186,10 @@ def deploy(
         return 0
     source.validate()
     if not (source.has_upload or named or image):
-        _warn_about_local_code(client.service)
+        # Whoever sets a variable or a command does not expect an upload.
+        _warn_about_local_code(
+            client.service, asks=not yes and provided.keys().isdisjoint(("env", "command"))
+        )
     if not dry_run:
         _confirm_discarded_files(client, yes=yes)
     artifact = None
@@ -229,13 +235,17 @@ def _confirm_discarded_files(
         confirm_notes(notes, yes=yes)
 
 
-def _warn_about_local_code(service: str) -> None:
+def _warn_about_local_code(service: str, *, asks: bool) -> None:
     project = get_project()
-    if project is not None and project.services.get(service, {}).keys() & {"build", "folder", "static"}:
-        hint = f"to deploy this directory, run: {format_command('up')}"
-        print(
-            f"warning: `deploy` uploads nothing, and reuses the code on the server; {hint}", file=sys.stderr
-        )
+    if project is None or project.services.get(service, {}).keys().isdisjoint(("build", "folder", "static")):
+        return
+
+    hint = f"to deploy this directory, run: {format_command('up')}"
+    print(f"warning: `deploy` uploads nothing, and reuses the code on the server; {hint}", file=sys.stderr)
+
+    is_terminal = sys.stdin is not None and sys.stdin.isatty()
+    if asks and is_terminal and not click.confirm("Deploy the server's code again?", err=True):
+        raise CommandError("nothing was deployed", code=ErrorCode.CONFIRMATION_REQUIRED)
 
 
 @click.command(short_help="Roll back to an earlier version.")

@@ -13,7 +13,13 @@ import click
 
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.client.earlier_servers import explain_missing_exec
-from loadbalancer.cli.commands.connection_options import add_service_options
+from loadbalancer.cli.commands.connection_options import (
+    add_service_options,
+    add_target_options,
+    announce_change,
+    select_service,
+)
+from loadbalancer.cli.commands.process_targets import ProcessTarget, find_process_target
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output import job_output
 from loadbalancer.cli.output.hints import format_command
@@ -25,6 +31,9 @@ if TYPE_CHECKING:
 
 TIMEOUT_STATUS, NOT_FOUND_STATUS, SIGNAL_STATUS_OFFSET = 124, 127, 128
 """Exit statuses, as `timeout` and shells use them."""
+
+_NO_PROGRAM_STATUS = 3
+"""This differs from the status with which a missing shell fails."""
 
 
 class _NotExecutableError(CommandError):
@@ -131,7 +140,7 @@ def run_command(
     "--interactive", "-i", is_flag=True, hidden=True, expose_value=False
 )  # As in `docker exec -it`.
 @_add_command_options
-@add_service_options
+@add_target_options
 def exec_command(
     command: tuple[str, ...],
     replica: str,
@@ -143,10 +152,19 @@ def exec_command(
 ) -> int:
     """Run COMMAND in a running replica, with its files and volumes, and exit with its status.
 
+    The first word may name a process type or a service of the project, unless a program has that name.
+
     \b
     loadbalancer exec -- ls /data
-    loadbalancer exec --replica worker -- sh
+    loadbalancer exec worker sh
     """
+    if not replica and (target := _find_exec_target(command, client)):
+        client = client.for_service(target.service)
+        replica = target.process
+        command = command[2:] if command[1] == "--" else command[1:]
+    client = select_service(client, is_change=True)
+    announce_change(client)
+
     body = {"command": command, "timeout": timeout, "replica": replica, "env": _resolve_variables(env)}
     try:
         with explain_missing_exec(client):
@@ -156,6 +174,38 @@ def exec_command(
             hint = "the first argument is the program; --service and --replica say where it runs"
             raise _NotExecutableError(f"{error.message}\n{hint}", code=error.code) from None
         raise
+
+
+def _find_exec_target(command: tuple[str, ...], client: AdminClient) -> ProcessTarget | None:
+    """Return what the first word names in `exec web bash`, or None if that word is the program."""
+    name, *rest = command
+    if rest[:1] == ["--"]:
+        rest = rest[1:]
+    if not rest or rest[0].startswith("-"):
+        return None
+
+    try:
+        target = find_process_target(name, client)
+    except CommandError:  # The command itself reports what is wrong with the server.
+        return None
+    if target is None or _has_program(name, client):
+        return None
+    return target
+
+
+def _has_program(name: str, client: AdminClient) -> bool:
+    """Return whether `exec` may find a program of this name. A process type is often named after its
+    program, as with `celery`, and `exec celery inspect` must then run that.
+    """
+    from loadbalancer.cli.client import run_client
+
+    script = f'command -v "$0" >/dev/null || exit {_NO_PROGRAM_STATUS}'
+    body = {"command": ["sh", "-c", script, name], "replica": "", "input": False}
+    try:
+        job = run_client.run_attached(select_service(client, is_change=True), body, terminal=False)
+    except CommandError:  # Without a default service or a replica, no program could run there.
+        return False
+    return job["exit_status"] != _NO_PROGRAM_STATUS
 
 
 def _resolve_variables(assignments: tuple[str, ...]) -> dict[str, str]:

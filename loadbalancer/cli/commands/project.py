@@ -26,6 +26,7 @@ from loadbalancer.cli.compose.connection import COMPOSE_FILES, read_remembered_p
 from loadbalancer.cli.compose.image import IMAGE_OPTION
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output.change_progress import describe_change
+from loadbalancer.cli.output.hints import name_keys
 from loadbalancer.cli.output.plan_notes import confirm_notes, print_notes
 from loadbalancer.cli.project.lookup import Project
 from loadbalancer.util.printable import make_printable
@@ -171,7 +172,7 @@ def up(
     for service in services:
         service.extras |= scope.describe_origin()
     for warning in (warning for service in services for warning in service.warnings):
-        print(f"warning: {warning}", file=sys.stderr)
+        print(f"warning: {name_keys(warning)}", file=sys.stderr)
     announce_change(client, *(service.name for service in services))
     deployment = ProjectDeployment(project.name, services, all_names, client)
     notes = deployment.print_plan(builds=not dry_run)

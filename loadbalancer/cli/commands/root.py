@@ -121,7 +121,8 @@ class _LazyGroup(click.Group):
         args = aliases.move_command_first(args, lambda name: self.get_command(ctx, name))
         index = aliases.find_first_positional(args, self)
         if index is not None and not ctx.resilient_parsing and self.get_command(ctx, args[index]) is None:
-            hint = aliases.suggest_command(args[index], self.list_commands(ctx))
+            target = "".join(args[index + 1 : index + 2])
+            hint = aliases.suggest_command(args[index], self.list_commands(ctx), target)
             raise click.UsageError(f"unknown command '{args[index]}': {hint}", ctx)
         return super().parse_args(ctx, args)
 

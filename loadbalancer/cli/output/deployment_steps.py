@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.errors import CommandError
+from loadbalancer.cli.output.hints import name_keys
 from loadbalancer.cli.output.job_output import PreDeployPrinter
 from loadbalancer.cli.output.steps import print_step, print_step_output
 from loadbalancer.util.printable import make_printable
@@ -110,11 +111,11 @@ class DeploymentPrinter(PreDeployPrinter):
         if state.get("cause") == "manual" and state["state"] == "rolled-back":
             print_step(f"{self._prefix}a user has rolled the deployment back", color="red")
         elif "failure" in state:
-            print_step(self._prefix + state["failure"]["summary"], color="red")
+            print_step(self._prefix + name_keys(state["failure"]["summary"]), color="red")
             if not self._has_failed_job:
                 print_step_output([state["failure"]["output"]])
         elif state["reason"]:
-            print_step(self._prefix + state["reason"], color="red")
+            print_step(self._prefix + name_keys(state["reason"]), color="red")
 
     def _print_checks(self, state: DeploymentSchema) -> None:
         checks = state["checks"]

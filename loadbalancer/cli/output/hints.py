@@ -48,7 +48,8 @@ def format_command(name: str, *arguments: str, service: str = "") -> str:
 def complete_commands(
     message: str, commands: Sequence[SuggestedCommand] | None, services: Sequence[str] = ()
 ) -> str:
-    """Return a message with the running command's options in each command that it suggests.
+    """Return a message with the running command's options in each command that it suggests. It also passes
+    through `name_keys`.
 
     Args:
         commands: None if the server is too old to list them.
@@ -60,6 +61,7 @@ def complete_commands(
         target = CommandTarget(url=target.url or target.project_url, insecure=target.insecure)
 
     if commands is None:
+        message = name_keys(message)
         if not (message and target.destination):
             return message
         return f"{message} (add --destination {target.destination} to any suggested command)"
@@ -70,7 +72,23 @@ def complete_commands(
         command = Command(listed["name"], listed["arguments"], listed["service"], listed["project"])
         pieces += [message[position : listed["start"]], _add_options(command, target)]
         position = listed["end"]
-    return "".join(pieces) + message[position:]
+    return name_keys("".join(pieces) + message[position:])
+
+
+def name_keys(message: str) -> str:
+    """Return a message with keys in place of the flags of `serve`, if the user works with a project's file.
+
+    `deploy` has many of those flags itself, and its user may just have passed them.
+    """
+    if "--" not in message or not _get_target().has_project:
+        return message
+    if click.get_current_context().command.name == "deploy":
+        return message
+
+    # This loads every option, which most commands never need.
+    from loadbalancer.config.key_spelling import spell_as_keys
+
+    return spell_as_keys(message)
 
 
 def _get_target() -> CommandTarget:

@@ -10,7 +10,7 @@ from rich.console import Group, RenderableType
 
 from loadbalancer.api.status import BufferingSummary
 from loadbalancer.cli.output import deploy_progress
-from loadbalancer.cli.output.hints import complete_commands, format_command
+from loadbalancer.cli.output.hints import complete_commands, format_command, name_keys
 from loadbalancer.cli.output.outcome import shorten_commit
 from loadbalancer.cli.output.terminal import (
     LEVEL_STYLES,
@@ -177,7 +177,7 @@ def render_summary(status: StatusReport) -> Group:
         )
         remedy = complete_commands(problem["remedy"] or "", problem.get("commands"), problem["services"])
         lines = make_labeled_grid(
-            ("Why:", problem["trouble"]), ("Output:", problem["output"]), ("To do:", remedy)
+            ("Why:", name_keys(problem["trouble"])), ("Output:", problem["output"]), ("To do:", remedy)
         )
         parts += ["", title, lines]
     return Group(*parts)

@@ -24,6 +24,7 @@ from loadbalancer.cli.project.lookup import TOP_LEVEL_KEYS, Project, locate_dest
 from loadbalancer.config.command_line import find_shell_operator, is_assignment
 from loadbalancer.config.cron_options import CronOptions
 from loadbalancer.config.htpasswd import read_htpasswd
+from loadbalancer.config.key_spelling import spell_as_keys
 from loadbalancer.config.loader.option_origins import normalize_keys, suggest_name
 from loadbalancer.config.loader.upstream_checks import extract_certificates
 from loadbalancer.config.option_traits import HoldsCommand, collect_traits
@@ -84,7 +85,9 @@ class ServiceTable:
             yield
         except ValidationError as error:  # Its own text would quote the value, which may be a secret.
             reason = error.errors()[0]["msg"].removeprefix("Value error, ")
-            raise CommandError(f"{location}: {reason}", code=ErrorCode.INVALID_OPTION) from None
+            raise CommandError(
+                f"{location}: {spell_as_keys(reason)}", code=ErrorCode.INVALID_OPTION
+            ) from None
         except (BadRequestError, CommandError) as error:
             raise CommandError(f"{location}: {error}", code=error.code) from None
         except ValueError as error:
@@ -147,7 +150,8 @@ def _list_option_errors(services: Iterable[ServiceTable]) -> Iterator[str]:
     local = {"backend", "build", "folder", "env", "env_file", *PATH_RESOLVERS}
     for service in services:
         options = {key: value for key, value in service.options.items() if key not in local}
-        yield from map(str, list_option_errors(options, service.locate()))
+        for error in list_option_errors(options, service.locate()):
+            yield spell_as_keys(str(error))
 
 
 def read_services(project: Project, names: Sequence[str]) -> tuple[list[ServiceTable], list[str]]:

@@ -1,6 +1,5 @@
 """Loads the services that `loadbalancer up` sends. Their tables name no file of this machine."""
 
-import re
 from collections.abc import Generator, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
@@ -10,6 +9,7 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from loadbalancer.api.status import ProjectOrigin
 from loadbalancer.config.global_options import GlobalOptions
+from loadbalancer.config.key_spelling import spell_as_keys
 from loadbalancer.config.loader import service_tables, tolerated_errors
 from loadbalancer.config.loader.option_origins import SettingsError
 from loadbalancer.config.loader.sources import check_option_value, load_named_service
@@ -105,7 +105,7 @@ def load_project(request: ProjectRequest, settings: GlobalOptions) -> Generator[
 
     if reason := find_route_conflict(services):
         raise SettingsError(reason)
-    return LoadedProject(tuple(services), [*map(_spell_as_keys, notices)])
+    return LoadedProject(tuple(services), [*map(spell_as_keys, notices)])
 
 
 def list_option_errors(table: Mapping[str, Any], location: str) -> Iterator[SettingsError]:
@@ -128,17 +128,8 @@ def list_option_errors(table: Mapping[str, Any], location: str) -> Iterator[Sett
 
 def _raise_together(errors: list[SettingsError]) -> None:
     if errors:
-        lines = dict.fromkeys(_spell_as_keys(str(error)) for error in errors)
+        lines = dict.fromkeys(spell_as_keys(str(error)) for error in errors)
         raise SettingsError("\n".join(lines), code=errors[0].code)
-
-
-def _spell_as_keys(message: str) -> str:
-    """Write the flags of `serve` in a message as the keys of a file. Quoted text stays as it is."""
-
-    def respell(match: re.Match[str]) -> str:
-        return match[1] if match[1] and resolve_field(match[1]) in service_tables.SERVICE_FIELDS else match[0]
-
-    return re.sub(r"""\B'[^']*'|"[^"]*"|`[^`]*`|--([a-z0-9-]+)""", respell, message)
 
 
 def _check_code(sent: ProjectService, provided: Mapping[str, Any], backend: str, location: str) -> None:

@@ -2,15 +2,14 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Sequence
-from contextlib import suppress
 from dataclasses import replace
 
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.jobs import JobKind
 from loadbalancer.fleet.logs.archive import ArchiveSnapshot, ChunkQueue, LogArchive
 from loadbalancer.fleet.logs.chunks import Chunk, OutputFilter, OutputOrigin, format_line_time
-from loadbalancer.fleet.model.exit_reasons import LOG_TAIL_SEARCH_LINES, extract_log_tail
 from loadbalancer.fleet.model.instance import Lines
+from loadbalancer.fleet.model.output_tail import read_instance_tail
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 
@@ -129,17 +128,12 @@ class ReplicaLogReader:
             problem_age: The seconds since the problem was first seen. It may have begun earlier: at the
                 replica's last successful heartbeat, or at its start if it has never served.
         """
-        collected: list[str] = []
-        replicas = self._select_replicas(OutputFilter(hostname))
-        with suppress(BackendError, TimeoutError):  # The lines are optional detail.
-            async with asyncio.timeout(LOG_TAIL_TIMEOUT_SECONDS):
-                for instance in [replica.instance for replica in replicas if replica.instance]:
-                    silence = instance.seconds_since_heartbeat
-                    max_age = None if silence is None else max(problem_age, silence)
-                    async for lines in instance.select_output(max_age)(LOG_TAIL_SEARCH_LINES, False):
-                        collected += lines
-            return extract_log_tail(collected)
-        return None
+        for replica in self._select_replicas(OutputFilter(hostname)):
+            if (instance := replica.instance) is not None:
+                silence = instance.seconds_since_heartbeat
+                max_age = None if silence is None else max(problem_age, silence)
+                return await read_instance_tail(instance, LOG_TAIL_TIMEOUT_SECONDS, max_age)
+        return ""
 
     def close(self) -> None:
         """End all `follow` calls at shutdown."""

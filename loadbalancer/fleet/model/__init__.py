@@ -19,6 +19,7 @@ The modules, in reading order:
 - `names`: generated hostnames and ring numbers.
 - `reason_codes`: failure reasons with stable codes.
 - `exit_reasons`: messages that explain why an instance exited.
+- `output_tail`: reads the last output of a running instance.
 - `busy_detection`: classifies an unresponsive replica as busy or dead.
 - `replica_load`: the load that a replica reports.
 - `failure_rates`: a statistical comparison of two failure rates.

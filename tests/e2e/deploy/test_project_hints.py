@@ -1,9 +1,12 @@
 """A suggested command or key removes the error, and stays in the destination."""
 
+import io
 import re
 import shlex
+import sys
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -106,3 +109,11 @@ def test_destination_shares_a_volume_only_if_its_own_file_says_so(tmp_path: Path
         for line in (sharing, 'volume = "trial:/db"'):
             write_files(shop, {"lb.staging.toml": STAGING + line})
             assert_succeeds(run(lb, "up --dry-run -d staging"))
+
+
+def test_deploy_asks_on_a_terminal_before_it_ships_the_old_code(lb: LoadBalancer, shop: Path) -> None:
+    assert_succeeds(run(lb, "up"))
+    keyboard = io.StringIO("n\n")
+    with mock.patch.object(keyboard, "isatty", return_value=True), mock.patch.object(sys, "stdin", keyboard):
+        assert run(lb, "deploy").error_code is ErrorCode.CONFIRMATION_REQUIRED
+        assert_succeeds(run(lb, "deploy --yes"))

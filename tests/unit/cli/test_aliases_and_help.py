@@ -19,6 +19,7 @@ from tests.support.harness import free_port, loadbalancer
     [
         ("start -d", "`loadbalancer serve`"),
         ("start", "`loadbalancer serve`"),
+        ("stop worker", "scale worker=0"),
         ("--service docs stop", "SIGTERM"),
         ("reload", "`loadbalancer apply FILE`"),
         ("validate", "`loadbalancer up --dry-run`"),
