@@ -28,8 +28,8 @@ import uvloop
 
 from loadbalancer.admin.auth.exposure_warning import ADMIN_TOKEN_HINT, describe_admin_exposure
 from loadbalancer.backends.docker.own_container import (
-    find_published_addresses,
-    find_published_hosts,
+    PublishedPorts,
+    find_published_ports,
     wait_until_engine_hangs,
 )
 from loadbalancer.config.global_options import GlobalOptions
@@ -382,23 +382,15 @@ async def _serve_clients(
         on_serving,
         context.certificates.selector,
     )
-    published_hosts = await _find_published_hosts(settings)
-    published_addresses = await find_published_addresses() if _is_in_docker_container(settings) else {}
-    urls = _build_public_urls(settings, published_addresses)
+    published = await find_published_ports() if _is_in_docker_container(settings) else PublishedPorts()
+    urls = _build_public_urls(settings, published.addresses)
     if shutdown.requested.is_set():
         return
     _save_last_good_config(context.configuration)
-    _log_serving(settings, published_hosts, urls.site if settings.port in published_addresses else None)
+    _log_serving(settings, published.hosts, urls.site if settings.port in published.addresses else None)
     async with run_renewal(settings, context.certificates), run_supervised(announce, "ready announcement"):
         await frontend.serve(port.listeners, port.lock, shutdown, admin_listener, udp)
     await lifecycle.wait_for_predecessor()
-
-
-async def _find_published_hosts(settings: Settings) -> dict[int, list[str]]:
-    """Ask the Docker Engine where the ports are published, if that could make a warning unnecessary."""
-    if _is_in_docker_container(settings) and describe_admin_exposure(settings):
-        return await find_published_hosts()
-    return {}
 
 
 def _build_public_urls(settings: Settings, published: dict[int, tuple[str, int]]) -> PublicUrls:

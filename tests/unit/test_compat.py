@@ -18,6 +18,7 @@ REMOVED = {
     "loadbalancer.control.projects.describe_plan",
     "loadbalancer.fleet.state.reconfiguration.record_sources",
     *(f"loadbalancer.fleet.changed_options.{name}" for name in ("noted", "settled", "to_deploy")),
+    "loadbalancer.backends.docker.own_container.find_published_hosts",
     "loadbalancer.backends.docker.template_config.get_links",
     "loadbalancer.fleet.backends.heartbeat_lines.without_heartbeats",
     "loadbalancer.fleet.backends.reasons.split",
