@@ -13,6 +13,7 @@ from typing import Annotated, Any
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 from loadbalancer.config import validators
+from loadbalancer.config.image_record import ImageOrigin, ImageRecord
 from loadbalancer.config.option_traits import NeedsBackend, SecretMarker
 
 COMPOSE_LABEL_PREFIX = "com.docker.compose."
@@ -20,6 +21,14 @@ COMPOSE_LABEL_PREFIX = "com.docker.compose."
 
 COMPOSE_SERVICE_KEY = "ComposeService"
 """The key under which `up` adds a `ComposeService` to the inspect data."""
+
+CONTENT_DIGEST_KEY = "ImageContentDigest"
+"""The key under which `up` adds the content digest of the container's image."""
+
+COMPOSE_VARIABLE = "LOADBALANCER_COMPOSE"
+"""`up` sets this to 1 in a load balancer that takes the place of a Compose service."""
+
+_SHORT_ID_LENGTH = 12
 
 _SORT_KEYS = {"Mounts": "Target", "Ulimits": "Name"}
 """The lists of objects in `HostConfig` that Compose fills in random order, and the key that orders each."""
@@ -48,6 +57,7 @@ class ContainerTemplate(BaseModel):
     """How to create the containers of one process type. Validation also accepts a container's inspect data.
 
     Only `body` may hold secrets. The other fields are what the fleet's decisions need to know about it.
+    Two templates are equal if they differ only in the ID of an image with the same content.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -55,6 +65,8 @@ class ContainerTemplate(BaseModel):
     image: str
     """The name that the image had. Containers are created from `image_id`."""
     image_id: str = Field(pattern=r"^sha256:[0-9a-f]{64}$")
+    image_content_digest: str | None = None
+    """See `ImageRecord`. Releases up to 1.2.0 did not record it."""
     body: str = Field(default="", repr=False)
     """The Engine API request that creates such a container, as JSON. A container's label omits it."""
     networks: tuple[str, ...] = ()
@@ -72,6 +84,30 @@ class ContainerTemplate(BaseModel):
             return _reduce_inspect_data(data)
         except (KeyError, TypeError, AttributeError, IndexError, ValueError):
             raise ValueError("must be the object that `docker inspect` prints for one container") from None
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, ContainerTemplate):
+            return NotImplemented
+        has_same_image = self.image_record.has_same_content(other.image_record)
+        return has_same_image and self._without_image_id() == other._without_image_id()
+
+    def __hash__(self) -> int:
+        return hash(self._without_image_id())
+
+    def _without_image_id(self) -> tuple[object, ...]:
+        service = self.compose_service
+        if service is not None:
+            service = service.model_copy(update={"image_digest": ""})  # It follows the ID.
+        return self.image, self.body, self.networks, self.volumes, self.has_healthcheck, service
+
+    @property
+    def image_record(self) -> ImageRecord:
+        return ImageRecord(self.image_id, self.image_content_digest, ImageOrigin.LOCAL)
+
+    @property
+    def healthcheck_command(self) -> list[str]:
+        """The command of the health check, or an empty list if there is none."""
+        return build_healthcheck_command(self.build_request())
 
     def build_request(self) -> dict[str, Any]:
         """Return a new copy of the request that `body` holds."""
@@ -112,7 +148,7 @@ def _reduce_inspect_data(details: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields of a `ContainerTemplate`. Malformed data raises a lookup, type or value error."""
     config, host = dict(details["Config"]), dict(details["HostConfig"])
     image = validators.check_image(config.pop("Image"))
-    if details["Id"].startswith(config.get("Hostname", "")):  # The engine's default is the container's ID.
+    if config.get("Hostname") in ("", details["Id"][:_SHORT_ID_LENGTH]):  # That is the engine's default.
         config.pop("Hostname", None)
     config["Env"] = sorted(config.get("Env") or (), key=lambda entry: entry.partition("=")[0])
     config["Labels"] = {
@@ -137,6 +173,7 @@ def _reduce_inspect_data(details: Mapping[str, Any]) -> dict[str, Any]:
     return {
         "image": image,
         "image_id": details["Image"],
+        "image_content_digest": details.get(CONTENT_DIGEST_KEY),
         "body": json.dumps(body, sort_keys=True, separators=(",", ":")),
         "networks": sorted(endpoints, key=lambda name: (name != primary, name)),
         "volumes": list_volumes(config, host),

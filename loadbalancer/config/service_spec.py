@@ -6,12 +6,13 @@ environment variables: those may be secrets, and other tools copy labels into lo
 Engine stores the container's environment anyway.
 """
 
+import copy
 import json
 from collections.abc import Callable, Mapping
 from datetime import datetime
 from typing import Annotated, Any, Literal, Self
 
-from pydantic import BaseModel, ConfigDict, Field, model_serializer
+from pydantic import BaseModel, ConfigDict, Field, model_serializer, model_validator
 
 from loadbalancer.config.container_template import ComposeService, ContainerTemplate
 from loadbalancer.config.defaults import DEFAULT_START_TIMEOUT_SECONDS
@@ -325,6 +326,24 @@ class ServiceVersion(BaseModel):
     replicas_of: int | None = None
     """The number of the earlier version whose replicas this one keeps, because no difference affects them."""
 
+    @model_validator(mode="before")
+    @classmethod
+    def _complete_templates(cls, stored: Any) -> Any:
+        """Copy the content digest of a stored version to its templates, which release 1.2.0 wrote without
+        one. Otherwise the next build from the cache would count as a change.
+        """
+        if not isinstance(stored, dict) or not isinstance(spec := stored.get("spec"), dict):
+            return stored
+        if not (spec.get("container_template") and stored.get("image_content_digest")):
+            return stored
+
+        stored = copy.deepcopy(stored)
+        for owner in (stored["spec"], *stored["spec"].get("processes", ())):
+            template = owner.get("container_template") if isinstance(owner, dict) else None
+            if isinstance(template, dict) and template.get("image_id") == stored.get("image_id"):
+                template["image_content_digest"] = stored["image_content_digest"]
+        return stored
+
     def shares_replicas_with(self, other: "ServiceVersion") -> bool:
         """Return whether a replica of one version can pass to the other without a restart."""
         return (self.replicas_of or self.number) == (other.replicas_of or other.number)
@@ -341,7 +360,7 @@ class ServiceVersion(BaseModel):
         version = self.model_copy(update={"spec": spec})
         template = spec.container_template
         if template is not None and template.image_id != self.image_id:
-            return version.with_image(ImageRecord(template.image_id, origin=ImageOrigin.LOCAL))
+            return version.with_image(template.image_record)
         return version
 
     @property

@@ -31,6 +31,7 @@ from loadbalancer.fleet.model.replica import (
     Replica,
     ReplicaStatus,
     has_per_replica_data,
+    rank_for_keeping,
     removes_last_healthy,
 )
 from loadbalancer.fleet.model.replica_set import ReplicaSet
@@ -307,13 +308,17 @@ class ReplicaManager:
         """
         if not (delta := n - self._replica_set.size):
             return desired
-        taken = {replica.hostname.lower() for replica in self._replica_set.all_replicas}
-        names = (name for number in count(1) if (name := f"{self._prefix}-{number}").lower() not in taken)
-        return (
-            self._add_members(desired, [*islice(names, delta)])
-            if delta > 0
-            else self._remove_surplus(desired, -delta)
-        )
+
+        if delta > 0:
+            taken = {replica.hostname.lower() for replica in self._replica_set.all_replicas}
+            names = (name for number in count(1) if (name := f"{self._prefix}-{number}").lower() not in taken)
+            return self._add_members(desired, list(islice(names, delta)))
+
+        members = self._replica_set.members()
+        if has_per_replica_data(members):
+            members.sort(key=rank_for_keeping)
+            return desired.remove_members({replica.hostname for replica in members[n:]})
+        return self._remove_surplus(desired, -delta)
 
     @property
     def _web_version(self) -> ServiceVersion:

@@ -192,7 +192,8 @@ class StaticFilePublisher:
         spec = version.spec
         # An image never changes. A folder does, when a later version runs a command in it.
         created_at = version.created_at and version.created_at.timestamp()
-        build = version.image_id or (spec.image, spec.files, version.number, created_at)
+        image = version.image_content_digest or version.image_id
+        build = image or (spec.image, spec.files, version.number, created_at)
         key = hashlib.sha256(repr((build, spec.static)).encode()).hexdigest()[:32]
         folder = str(self._backend.folders().root / spec.files) if spec.files else ""
         return StaticVersion(

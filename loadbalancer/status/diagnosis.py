@@ -68,6 +68,7 @@ class Diagnosis:
         affected_replica: The hostname of a replica that has the problem, or an empty string.
         output: The last meaningful lines of that replica's output.
         quotes_replica: Whether `problem` quotes that replica's own failure reason.
+        is_unhealthy: Whether every web replica in rotation fails the `healthcheck` of its Compose service.
     """
 
     state: ServiceStatus
@@ -76,6 +77,7 @@ class Diagnosis:
     affected_replica: str = ""
     output: str = ""
     quotes_replica: bool = False
+    is_unhealthy: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,6 +130,8 @@ class DiagnosisInputs:
         has_static_files: Whether the load balancer serves files of the service itself.
         is_external: Whether the servers run elsewhere, so that `logs` and `add` do not apply.
         blocker_output: The last output of a failed first deployment, which `blocker` describes.
+        failing_healthchecks: The web replicas in rotation that fail the `healthcheck` of a Compose service.
+        failing_worker_healthchecks: The running workers that do so.
     """
 
     service: str = ""
@@ -146,6 +150,8 @@ class DiagnosisInputs:
     has_static_files: bool = False
     is_external: bool = False
     blocker_output: str = ""
+    failing_healthchecks: Sequence[ReplicaProblem] = ()
+    failing_worker_healthchecks: Sequence[ReplicaProblem] = ()
 
     def format_command(self, name: str, *arguments: str) -> Message:
         """Return a command for this service, in backticks, as a part of a hint."""
@@ -243,6 +249,32 @@ messages.
 
 def diagnose(inputs: DiagnosisInputs) -> Diagnosis:
     """Diagnose a service. If it has several problems, the most severe one is reported."""
+    diagnosis = _diagnose_processes(inputs)
+    if diagnosis.state is ServiceStatus.SERVING:
+        diagnosis = _diagnose_healthchecks(inputs) or diagnosis
+
+    if inputs.failing_healthchecks and len(inputs.failing_healthchecks) >= inputs.up:
+        return replace(diagnosis, is_unhealthy=True)
+    return diagnosis
+
+
+def _diagnose_healthchecks(inputs: DiagnosisInputs) -> Diagnosis | None:
+    failing = [*inputs.failing_healthchecks, *inputs.failing_worker_healthchecks]
+    if not failing:
+        return None
+
+    first = failing[0]
+    effect = "still gets requests" if inputs.failing_healthchecks else "keeps running"
+    message = f"{first.hostname} fails its healthcheck, but {effect}, as under Compose"
+    if len(failing) > 1:
+        message += f"; {len(failing)} replicas fail it in all"
+
+    hint = "fix what the check reports, or correct `healthcheck` in the Compose file"
+    output = Reason.from_source(first.reason).output
+    return Diagnosis(ServiceStatus.IMPAIRED, message, hint, first.hostname, output)
+
+
+def _diagnose_processes(inputs: DiagnosisInputs) -> Diagnosis:
     web = _diagnose_web(inputs) if inputs.has_web or inputs.blocker else Diagnosis(ServiceStatus.SERVING)
     problem = _find_worst_problem(replace(inputs, replica_problems=inputs.worker_problems))
     if problem is None or web.state not in (ServiceStatus.SERVING, ServiceStatus.ASLEEP):

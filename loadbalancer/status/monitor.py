@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import deque
+from collections.abc import Iterable
 from dataclasses import replace
 
 import structlog
@@ -197,6 +198,8 @@ class StatusMonitor:
             is_external=bool(spec.upstream),
             has_static_files=snapshot.static is not None,
             workers_up=sum(worker.serving_instance is not None for worker in workers),
+            failing_healthchecks=_list_failing_healthchecks(one for one in members if one.is_in_rotation),
+            failing_worker_healthchecks=_list_failing_healthchecks(workers),
         )
 
     @property
@@ -223,3 +226,11 @@ class StatusMonitor:
             return None
         recent = self._rates.get_traffic(LATENCY_WINDOW_SAMPLES)
         return None if recent.requests and not recent.errors else failures[-1]
+
+
+def _list_failing_healthchecks(replicas: Iterable[Replica]) -> list[ReplicaProblem]:
+    return [
+        ReplicaProblem(replica.hostname, replica.healthcheck_failure, is_out_of_rotation=False)
+        for replica in replicas
+        if replica.healthcheck_failure
+    ]

@@ -2,6 +2,9 @@
 
 A failed check takes the entire load balancer out of service. The check therefore passes as long as at least
 one service is ready, and also while there is no service.
+
+A load balancer that takes the place of a Compose service stands for that service in `docker compose ps`. Its
+container therefore asks with `?strict`, which fails where the service's own container would not be healthy.
 """
 
 import asyncio
@@ -9,7 +12,7 @@ import json
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from quart import Quart, Response
+from quart import Quart, Response, request
 from quart_schema import document_response
 
 from loadbalancer.admin.common.response_schemas import FailureResponse, MessageResponse
@@ -80,6 +83,15 @@ def combine_readiness(services: Sequence[Readiness]) -> Readiness:
     return Readiness(True, f"{serving[0].message}; {down} of {len(services)} services cannot be served")
 
 
+def apply_strict_rules(readiness: Readiness, diagnosis: Diagnosis | None) -> Readiness:
+    """Return the readiness for `?strict`, given the diagnosis of the service, or None if there is none."""
+    if diagnosis is None:
+        return Readiness(False, readiness.message)
+    if diagnosis.is_unhealthy:
+        return Readiness(False, "serving, but every replica fails its healthcheck")
+    return readiness
+
+
 def add_health_route(
     app: Quart,
     services: Callable[[], Sequence[Readiness]],
@@ -101,9 +113,17 @@ def add_health_route(
     @document_response(MessageResponse)
     @document_response(FailureResponse, 503)
     async def health() -> Response:
-        """Report whether any service is ready, whether requests are paused, and the failover role."""
+        """Report whether any service is ready, whether requests are paused, and the failover role.
+
+        With `?strict`, the status is also 503 while there is no service, or while every replica fails the
+        `healthcheck` of its Compose service.
+        """
         results = services()
         overall = combine_readiness(results)
+        diagnosis = get_diagnosis() if len(results) == 1 and get_diagnosis is not None else None
+        if "strict" in request.args and len(results) == 1 and get_diagnosis is not None:
+            overall = apply_strict_rules(overall, diagnosis)
+
         if overall.is_ready:
             response = success_response(overall.message + suffix)
         else:
@@ -112,7 +132,7 @@ def add_health_route(
                     503, overall.message + suffix, (("Retry-After", "1"),), code=ErrorCode.SERVICE_UNAVAILABLE
                 )
             )
-        diagnosis = get_diagnosis() if len(results) == 1 and get_diagnosis is not None else None
+
         if diagnosis is not None and diagnosis.problem:
             # Programs compare the message, so the diagnosis goes into separate fields.
             details = {"state": diagnosis.state, "trouble": diagnosis.problem, "remedy": diagnosis.hint}

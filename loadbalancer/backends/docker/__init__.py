@@ -7,7 +7,7 @@ The modules, in reading order:
 - `api_errors`: maps engine errors to the option that caused them.
 - `container_config`: container configuration and labels.
 - `template_config`: container configuration from a container template.
-- `template_readiness`: the readiness check of such a container.
+- `template_readiness`: the protocol check and the `healthcheck` of such a container.
 - `container_names`: container naming.
 - `logs`: reads container logs line by line.
 - `log_feed`: follows a log with its timestamps, for the log archive.

@@ -17,6 +17,7 @@ import structlog
 from aiodocker import Docker
 
 from loadbalancer.backends.docker.client import ignore_not_found
+from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
 from loadbalancer.log_codes import LogCode
@@ -29,6 +30,8 @@ LABEL_REPLICA = "loadbalancer.volume.replica"
 LABEL_ORDER = "loadbalancer.volume.order"
 """The label with a marker's sequence number. Labels cannot change, so the highest number is what counts."""
 LABEL_IMAGE = "loadbalancer.volume.image"
+LABEL_IMAGE_CONTENT = "loadbalancer.volume.image-content"
+"""The label with the content digest of that image. Releases up to 1.2.0 did not set it."""
 LABEL_MOUNTS = "loadbalancer.volume.mounts"
 """The label with a JSON object that maps mount points to volume names."""
 
@@ -45,6 +48,7 @@ class VolumeMarker:
         image: The ID of the image that last used them, or empty if any image may take them over.
         mounts: The volume names, by mount point.
         replica: The value of `LABEL_REPLICA`.
+        image_content: The content digest of that image, or empty if it is unknown.
     """
 
     name: str = ""
@@ -52,6 +56,11 @@ class VolumeMarker:
     image: str = ""
     mounts: dict[str, str] = field(default_factory=dict)
     replica: str = ""
+    image_content: str = ""
+
+    def accepts(self, image: ImageRecord | None) -> bool:
+        """Return whether the volumes were last used by an image with this content, or suit any image."""
+        return not self.image or ImageRecord(self.image, self.image_content or None).has_same_content(image)
 
 
 def list_anonymous_targets(spec: ServiceSpec, declared: Collection[str]) -> list[str]:
@@ -95,6 +104,7 @@ def parse_markers(volumes: Iterable[dict[str, Any]]) -> list[VolumeMarker]:
             volume["Labels"][LABEL_IMAGE],
             json.loads(volume["Labels"][LABEL_MOUNTS]),
             volume["Labels"][LABEL_REPLICA],
+            volume["Labels"].get(LABEL_IMAGE_CONTENT, ""),
         )
         for volume in volumes
     ]
@@ -119,7 +129,7 @@ def build_handover_marker(
 
 
 def _build_marker(
-    fleet: str, replica: ReplicaIdentity, order: int, image: str, mounts: dict[str, str]
+    fleet: str, replica: ReplicaIdentity, order: int, image: str, mounts: dict[str, str], content: str = ""
 ) -> dict[str, Any]:
     """Return the Engine API request that creates a marker."""
     labels = {
@@ -127,6 +137,7 @@ def _build_marker(
         LABEL_REPLICA: _format_replica(replica),
         LABEL_ORDER: str(order),
         LABEL_IMAGE: image,
+        LABEL_IMAGE_CONTENT: content,
         LABEL_MOUNTS: json.dumps(mounts),
     }
     return {"Name": f"loadbalancer-mounts-{order}-{_format_replica(replica)}.{fleet}", "Labels": labels}
@@ -175,7 +186,7 @@ class AnonymousVolumes:
             return []
         await self._read_markers(instance.identity)
         marker = self._get_last_marker(instance.identity)
-        is_resumed = instance.has_hostname and marker.image in ("", instance.version.image_id)
+        is_resumed = instance.has_hostname and marker.accepts(instance.version.image_record)
         if not (instance.inherits_volumes or is_resumed or spec.container_template):
             return []
         mounts = marker.mounts
@@ -206,9 +217,12 @@ class AnonymousVolumes:
         markers = await self._read_markers(instance.identity)
         previous = self._get_last_marker(instance.identity)
         mounts = previous.mounts | mounts  # A rollback may need a volume that this image does not declare.
-        if markers and (previous.mounts, previous.image) == (mounts, details["Image"]):
+        image = details["Image"]
+        content = instance.version.image_content_digest or ""
+        if markers and (previous.mounts, previous.image, previous.image_content) == (mounts, image, content):
             return
-        config = _build_marker(self._fleet, instance.identity, previous.order + 1, details["Image"], mounts)
+
+        config = _build_marker(self._fleet, instance.identity, previous.order + 1, image, mounts, content)
         await self._docker.volumes.create(config)  # type: ignore[no-untyped-call]
         self._last_markers[_format_replica(instance.identity)] = parse_markers([config])[0]
         for marker in markers:

@@ -74,6 +74,7 @@ from loadbalancer.backends.docker.images import (
     ImageRetainer,
     describe_removed_image,
     find_image,
+    have_same_content,
     read_image_config,
     remove_uploaded_images,
     resolve_image,
@@ -90,13 +91,14 @@ from loadbalancer.backends.docker.state_store import (
 from loadbalancer.backends.docker.stats import read_container_resources
 from loadbalancer.backends.docker.suspended_containers import SuspendedContainers
 from loadbalancer.backends.docker.template_config import add_binds, build_compose_labels
-from loadbalancer.backends.docker.template_readiness import TemplateReadinessCheck
+from loadbalancer.backends.docker.template_readiness import TemplateReadinessCheck, run_healthcheck
 from loadbalancer.backends.docker.ulimits import raise_open_files
 from loadbalancer.backends.docker.volume_copy import copy_anonymous_volumes
 from loadbalancer.backends.docker.writable_layer import copy_writable_layer, runs_same_program
 from loadbalancer.backends.interrupted_jobs import log_interrupted_job
 from loadbalancer.backends.procfs import are_leaves_stopped
 from loadbalancer.backends.replica_env import check_env_size
+from loadbalancer.config.container_template import build_healthcheck_command
 from loadbalancer.config.defaults import get_state_folder
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
@@ -254,7 +256,11 @@ class DockerBackend(Backend):
             return
         await copy_anonymous_volumes(self._docker, own.details, own.plain_replacement)
         replica = await self._suspended.inspect_first_web_replica()
-        if replica is not None and runs_same_program(replica, own.plain_replacement):
+        if (
+            replica is not None
+            and runs_same_program(replica, own.plain_replacement)
+            and await have_same_content(self._docker, replica["Image"], own.plain_replacement["Image"])
+        ):
             await copy_writable_layer(self._docker, replica, own.plain_replacement)
         await self._suspended.discard_one_offs()
 
@@ -522,6 +528,9 @@ class DockerBackend(Backend):
     async def discard(self, identity: ReplicaIdentity | None = None) -> None:
         await self._suspended.discard(identity)
 
+    async def discard_instance(self, instance: Instance) -> None:
+        await self._suspended.discard_instance(instance)
+
     async def _stop_gracefully(self, instance: Instance, grace: float) -> None:
         """Give a working container `grace` seconds to exit, and wait for its last output."""
         if instance.exited.done():
@@ -606,7 +615,7 @@ class DockerBackend(Backend):
             details: The container's inspect data.
             healthy_images: The images that have at least one healthy container.
         """
-        problem = _find_adoption_problem(details, healthy_images)
+        problem = _find_adoption_problem(instance, details, healthy_images)
         address = None
         if not problem:
             try:
@@ -632,7 +641,9 @@ class DockerBackend(Backend):
         self._start_times[instance] = details["State"].get("StartedAt", "")
         container = self._docker.containers.container(instance.id)
         health_command = build_health_command(instance.identity, instance.version)
+        config = details["Config"]
         has_template = instance.version.spec.container_template is not None
+        has_healthcheck = has_template and bool(build_healthcheck_command(config))
         instance.attach(
             InstanceInspector(
                 make_container_output(container),
@@ -643,9 +654,8 @@ class DockerBackend(Backend):
                 if health_command
                 else None,
                 anonymous_volumes=[*find_anonymous_mounts(instance.version.spec, details)],
-                check_ready=TemplateReadinessCheck(instance, container, details["Config"])
-                if has_template
-                else None,
+                check_ready=TemplateReadinessCheck(instance) if has_template else None,
+                run_healthcheck=partial(run_healthcheck, container, config) if has_healthcheck else None,
                 has_remote_address=not self._in_container and network.is_remote_address(details, address),
             )
         )
@@ -827,7 +837,9 @@ async def _resize_terminal(instance: Instance) -> None:
         await attachment.streams.resize(attachment.terminal)
 
 
-def _find_adoption_problem(details: dict[str, Any], healthy_images: Container[str]) -> str:
+def _find_adoption_problem(
+    instance: Instance, details: dict[str, Any], healthy_images: Container[str]
+) -> str:
     """Return why a container of an earlier run cannot serve, or an empty string if it can.
 
     Args:
@@ -836,6 +848,8 @@ def _find_adoption_problem(details: dict[str, Any], healthy_images: Container[st
     """
     if not is_running(details):
         return exit_reasons.UNOBSERVED_EXIT_REASON
+    if instance.is_resumable:
+        return ""  # As under Compose, a failing check is no reason to stop it.
     if parse_health(details).status == UNHEALTHY and details["Image"] in healthy_images:
         return exit_reasons.UNHEALTHY_REASON  # A check that passes nowhere proves nothing.
     return ""

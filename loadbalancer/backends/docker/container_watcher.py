@@ -25,7 +25,14 @@ from loadbalancer.backends.docker.events import (
     get_stop_signals,
     parse_event,
 )
-from loadbalancer.backends.docker.healthcheck import UNHEALTHY, UNKNOWN, HealthcheckEvaluator, parse_health
+from loadbalancer.backends.docker.healthcheck import (
+    HEALTHY,
+    UNHEALTHY,
+    UNKNOWN,
+    ContainerHealth,
+    HealthcheckEvaluator,
+    parse_health,
+)
 from loadbalancer.errors import BackendError, EngineUnavailableError
 from loadbalancer.fleet.model import exit_reasons
 from loadbalancer.fleet.model.instance import Instance, OutputSource
@@ -114,6 +121,8 @@ class ContainerWatcher:
         self._health_evaluator = HealthcheckEvaluator()
         self._health_task: asyncio.Task[None] | None = None
         self._should_recheck_health = False
+        self._has_unknown_health = False
+        """Whether a container's health is `UNKNOWN`, so that no event may announce its next status."""
         self._reports = BackgroundTasks()
         self._listener = SupervisedTask(self._listen, "docker events")
         self._last_event_at = wall_time()
@@ -141,7 +150,12 @@ class ContainerWatcher:
             reason = ""
         if reason or not is_running(details):
             self._mark_exited(instance, reason or _describe_exit(details))
-        elif parse_health(details).status in (UNHEALTHY, UNKNOWN):
+            return
+
+        health = parse_health(details)
+        if instance.is_resumable:
+            _record_health(instance, health)
+        if health.status in (UNHEALTHY, UNKNOWN):
             self._schedule_health_evaluation()
 
     def unwatch(self, instance: Instance, reason: str) -> None:
@@ -224,7 +238,7 @@ class ContainerWatcher:
         while True:
             await asyncio.sleep(RESYNC_INTERVAL_SECONDS)
             self._unreported_exits = await self.resync()
-            if self._health_evaluator.needs_recheck:
+            if self._health_evaluator.needs_recheck or self._has_unknown_health:
                 self._schedule_health_evaluation()
             if self._unreported_exits:
                 await asyncio.sleep(EXIT_EVENT_TIMEOUT_SECONDS)
@@ -274,27 +288,16 @@ class ContainerWatcher:
                 self._schedule_health_evaluation()  # The pause has made its health `UNKNOWN`.
 
     def _schedule_health_evaluation(self) -> None:
-        """Decide in the background which containers to replace because their `HEALTHCHECK` fails."""
-        self._should_recheck_health = self._uses_healthcheck()
-        if self._should_recheck_health and (self._health_task is None or self._health_task.done()):
+        """Read the containers' `HEALTHCHECK` results in the background, and act on them."""
+        self._should_recheck_health = True
+        if self._health_task is None or self._health_task.done():
             self._health_task = self._reports.start(self._evaluate_health(), "health check evaluation")
 
     async def _evaluate_health(self) -> None:
         while self._should_recheck_health:
             self._should_recheck_health = False
-            statuses = []
             try:
-                for container_id in [
-                    id
-                    for id, watched in self._watched.items()
-                    if not (watched.instance.identity.is_job or watched.instance.identity.is_worker)
-                ]:
-                    async with engine_call("read the health status of a replica"):
-                        with ignore_not_found():
-                            details = await self._docker.containers.container(container_id).show()
-                            # The engine also reports a container that has exited as unhealthy.
-                            if is_running(details):
-                                statuses.append(parse_health(details))
+                statuses = await self._read_health()
             except BackendError as error:
                 log.warning(
                     "cannot read health check status",
@@ -302,14 +305,40 @@ class ContainerWatcher:
                     reason=str(error),
                 )
                 return
-            fleet = [health for health in statuses if self.is_watching(health.container)]
+
+            self._has_unknown_health = any(health.status == UNKNOWN for health in statuses.values())
+            replaceable = []
+            for instance, health in statuses.items():
+                if not self._is_current(instance):
+                    continue
+                if instance.is_resumable:
+                    _record_health(instance, health)
+                else:
+                    replaceable.append(health)
+
             busy = [
                 id for id, watched in self._watched.items() if watched.instance.probe_history.suggests_busy
             ]
-            for health in self._health_evaluator.select_for_replacement(
-                fleet, asyncio.get_running_loop().time(), busy
-            ):
+            now = asyncio.get_running_loop().time()
+            for health in self._health_evaluator.select_for_replacement(replaceable, now, busy):
                 self._mark_exited(self._watched[health.container].instance, exit_reasons.UNHEALTHY_REASON)
+
+    async def _read_health(self) -> dict[Instance, ContainerHealth]:
+        """Return the health of each running container whose check counts. May raise `BackendError`."""
+        statuses = {}
+        for instance in [watched.instance for watched in self._watched.values()]:
+            identity = instance.identity
+            is_replaceable = self._uses_healthcheck() and not (identity.is_job or identity.is_worker)
+            if not (instance.is_resumable or is_replaceable):
+                continue
+
+            async with engine_call("read the health status of a replica"):
+                with ignore_not_found():
+                    details = await self._docker.containers.container(instance.id).show()
+                    # The engine also reports a container that has exited as unhealthy.
+                    if is_running(details):
+                        statuses[instance] = parse_health(details)
+        return statuses
 
     async def _resync_after_disconnect(self) -> None:
         """Check whether a container that was disconnected from a network still has its address."""
@@ -383,6 +412,14 @@ async def collect_log_tail(instance: Instance, output: OutputSource) -> None:
 def is_running(details: dict[str, Any]) -> bool:
     """Whether a container's program runs. The engine also reports `Running` while it waits to restart one."""
     return bool(details["State"]["Running"]) and not details["State"].get("Restarting")
+
+
+def _record_health(instance: Instance, health: ContainerHealth) -> None:
+    """Pass on the engine's result for the `healthcheck` of a container from a template, if it has one."""
+    if health.status == HEALTHY:
+        instance.record_healthcheck("")
+    elif health.status == UNHEALTHY:
+        instance.record_healthcheck(Reason("its healthcheck fails", ReasonCode.UNHEALTHY, health.output))
 
 
 def _describe_exit(details: dict[str, Any]) -> str:

@@ -8,6 +8,8 @@ If the check fails in all containers, only one replica is replaced at first, as 
 replacement is healthy, the other replicas are replaced too, unless their next check passes. A busy replica
 (see `fleet.model.busy_detection`) cannot respond to checks, so only failures after it has finished its work
 count.
+
+A container from a template is never replaced for its check (see `fleet.health.container_healthcheck`).
 """
 
 import math

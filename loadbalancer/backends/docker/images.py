@@ -122,6 +122,15 @@ async def find_image(docker: Docker, name: str) -> ImageRecord | None:
     return ImageRecord(details["Id"], compute_content_digest(details), origin)
 
 
+async def have_same_content(docker: Docker, first_id: str, second_id: str) -> bool:
+    """Return whether two images have the same content. A missing image equals only itself."""
+    if first_id == second_id:
+        return True
+
+    first = await find_image(docker, first_id)
+    return first is not None and first.has_same_content(await find_image(docker, second_id))
+
+
 async def get_image_id(docker: Docker, name: str) -> str | None:
     """Return the id for an image name or id, or None if the engine has no such image."""
     details = await inspect_image(docker, name)

@@ -1,8 +1,10 @@
 """Keeps the stopped containers of a Compose project's replicas, so that they can be started again.
 
-Under Compose, what a program writes outside its volumes survives a crash, a stop and a reboot. Compose also
-reaches the workers itself, so the load balancer must neither undo `docker compose stop` nor run a worker next
-to a container that Compose has created for the same service.
+Under Compose, what a program writes outside its volumes survives a crash, a stop and a reboot. Here it also
+survives a deployment that fails.
+
+Compose reaches the workers itself, so the load balancer must neither undo `docker compose stop` nor run a
+worker next to a container that Compose has created for the same service.
 """
 
 import asyncio
@@ -44,7 +46,7 @@ class SuspendedContainers:
 
     async def claim(self, instance: Instance) -> dict[str, Any] | None:
         """Wait until `instance` may start. Return the inspect data of the container that it resumes, or None
-        if it needs a new one. The replica's other suspended containers are removed.
+        if it needs a new one. The containers of other versions stay, because a rollback may need them.
         """
         while reason := await self._find_reason_to_wait(instance):
             instance.report_start_delay(reason)
@@ -52,8 +54,10 @@ class SuspendedContainers:
         self._stopped_by_user.pop(instance.identity, None)
         claimed = None
         for previous in self._select(instance.identity):
-            is_candidate = claimed is None and previous.version.shares_replicas_with(instance.version)
-            details = await self._inspect(previous.id) if is_candidate else None
+            if not previous.version.shares_replicas_with(instance.version):
+                continue
+
+            details = await self._inspect(previous.id) if claimed is None else None
             if details is not None and await self._can_start(instance, details):
                 claimed = details
             else:
@@ -66,8 +70,15 @@ class SuspendedContainers:
             self._stopped_by_user.pop(previous.identity, None)
             await self._remove(previous.id)
 
+    async def discard_instance(self, instance: Instance) -> None:
+        """Remove the container of one instance, unless it has been resumed. Its volumes stay."""
+        if self._instances.get(instance.id) is instance:
+            del self._instances[instance.id]  # No start may claim it during the removal.
+            await self._remove(instance.id)
+
     async def inspect_first_web_replica(self) -> dict[str, Any] | None:
-        replicas = (instance for instance in self._select(None) if not instance.identity.is_worker)
+        # During a deployment, a replica may have two containers. The one that was stopped last has served.
+        replicas = (instance for instance in reversed(self._select(None)) if not instance.identity.is_worker)
         first = min(replicas, key=lambda instance: instance.identity.number, default=None)
         return await self._inspect(first.id) if first else None
 

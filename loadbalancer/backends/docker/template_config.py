@@ -49,7 +49,8 @@ def clone_template(
     if not is_own:  # The load balancer has the web service's address.
         host.update(PortBindings={}, PublishAllPorts=False)
         config.pop("MacAddress", None)
-        config.pop("Hostname", None)
+
+    # A program may keep its data under its hostname, as RabbitMQ does, so one that the service sets stays.
     config.setdefault("Hostname", identity.hostname)
     # The engine adds the labels of the image, which name the service if Compose has built it. Traefik would
     # then pool the clones with the load balancer. A label cannot be removed, but an empty one is ignored.

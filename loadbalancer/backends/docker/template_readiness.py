@@ -1,8 +1,4 @@
-"""The readiness check of a container that was cloned from a template.
-
-The engine runs a container's health check only at its interval, which is often a minute. While the container
-starts, the load balancer therefore runs that check itself.
-"""
+"""The checks of a container that was cloned from a template: its protocol, and its `healthcheck`."""
 
 import asyncio
 from typing import Any
@@ -28,31 +24,17 @@ _REMEDIES = {
 
 
 class TemplateReadinessCheck:
-    """Implements `InstanceInspector.check_ready`: a web replica must speak plain HTTP, and every container
-    must pass its health check.
+    """Implements `InstanceInspector.check_ready`: a web replica must speak plain HTTP."""
 
-    Args:
-        config: The `Config` in the container's inspect data.
-    """
-
-    def __init__(self, instance: Instance, container: DockerContainer, config: dict[str, Any]) -> None:
+    def __init__(self, instance: Instance) -> None:
         self._instance = instance
-        self._container = container
-        self._command = build_healthcheck_command(config)
-        nanoseconds = (config.get("Healthcheck") or {}).get("Timeout") or 0
-        self._timeout = nanoseconds / 1e9 or DEFAULT_TIMEOUT_SECONDS
-        self._needs_protocol_check = not (instance.identity.is_worker or instance.version.spec.is_http2)
 
     async def __call__(self) -> str:
         """Return why the container is not ready, or an empty string if it is."""
-        if self._needs_protocol_check and (problem := await self._check_protocol()):
-            return problem
-        self._needs_protocol_check = False
-        return await self._run_healthcheck() if self._command else ""
-
-    async def _check_protocol(self) -> str:
         instance = self._instance
         spec, port = instance.version.spec, instance.port
+        if instance.identity.is_worker or spec.is_http2:
+            return ""
         if not instance.host:  # The container has exited, which is about to be reported.
             return Reason("it has no address", ReasonCode.HEALTH_CHECK_REFUSED)
         try:
@@ -74,14 +56,22 @@ class TemplateReadinessCheck:
             "" if protocol is PortProtocol.HTTP else Reason(f"it {problem}", ReasonCode.HEALTH_CHECK_BROKEN)
         )
 
-    async def _run_healthcheck(self) -> str:
-        try:
-            async with asyncio.timeout(self._timeout):
-                failure = await run_health_command(self._container, self._command)
-        except TimeoutError:
-            failure = f"it did not finish within {self._timeout:g} s"
-        except BackendError as error:
-            failure = str(error)
-        return failure and Reason.from_source(failure).wrap(
-            "its healthcheck fails: ", code=ReasonCode.UNHEALTHY
-        )
+
+async def run_healthcheck(container: DockerContainer, config: dict[str, Any]) -> str:
+    """Implements `InstanceInspector.run_healthcheck`.
+
+    Args:
+        config: The `Config` in the container's inspect data.
+    """
+    timeout = (config["Healthcheck"].get("Timeout") or 0) / 1e9 or DEFAULT_TIMEOUT_SECONDS
+    try:
+        async with asyncio.timeout(timeout):
+            failure = await run_health_command(container, build_healthcheck_command(config))
+    except TimeoutError:
+        failure = f"it did not finish within {timeout:g} s"
+    except BackendError as error:
+        failure = str(error)
+
+    if not failure:
+        return ""
+    return Reason.from_source(failure).wrap("its healthcheck fails: ", code=ReasonCode.UNHEALTHY)

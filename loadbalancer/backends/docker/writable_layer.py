@@ -32,16 +32,14 @@ class ChangeKind(IntEnum):
 
 
 def runs_same_program(replica: Mapping[str, Any], replacement: Mapping[str, Any]) -> bool:
-    """Return whether a replica's files suit another container, given the inspect data of both. A file that
-    an entry point has generated from other variables would not.
+    """Return whether a replica's files suit another container of the same image, given the inspect data of
+    both. A file that an entry point has generated from other variables would not.
     """
     old = replica["Config"]
     new = replacement["Config"]
-    return (
-        replica["Image"] == replacement["Image"]
-        and all((old.get(key) or None) == (new.get(key) or None) for key in ("Entrypoint", "Cmd", "User"))
-        and {*(new.get("Env") or ())} <= {*(old.get("Env") or ())}
-    )
+    return all(
+        (old.get(key) or None) == (new.get(key) or None) for key in ("Entrypoint", "Cmd", "User")
+    ) and {*(new.get("Env") or ())} <= {*(old.get("Env") or ())}
 
 
 def select_paths(changes: Mapping[str, ChangeKind], mount_points: Collection[str]) -> dict[str, bool]:

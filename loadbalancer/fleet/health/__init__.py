@@ -10,6 +10,7 @@ The modules, in reading order:
 - `page_request`: requests one of the `check-paths` from a replica.
 - `worker`: the health checks of workers, which have no port.
 - `readiness`: waits for the readiness check that a backend gives a new instance.
+- `container_healthcheck`: decides when a new instance waits for the `healthcheck` of its Compose service.
 - `protocol_detection`: tells plain HTTP from TLS and FastCGI.
 - `log_filter`: removes heartbeat lines from a replica's output.
 """

@@ -5,6 +5,7 @@ import asyncio
 from loadbalancer.config.service_spec import HEALTH_COMMAND_RETRIES, ProcessSpec
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
+from loadbalancer.fleet.health.container_healthcheck import wait_for_healthcheck
 from loadbalancer.fleet.health.readiness import wait_for_readiness_check
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
@@ -21,9 +22,12 @@ async def wait_until_healthy(instance: Instance, worker: ProcessSpec, uptime: fl
         timeout: Seconds within which the health command must pass.
 
     Raises:
-        BackendError: The health command did not pass in time.
+        BackendError: The health command, or a required `healthcheck`, did not pass in time.
     """
     await wait_for_readiness_check(instance, timeout)
+    if instance.must_pass_healthcheck:
+        await wait_for_healthcheck(instance)
+
     if not worker.health_command:
         await asyncio.sleep(uptime)
         return

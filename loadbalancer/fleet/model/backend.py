@@ -235,13 +235,17 @@ class Backend(Protocol):
         """
 
     async def suspend(self, instance: Instance, grace: float) -> None:
-        """Like `stop`, but keep the container of a resumable instance. The replica's next `start` reuses or
-        removes it, and the next load balancer finds it as an instance that has exited.
+        """Like `stop`, but keep the container of a resumable instance. The replica's next `start` of that
+        version reuses it, and the next load balancer finds it as an instance that has exited.
         """
         await self.stop(instance, grace)
 
     async def discard(self, identity: ReplicaIdentity | None = None) -> None:
         """Remove what `suspend` has kept of one replica, or of all."""
+        return
+
+    async def discard_instance(self, instance: Instance) -> None:
+        """Remove what `suspend` has kept of one instance, unless a later one has resumed it."""
         return
 
     # Artifacts: the images, or for process replicas the folders, that the versions run

@@ -141,6 +141,8 @@ class InstanceInspector:
         check_ready: Must pass once before the instance's other health checks begin. Returns why it failed,
             or an empty string if it passed, and raises `BackendError` if it never will.
         has_remote_address: Whether the container's network is outside the load balancer's network namespace.
+        run_healthcheck: Runs the `healthcheck` of a container template once. Returns why it failed, or an
+            empty string if it passed.
     """
 
     output: OutputSource
@@ -155,6 +157,7 @@ class InstanceInspector:
     anonymous_volumes: Sequence[str] = ()
     check_ready: Callable[[], Awaitable[str]] | None = None
     has_remote_address: bool = False
+    run_healthcheck: Callable[[], Awaitable[str]] | None = None
 
 
 @add_spec_alias
@@ -174,6 +177,8 @@ class Instance:
         inherits_volumes: Whether the instance takes over the anonymous volumes of its predecessor.
         job_label: For a job that the next load balancer may adopt, what `JobRunner` then needs to know. The
             backend stores it with the instance.
+        must_pass_healthcheck: Whether the instance has yet to pass a `healthcheck` that its predecessor has
+            passed. See `fleet.health.container_healthcheck`.
     """
 
     identity: ReplicaIdentity
@@ -185,6 +190,7 @@ class Instance:
     is_output_private: bool = field(default=False, kw_only=True)
     inherits_volumes: bool = field(default=False, kw_only=True)
     job_label: str = field(default="", kw_only=True)
+    must_pass_healthcheck: bool = field(default=False, kw_only=True)
 
     # State set by the backend.
     id: str = ""
@@ -226,6 +232,10 @@ class Instance:
     """The kind of server that the instance showed itself to be before it served."""
     exposed_addresses: Sequence[str] = ()
     """The non-loopback addresses on which the instance listened at its first successful heartbeat."""
+    passes_healthcheck: bool = field(default=False, kw_only=True)
+    """Whether the `healthcheck` of the container template is known to pass."""
+    healthcheck_failure: str = field(default="", kw_only=True)
+    """Why the engine reports that this check fails, or an empty string if it does not."""
 
     # State set by the fleet.
     on_start_delay: Callable[[Reason], None] | None = field(default=None, repr=False)
@@ -299,8 +309,18 @@ class Instance:
     @property
     def probe_spec(self) -> ServiceSpec:
         """The spec that configures the instance's heartbeats. It names no external server but its own."""
-        spec, origin = self.version.spec, self.origin
-        return spec if origin is None else spec.model_copy(update={"upstream": (origin.url,)})
+        spec = self.version.spec
+        if (origin := self.origin) is not None:
+            return spec.model_copy(update={"upstream": (origin.url,)})
+
+        # A heartbeat that only opens a connection relies on the `healthcheck` to notice a hung program,
+        # because the kernel still accepts connections for it. Once that check fails, a request has to show
+        # whether the program responds at all. Any status will do.
+        if self.healthcheck_failure and spec.container_template and spec.has_connect_heartbeat:
+            template = spec.container_template.model_copy(update={"has_healthcheck": False})
+            return spec.model_copy(update={"container_template": template, "heartbeat_status": "100-599"})
+
+        return spec
 
     @property
     def missed_heartbeats(self) -> int:
@@ -423,6 +443,13 @@ class Instance:
         if is_paused:
             self.interruption.interrupt()
 
+    def record_healthcheck(self, failure: str) -> None:
+        """Record why the template's `healthcheck` fails, or with an empty string that it has passed."""
+        self.healthcheck_failure = failure
+        self.passes_healthcheck = not failure
+        if not failure:
+            self.must_pass_healthcheck = False
+
     def set_has_hostname(self, has_hostname: bool) -> None:
         """Record whether the instance holds its replica's hostname."""
         self.has_hostname = has_hostname
@@ -499,6 +526,13 @@ class Instance:
     def report_problem(self, problem: str) -> None:
         """Record why the instance is stuck in its phase."""
         self.problem = problem
+
+    def forget_healthcheck(self) -> None:
+        """Stop assuming that the template's `healthcheck` passes."""
+        self.passes_healthcheck = False
+
+    def waive_healthcheck(self) -> None:
+        self.must_pass_healthcheck = False
 
     def record_server_kind(self, kind: ServerKind) -> None:
         self.server_kind = kind

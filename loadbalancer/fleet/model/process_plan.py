@@ -6,7 +6,7 @@ from itertools import count, islice
 
 from loadbalancer.config.service_spec import ServiceVersion, format_worker_prefix
 from loadbalancer.fleet.model.instance import ReplicaIdentity
-from loadbalancer.fleet.model.replica import Replica, has_per_replica_data
+from loadbalancer.fleet.model.replica import Replica, has_per_replica_data, rank_for_keeping
 from loadbalancer.fleet.model.update_order import demands_stop_first, has_shared_storage
 
 
@@ -80,9 +80,10 @@ def plan_workers(
             continue
         members = [worker for worker in workers if worker.identity.process == name and worker.is_member]
         wanted = counts.get(name, process.replicas)
-        members.sort(key=lambda worker: worker.number)
-        if not has_per_replica_data(members):
-            members.sort(key=lambda worker: worker.serving_instance is None)
+        if has_per_replica_data(members):
+            members.sort(key=rank_for_keeping)
+        else:
+            members.sort(key=lambda worker: (worker.serving_instance is None, worker.number))
         changes.removed += members[wanted:]
         if (missing := wanted - len(members)) > 0:
             # A Procfile may have both `a_b` and `a-b`, which share a hostname prefix.

@@ -107,6 +107,8 @@ class Replica:
     """Why the replica was last replaced or ejected, or why it cannot start."""
     _reported_failure: tuple[BackendError | None, str] | None = field(default=None, init=False)
     """The failure of the last instance that went down or hung, and the `reason` that it has set."""
+    _healthcheck_version: int | None = field(default=None, init=False)
+    """The number of the version whose next instance has to pass its `healthcheck`."""
     since: datetime = field(init=False)
 
     def __post_init__(self) -> None:
@@ -259,8 +261,34 @@ class Replica:
 
     def will_resume(self, stopping: Instance) -> bool:
         """Return whether the next instance will reuse the container of a `stopping` one."""
-        is_current = stopping.version.shares_replicas_with(self.target)
-        return stopping.is_resumable and is_current and self.should_run and not self.live_instances
+        is_waiting = not any(one.version.shares_replicas_with(self.target) for one in self.live_instances)
+        return is_waiting and stopping.phase is InstancePhase.STOPPING and self.may_resume(stopping, None)
+
+    def may_resume(self, stopped: Instance, rollback_version: ServiceVersion | None) -> bool:
+        """Return whether the container of a stopped instance, with the files in it, may be needed again.
+
+        Args:
+            rollback_version: See `ReplicaSet.rollback_version`.
+        """
+        if not (stopped.is_resumable and self.should_run):
+            return False
+
+        # The replica has another container of that version, or runs this one again.
+        shares_replicas = stopped.version.shares_replicas_with
+        if any(one.id and shares_replicas(one.version) for one in self.live_instances):
+            return False
+
+        return shares_replicas(self.target) or bool(rollback_version and shares_replicas(rollback_version))
+
+    @property
+    def awaits_healthcheck(self) -> bool:
+        """Whether the serving instance has yet to pass a `healthcheck`, which its deployment waits for."""
+        return self.serving_instance is not None and self.serving_instance.must_pass_healthcheck
+
+    @property
+    def healthcheck_failure(self) -> str:
+        """Why the serving instance fails its template's `healthcheck`, or an empty string."""
+        return self.serving_instance.healthcheck_failure if self.serving_instance is not None else ""
 
     @property
     def is_draining(self) -> bool:
@@ -377,6 +405,10 @@ class Replica:
         elif (reserve := self.reserve_instance) is not None and reserve.version.number == version.number:
             self.generation = reserve.generation
 
+    def require_healthcheck(self, version: int | None) -> None:
+        """Make the next instance of a version pass its `healthcheck`. None withdraws the requirement."""
+        self._healthcheck_version = version
+
     def request_restart(self) -> None:
         """Make the reconciler replace the replica's instance with a new one of the same version."""
         self.generation += 1
@@ -407,7 +439,11 @@ class Replica:
             grace,
             has_hostname=not self.instances,  # Another instance may still hold the hostname.
             inherits_volumes=inherits_volumes,
+            must_pass_healthcheck=version.number == self._healthcheck_version,
         )
+        if instance.must_pass_healthcheck:
+            self._healthcheck_version = None  # Any later instance of the version is a restart.
+
         self.instances.append(instance)
         if self.is_recovering:
             self.restarts += 1
@@ -533,13 +569,21 @@ def has_per_replica_data(replicas: Iterable[Replica]) -> bool:
     """Return whether the replicas of a process type keep data in anonymous volumes or in their containers.
 
     That data belongs to a replica's number, so scaling in removes the highest numbers, as Compose does. A
-    replica that is down, as in a rollout, is then not the first to go.
+    replica that is starting, as in a rollout, is then not the first to go.
     """
     return any(
         replica.target.spec.container_template is not None
         or any(instance.anonymous_volumes for instance in replica.instances)
         for replica in replicas
     )
+
+
+def rank_for_keeping(replica: Replica) -> tuple[bool, int]:
+    """Return a sort key for replicas with their own data, whose count has to fall and cannot be refused.
+
+    The last ones are removed. Those that have failed come last, or the site could be left with nothing else.
+    """
+    return replica.is_recovering, replica.number
 
 
 def removes_last_healthy(members: Sequence[Replica], surplus: Sequence[Replica]) -> bool:

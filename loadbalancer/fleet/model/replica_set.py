@@ -65,6 +65,8 @@ class ReplicaSet:
         """The replicas of all other process types."""
         self.reserve_version: int | None = None
         """The version whose replaced web instances keep running, because a rollback may need them."""
+        self.rollback_version: ServiceVersion | None = None
+        """The version that returns if the running deployment fails. Its resumable containers are kept."""
         self.observers = [observer]
         self.reconcile_requested = asyncio.Event()
         self.request_reconcile = self.reconcile_requested.set
@@ -263,6 +265,13 @@ class ReplicaSet:
         self.lock.check_writer()
         if number != self.reserve_version:
             self.reserve_version = number
+            self.request_reconcile()
+
+    def set_rollback_version(self, version: ServiceVersion | None) -> None:
+        """Set `rollback_version`. The reconciler then removes the containers that no replica will resume."""
+        self.lock.check_writer()
+        if version is not self.rollback_version:
+            self.rollback_version = version
             self.request_reconcile()
 
     def record_missed_heartbeat(

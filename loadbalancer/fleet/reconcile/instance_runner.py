@@ -15,6 +15,7 @@ import structlog
 from loadbalancer.config.service_spec import ProcessSpec
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
+from loadbalancer.fleet.health.container_healthcheck import wait_for_healthcheck, wait_while_others_serve
 from loadbalancer.fleet.health.monitor import HealthMonitor, HealthProbe
 from loadbalancer.fleet.health.probe import (
     HeartbeatMiss,
@@ -124,6 +125,8 @@ class InstanceRunner:
         self._clock = asyncio.get_running_loop().time
         self._tasks: dict[Instance, SupervisedTask] = {}
         self._discards = BackgroundTasks()
+        self._suspended: dict[str, tuple[Replica, Instance]] = {}
+        """The last instance of each container that was stopped and kept, by container ID."""
         self._start_durations: deque[float] = deque(maxlen=START_HISTORY_SIZE)
         """Seconds that recent starts took until their first successful heartbeat."""
         self._error_counts: dict[Instance, int] = {}
@@ -147,6 +150,16 @@ class InstanceRunner:
         """Remove the suspended container of a replica that has left the fleet. A shutdown keeps it."""
         if replica.target.spec.container_template is not None and not self._is_closing:
             self._discards.start(self._backend.discard(replica.identity), f"discard {replica.hostname}")
+
+    def discard_unneeded(self) -> None:
+        """Remove the suspended containers that nothing will resume, as after the end of a deployment."""
+        if self._is_closing:
+            return
+
+        for replica, instance in list(self._suspended.values()):
+            if not replica.may_resume(instance, self._replica_set.rollback_version):
+                del self._suspended[instance.id]
+                self._discards.start(self._backend.discard_instance(instance), f"discard {replica.hostname}")
 
     @property
     def _is_closing(self) -> bool:
@@ -214,7 +227,7 @@ class InstanceRunner:
                 )
             self._start_durations.append(self._clock() - started_at)
             await _check_exposure(instance)
-            await wait_for_first(phase_changed, work=self._check_pages(instance))
+            await self._check_application(replica, instance, phase_changed)
         except BackendError as error:
             await self._record_failure(instance, error)
         except Exception as error:
@@ -227,6 +240,19 @@ class InstanceRunner:
             raise
         else:
             await self._mark_ready(instance)
+
+    async def _check_application(
+        self, replica: Replica, instance: Instance, phase_changed: "asyncio.Future[str]"
+    ) -> None:
+        """Wait for the `healthcheck` and the page check of a web instance that responds."""
+        if instance.is_resumable:
+            healthcheck = wait_while_others_serve(self._replica_set, replica, instance)
+            if not await wait_for_first(instance.exited, phase_changed, work=healthcheck):
+                if phase_changed.done():
+                    return
+                raise await _describe_early_exit(instance)
+
+        await wait_for_first(phase_changed, work=self._check_pages(instance))
 
     async def _mark_ready(self, instance: Instance) -> None:
         async with self._replica_set.lock.write():
@@ -242,11 +268,7 @@ class InstanceRunner:
         if await wait_for_first(instance.exited, phase_changed, work=healthy):
             await self._mark_ready(instance)
         elif not phase_changed.done():
-            exit_reason = await instance.wait_for_exit_reason(LOG_TAIL_TIMEOUT_SECONDS)
-            raise BackendError(
-                exit_reason.wrap(f"{instance.identity.hostname} exited before it was healthy: "),
-                code=ErrorCode.REPLICA_START_FAILED,
-            )
+            raise await _describe_early_exit(instance)
 
     async def _wait_for_dependencies(self, instance: Instance, timeout: float) -> None:
         def report(reason: Reason) -> None:
@@ -373,11 +395,13 @@ class InstanceRunner:
                 reason = await wait_until_unhealthy(instance, worker)
             else:
                 health = HealthMonitor(replica, instance, self._probe, self._replica_set)
-                reason = await health.watch(
-                    watch_dns_changes(self._probe, self._replica_set, replica, instance)
-                    if instance.origin
-                    else self._assign_hostname(instance)
-                )
+                if instance.origin:
+                    helpers = [watch_dns_changes(self._probe, self._replica_set, replica, instance)]
+                else:
+                    helpers = [self._assign_hostname(instance)]
+                if instance.must_pass_healthcheck:
+                    helpers.append(self._verify_healthcheck(instance))
+                reason = await health.watch(*helpers)
 
         await wait_for_first(instance.exited, instance.terminating, phase_changed, work=watch())
         if phase_changed.done():
@@ -387,6 +411,14 @@ class InstanceRunner:
             instance.allow_drain()
         has_ended = instance.terminating.done() or instance.exited.done()
         await self._record_failure(instance, _describe_end(instance) if has_ended else BackendError(reason))
+
+    async def _verify_healthcheck(self, instance: Instance) -> None:
+        """Fail a serving instance that does not pass a required `healthcheck`, and with it its deployment."""
+        try:
+            await wait_for_healthcheck(instance)
+        except BackendError as error:
+            instance.allow_drain()
+            await self._record_failure(instance, error)
 
     async def _assign_hostname(self, instance: Instance) -> None:
         """Give the instance its replica's hostname if it does not have it yet. Retry with backoff while the
@@ -536,11 +568,15 @@ class InstanceRunner:
         delays, attempts = backoff_delays(self._timing.backoff, self._timing.backoff_max), 0
         while True:
             phase_changed = instance.phase_changed
-            is_kept = replica.will_resume(instance) or (instance.is_resumable and self._is_closing)
+            is_kept = replica.may_resume(instance, self._replica_set.rollback_version) or (
+                instance.is_resumable and self._is_closing
+            )
             stop = self._backend.suspend if is_kept else self._backend.stop
             try:
                 if not await wait_for_first(self.forced_shutdown, work=stop(instance, grace)):
                     await stop(instance, 0)
+                if is_kept:
+                    self._suspended[instance.id] = replica, instance
                 return
             except BackendError as error:
                 attempts += 1
@@ -556,6 +592,14 @@ class InstanceRunner:
             await wait_for_first(phase_changed, timeout=next(delays))
             if phase_changed.done():  # The stop was requested again.
                 attempts = 0
+
+
+async def _describe_early_exit(instance: Instance) -> BackendError:
+    exit_reason = await instance.wait_for_exit_reason(LOG_TAIL_TIMEOUT_SECONDS)
+    return BackendError(
+        exit_reason.wrap(f"{instance.identity.hostname} exited before it was healthy: "),
+        code=ErrorCode.REPLICA_START_FAILED,
+    )
 
 
 async def _check_exposure(instance: Instance) -> None:

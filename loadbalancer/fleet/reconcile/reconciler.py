@@ -171,6 +171,7 @@ class Reconciler:
                         exc_info=error,
                     )
                     self._schedule_retry()
+            self._runner.discard_unneeded()
             if actions:
                 if _describe_rotation(touched) != before:
                     # Publish once per pass, so that new replicas enter the rotation together.

@@ -6,16 +6,17 @@ import sys
 from pathlib import Path
 
 from loadbalancer.app import URL_FILE_VARIABLE
+from loadbalancer.config.container_template import COMPOSE_VARIABLE
 from tests.support.harness import LoadBalancer
 
 DOCKERFILE = Path(__file__).parents[3] / "Dockerfile.lb"
 
 
-def run_health_check(url_file: Path) -> int:
+def run_health_check(url_file: Path, **variables: str) -> int:
     instructions = DOCKERFILE.read_text().replace("\\\n", "").splitlines()
     (check,) = [line for line in instructions if line.startswith("HEALTHCHECK")]
     _, *arguments = json.loads(check.partition(" CMD ")[2])
-    environment = {URL_FILE_VARIABLE: str(url_file)}
+    environment = {URL_FILE_VARIABLE: str(url_file), **variables}
     return subprocess.run([sys.executable, *arguments], env=environment, capture_output=True).returncode
 
 
@@ -25,4 +26,9 @@ def test_passes_without_replicas_and_fails_without_load_balancer(tmp_path: Path)
         url_file.write_text(f"http://127.0.0.1:{lb.port}")
         assert lb.call("GET", "/lb/health").status == 503
         assert run_health_check(url_file) == 0
+
+        # In the place of a Compose service, it reports the health of that service.
+        assert run_health_check(url_file, **{COMPOSE_VARIABLE: "1"}) != 0
+        assert lb.call("POST", "/add", {"n": 1}).status == 200
+        assert run_health_check(url_file, **{COMPOSE_VARIABLE: "1"}) == 0
     assert run_health_check(url_file) != 0

@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
-from loadbalancer.config.container_template import COMPOSE_SERVICE_KEY
+from loadbalancer.config.container_template import COMPOSE_SERVICE_KEY, CONTENT_DIGEST_KEY
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError
@@ -15,7 +15,6 @@ from loadbalancer.fleet.model.exit_reasons import describe_stop_signal
 from loadbalancer.fleet.model.instance import Instance
 from tests.support.container_templates import SECRET, image_id, make_inspect_data
 from tests.support.control.rig import ControlPlaneRig, ServiceBackend, scenario
-from tests.support.fleet.fakes import wait_until
 
 
 def build_options(web: int = 1, worker: int = 2, **config: Any) -> dict[str, Any]:
@@ -78,7 +77,7 @@ async def test_rollback_names_a_worker_that_it_stops(world: ControlPlaneRig) -> 
 
 @pytest.mark.slow
 @scenario
-async def test_scaling_in_keeps_the_first_replica_while_it_is_down(world: ControlPlaneRig) -> None:
+async def test_scaling_in_never_leaves_only_a_replica_that_is_down(world: ControlPlaneRig) -> None:
     await world.start("", backend="docker")
     await up(world, build_scaled_options(2))
     fleet = world.controllers["web"].fleet
@@ -94,8 +93,13 @@ async def test_scaling_in_keeps_the_first_replica_while_it_is_down(world: Contro
             assert refusal.value.code is ErrorCode.LAST_HEALTHY_REPLICA
         await world.settle()
         assert get_running(world).keys() == {"web-2", "web-celery-2"}
+
         await up(world, build_scaled_options(1))
-    await wait_until(lambda: get_running(world).keys() == {"web-1", "web-celery-1"}, within=300)
+        assert get_running(world).keys() == {"web-2", "web-celery-2"}
+        assert [replica.hostname for replica in (*fleet.web_members, *fleet.workers)] == [
+            "web-2",
+            "web-celery-2",
+        ]
 
 
 @pytest.mark.slow
@@ -127,6 +131,23 @@ async def test_same_service_in_another_order_is_no_change(world: ControlPlaneRig
     status, result = await up(world, build_options(Env=["B=2", "A=1"], Labels=labels))
     assert (status, result["changes"]) == (200, [])
     assert get_running(world)["web-1"].number == 1
+
+
+@scenario
+async def test_another_build_with_the_same_content_is_no_change(world: ControlPlaneRig) -> None:
+    def build_with_content(build: int, content: str) -> dict[str, Any]:
+        options = build_options(build, build + 1)
+        for table in (options, options["process"]["celery"]):
+            table["container-template"][CONTENT_DIGEST_KEY] = content
+        return options
+
+    await world.start("", backend="docker")
+    await up(world, build_with_content(1, "first"))
+    await up(world, build_with_content(3, "first"))
+    assert get_images(world) == {"web-1": image_id(1), "web-celery-1": image_id(2)}
+
+    await up(world, build_with_content(5, "second"))
+    assert get_images(world) == {"web-1": image_id(5), "web-celery-1": image_id(6)}
 
 
 @scenario

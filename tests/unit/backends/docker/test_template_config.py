@@ -7,7 +7,7 @@ import pytest
 from loadbalancer.backends.docker.container_config import build_container_config
 from loadbalancer.backends.docker.network import ReplicaNetwork
 from loadbalancer.backends.docker.template_config import add_binds
-from loadbalancer.config.container_template import ContainerTemplate
+from loadbalancer.config.container_template import CONTENT_DIGEST_KEY, ContainerTemplate
 from loadbalancer.config.service_spec import ProcessSpec, ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
@@ -56,6 +56,20 @@ def test_a_health_check_runs_only_where_it_was_meant_to(
 ) -> None:
     config = clone(make_version(Healthcheck=CHECK), replica, Healthcheck=image_check)
     assert config["Healthcheck"] == expected
+
+
+@pytest.mark.parametrize("hostname", ["node1", "9a"], ids=["a name", "the start of the container's ID"])
+def test_a_configured_hostname_stays(hostname: str) -> None:
+    version = make_version(Hostname=hostname)
+    assert {clone(version, replica)["Hostname"] for replica in (WEB, JOB, WORKER)} == {hostname}
+    assert clone(make_version(), WEB)["Hostname"] == "web-1"
+
+
+def test_a_stored_template_without_a_digest_gets_that_of_its_version() -> None:
+    stored = make_version().model_dump(mode="json", exclude_none=True) | {"image_content_digest": "content"}
+    rebuilt = ContainerTemplate.model_validate(make_inspect_data(build=2) | {CONTENT_DIGEST_KEY: "content"})
+    assert ServiceVersion.model_validate(stored).spec.templates == [rebuilt, rebuilt]
+    assert make_version().spec.container_template != rebuilt
 
 
 def test_only_a_worker_keeps_its_published_port() -> None:

@@ -4,14 +4,14 @@ import asyncio
 import ssl
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, closing
-from typing import Any, cast
+from typing import cast
 
 import pytest
 import trustme
 from aiodocker.containers import DockerContainer
 
 from loadbalancer.backends.docker import template_readiness
-from loadbalancer.backends.docker.template_readiness import TemplateReadinessCheck
+from loadbalancer.backends.docker.template_readiness import TemplateReadinessCheck, run_healthcheck
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
@@ -28,7 +28,7 @@ FASTCGI_GET_VALUES = b"\x01\x09"
 
 @asynccontextmanager
 async def serve(
-    responses: dict[bytes, bytes], tls: ssl.SSLContext | None = None, **config: Any
+    responses: dict[bytes, bytes], tls: ssl.SSLContext | None = None
 ) -> AsyncIterator[TemplateReadinessCheck]:
     """Yield the check of a replica that picks its response by the first two bytes of the request."""
 
@@ -39,7 +39,7 @@ async def serve(
     async with await asyncio.start_server(respond, "127.0.0.1", 0, ssl=tls) as server:
         instance = Instance(ReplicaIdentity("web-1", 1))
         instance.mark_started("id", "127.0.0.1", server.sockets[0].getsockname()[1])
-        yield TemplateReadinessCheck(instance, cast(DockerContainer, None), config)
+        yield TemplateReadinessCheck(instance)
 
 
 async def assert_fails_for_good(check: TemplateReadinessCheck, protocol: str) -> None:
@@ -80,7 +80,7 @@ async def test_waits_for_a_server_that_only_disconnects() -> None:
         assert await check() == ""
 
 
-async def test_waits_for_the_healthcheck(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_runs_the_healthcheck_in_a_shell(monkeypatch: pytest.MonkeyPatch) -> None:
     results = ["exited with status 1", ""]
 
     async def run(container: DockerContainer, argv: Sequence[str]) -> str:
@@ -88,6 +88,7 @@ async def test_waits_for_the_healthcheck(monkeypatch: pytest.MonkeyPatch) -> Non
         return results.pop(0)
 
     monkeypatch.setattr(template_readiness, "run_health_command", run)
-    async with serve({GET: OK}, Healthcheck={"Test": ["CMD-SHELL", "test -e /ready"]}) as check:
-        assert Reason.from_source(await check()).code is ReasonCode.UNHEALTHY
-        assert await check() == ""
+    container = cast(DockerContainer, None)
+    config = {"Healthcheck": {"Test": ["CMD-SHELL", "test -e /ready"]}}
+    assert Reason.from_source(await run_healthcheck(container, config)).code is ReasonCode.UNHEALTHY
+    assert await run_healthcheck(container, config) == ""

@@ -25,6 +25,5 @@ def test_each_change_is_copied_once_and_no_volume_is(diff: list[str], expected: 
 def test_an_edited_service_starts_without_the_files() -> None:
     replica = {"Image": "a", "Config": {"Env": ["A=1", "TOKEN=x"], "Entrypoint": []}}
     assert runs_same_program(replica, {"Image": "a", "Config": {"Env": ["A=1"], "Entrypoint": None}})
-    assert not runs_same_program(replica, {"Image": "b", "Config": {"Env": ["A=1"]}})
     assert not runs_same_program(replica, {"Image": "a", "Config": {"Env": ["A=2"]}})
     assert not runs_same_program(replica, {"Image": "a", "Config": {"Env": ["A=1"], "Cmd": ["other"]}})

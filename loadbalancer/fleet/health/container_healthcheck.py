@@ -1,0 +1,140 @@
+"""Decides when a new instance has to wait for the `healthcheck` of its Compose service.
+
+Under plain Compose, a failing check only labels a container. It may be broken, depend on a mail server, or
+call the service by name, which here leads through the load balancer. A check must therefore never make a site
+less available than it would be without the load balancer:
+
+- A new version has to pass only a check that the running version passes too. Otherwise it is rolled back.
+- A new instance stays out of rotation only while another one that passes the same check takes the requests.
+- A restart does not wait, and a replica that fails its check later stays in rotation. `status` reports it.
+"""
+
+import asyncio
+from contextlib import suppress
+
+from loadbalancer.config.service_spec import ServiceVersion
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import BackendError
+from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
+from loadbalancer.fleet.model.replica import Replica
+from loadbalancer.fleet.model.replica_set import ReplicaSet
+from loadbalancer.util.tasks import discard_tasks, start_task
+from loadbalancer.util.waiting import wait_for_first
+
+RETRY_SECONDS = 0.5
+
+
+async def require_healthchecks(replica_set: ReplicaSet, new: ServiceVersion) -> None:
+    """Before the rollout of a new version, make it pass the check of each replica that passes it now.
+
+    The engine's status cannot answer that, because it may be several intervals old.
+    """
+
+    async def compare(replica: Replica) -> None:
+        replica.require_healthcheck(None)
+        old = replica.serving_instance
+        if old is None or old.handle is None or old.handle.run_healthcheck is None:
+            return
+        if old.version.shares_replicas_with(new):
+            return
+        if not _has_same_check(old.version, new.for_process(replica.identity.process)):
+            return
+
+        # A check that is known to fail may also hang, which would delay the version that repairs it.
+        if old.healthcheck_failure:
+            return
+
+        if await old.handle.run_healthcheck():
+            old.forget_healthcheck()  # It counts as failing only when the engine has used up the retries.
+        else:
+            old.record_healthcheck("")
+            replica.require_healthcheck(new.number)
+
+    await asyncio.gather(*map(compare, replica_set.all_members()))
+
+
+async def wait_while_others_serve(replica_set: ReplicaSet, replica: Replica, instance: Instance) -> None:
+    """Return when a new web instance that responds may enter the rotation.
+
+    If `Instance.must_pass_healthcheck` is still true afterwards, nothing else can take the requests, as with
+    `stop-first`. The instance then has to pass its check while it serves.
+
+    Raises:
+        BackendError: The instance had to pass its check, and has not done so in time.
+    """
+    if instance.handle is None or instance.handle.run_healthcheck is None:
+        instance.waive_healthcheck()
+        return
+
+    is_restart = replica.is_recovering or replica.is_in_gap
+    if is_restart and not instance.must_pass_healthcheck:
+        return
+
+    if _has_passing_peer(replica_set, instance):
+        # A check that calls the service by name hangs once nothing is in rotation, so this wait cannot be a
+        # step between two runs of the check.
+        no_peer = start_task(_wait_until_no_peer_passes(replica_set, instance))
+        try:
+            await wait_for_first(no_peer, work=wait_for_healthcheck(instance))
+        finally:
+            await discard_tasks(no_peer)
+
+    # The replicas in rotation fail the check too, so it says nothing about the new version.
+    if any(other.is_in_rotation for other in replica_set.replicas):
+        instance.waive_healthcheck()
+
+
+async def wait_for_healthcheck(instance: Instance) -> None:
+    """Run an instance's check until it passes, or until the start timeout. The engine would run it only at
+    its interval, which is often a minute. The caller watches for the instance's exit.
+
+    Raises:
+        BackendError: The instance had to pass its check, and has not done so in time.
+    """
+    if instance.handle is None or instance.handle.run_healthcheck is None:
+        instance.waive_healthcheck()
+        return
+
+    timeout = instance.version.spec.start_timeout
+    failure = Reason("its healthcheck has not finished", ReasonCode.UNHEALTHY)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout):
+            while result := await instance.handle.run_healthcheck():
+                failure = Reason.from_source(result)
+                instance.report_problem(failure.wrap("not ready yet: "))
+                await asyncio.sleep(RETRY_SECONDS)
+
+        instance.record_healthcheck("")
+        instance.report_problem("")
+        return
+
+    if instance.must_pass_healthcheck:
+        raise BackendError(
+            failure.wrap(
+                f"{instance.identity.hostname} was not healthy within {timeout:g} s, although the previous "
+                "version was: ",
+                "; if it needs longer to start, increase start-timeout",
+            ),
+            code=ErrorCode.START_TIMEOUT,
+        )
+
+
+async def _wait_until_no_peer_passes(replica_set: ReplicaSet, instance: Instance) -> None:
+    while _has_passing_peer(replica_set, instance):  # noqa: ASYNC110 (a backend's report is no event)
+        await asyncio.sleep(RETRY_SECONDS)
+
+
+def _has_passing_peer(replica_set: ReplicaSet, instance: Instance) -> bool:
+    """Return whether an instance in rotation passes the same check as `instance`."""
+    peers = (replica.serving_instance for replica in replica_set.replicas if replica.is_in_rotation)
+    return any(
+        peer is not None and peer.passes_healthcheck and _has_same_check(peer.version, instance.version)
+        for peer in peers
+    )
+
+
+def _has_same_check(first: ServiceVersion, second: ServiceVersion) -> bool:
+    one = first.spec.container_template
+    other = second.spec.container_template
+    return one is not None and other is not None and one.healthcheck_command == other.healthcheck_command
