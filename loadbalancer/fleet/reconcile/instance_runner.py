@@ -29,6 +29,7 @@ from loadbalancer.fleet.model import exit_reasons
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.dependencies import ListDependencies, wait_for_dependencies
 from loadbalancer.fleet.model.instance import Instance, InstancePhase
+from loadbalancer.fleet.model.output_tail import read_instance_tail
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet
@@ -40,6 +41,8 @@ from loadbalancer.routing.upstream import Upstream
 from loadbalancer.util.backoff import backoff_delays
 from loadbalancer.util.tasks import BackgroundTasks, SupervisedTask
 from loadbalancer.util.waiting import wait_for_first
+
+_HANDLER_FAILURES = (ReasonCode.HEALTH_CHECK_BROKEN, ReasonCode.HEALTH_CHECK_BAD_STATUS)
 
 READINESS_POLL_SECONDS = 0.05
 """Heartbeat interval for an instance that is not ready yet."""
@@ -342,7 +345,12 @@ class InstanceRunner:
                     await asyncio.sleep(self._timing.interval if instance.origin else READINESS_POLL_SECONDS)
         except TimeoutError:
             reason = _explain_not_ready(last_miss, instance)
-            if reason.code is not ReasonCode.NETWORK_UNREACHABLE:
+            # A handler that panics breaks the connection or returns 500. More time does not help there, and
+            # only the output says what is wrong.
+            has_failed = isinstance(last_miss, HeartbeatMiss) and reason.code in _HANDLER_FAILURES
+            if has_failed and (output := await read_instance_tail(instance, LOG_TAIL_TIMEOUT_SECONDS)):
+                reason = Reason(reason.summary, reason.code, output)
+            elif reason.code is not ReasonCode.NETWORK_UNREACHABLE:
                 reason = reason.wrap(suffix="; if it needs longer to start, increase --start-timeout")
             raise BackendError(
                 reason.wrap(f"{instance.identity.hostname} did not pass a heartbeat within {timeout:g} s: "),
