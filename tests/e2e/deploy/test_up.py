@@ -76,7 +76,9 @@ def test_one_commit_is_one_version_and_a_rollback_restores_all_of_it(tmp_path: P
         options = f"""
             private = "{private}"
             skew-window = 0.1
+            bake = 0.1
             process.worker.command = "sh {worker}"
+            process.worker.health-command = "true"  # Without it, each start of the worker takes 5 s.
             release-command = "sh -c 'echo $KEY >> {released}'"
         """
         write_shop(shop, number, options)
