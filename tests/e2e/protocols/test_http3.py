@@ -674,6 +674,7 @@ async def test_request_survives_control_plane_restart(tmp_path: Path) -> None:
         ),
     ],
 )
+@pytest.mark.conformance  # The case with `--lane asgi` repeats no other.
 def test_rejects_invalid_option_combinations(
     options: str, code: error_codes.ErrorCode, named_option: str
 ) -> None:
