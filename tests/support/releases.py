@@ -82,6 +82,11 @@ def read_release(commit: str, *paths: str) -> dict[str, str]:
     return texts
 
 
+def read_variants(path: str, commits: Sequence[str]) -> list[str]:
+    """Return the distinct texts that a file has in some releases."""
+    return list(dict.fromkeys(read_release(commit, path)[path] for commit in commits))
+
+
 def _open_archive(commit: str, paths: Sequence[str]) -> tarfile.TarFile:
     """If the clone lacks the commit, the test is skipped, which counts as a failure in CI."""
     try:

@@ -28,7 +28,7 @@ from tests.support.releases import (
     WITH_PROCESS_TYPES,
     WITH_SERVICES,
     list_releases_since,
-    read_release,
+    read_variants,
 )
 
 pytestmark = [
@@ -36,11 +36,6 @@ pytestmark = [
     # The examples use old names. For users that is a warning, which pytest would turn into an error.
     pytest.mark.filterwarnings(r"ignore:\S+ is deprecated; use \S+$:DeprecationWarning"),
 ]
-
-
-def read_variants(path: str, commits: Sequence[str]) -> list[str]:
-    """Return the distinct texts that a file has in some releases."""
-    return list(dict.fromkeys(read_release(commit, path)[path] for commit in commits))
 
 
 def run_program(file: Path, source: str, **names: Any) -> dict[str, Any]:

@@ -1,16 +1,18 @@
-"""Executes the simulator's notebook in a Jupyter kernel."""
+"""Executes the simulator's notebook, and those of earlier releases, in a Jupyter kernel."""
 
 import ast
 import json
+import os
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 from typing import Any
 
-import pytest
+from tests.support.releases import BEFORE_1_0, ROOT, WITH_PROCESS_TYPES, list_releases_since, read_variants
 
-NOTEBOOK = Path(__file__).parents[3] / "docs" / "learning" / "simulator.ipynb"
+NOTEBOOK_PATH = "docs/learning/simulator.ipynb"
+NOTEBOOK = ROOT / NOTEBOOK_PATH
 
 # A separate process keeps the client's event loop, signal handlers and warnings away from other tests.
 EXECUTE = """
@@ -18,7 +20,7 @@ import sys
 import nbclient, nbformat
 
 last_cell, executed, sockets = sys.argv[1:]
-notebook = nbformat.read("simulator.ipynb", as_version=4)
+notebook = nbformat.read(sys.stdin, as_version=4)
 nbformat.validate(notebook)
 notebook.cells.append(nbformat.v4.new_code_cell(last_cell))
 client = nbclient.NotebookClient(notebook, startup_timeout=200)
@@ -50,22 +52,50 @@ def test_notebook_has_no_outputs() -> None:
     }
 
 
-def test_notebook_finds_and_fixes_the_race(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    executed = tmp_path / "executed.ipynb"
-    # The developer's own kernels and profiles must not take part.
-    for variable in ("JUPYTER_DATA_DIR", "JUPYTER_CONFIG_DIR", "IPYTHONDIR"):
-        monkeypatch.setenv(variable, str(tmp_path))
+def execute(notebook: str, last_cell: str, folder: Path) -> tuple[list[str], Any]:
+    """Run the text of a notebook with one more cell.
 
-    with tempfile.TemporaryDirectory() as sockets:  # `tmp_path` can be too long for a socket address.
-        command = [sys.executable, "-c", EXECUTE, RESULTS, str(executed), f"{sockets}/kernel"]
-        subprocess.run(command, cwd=NOTEBOOK.parent, check=True, timeout=280)
+    Returns:
+        The first word of each HTML result, and the value of `last_cell`.
+    """
+    executed = folder / "executed.ipynb"
+    # The developer's own kernels and profiles must not take part.
+    env = os.environ | dict.fromkeys(("JUPYTER_DATA_DIR", "JUPYTER_CONFIG_DIR", "IPYTHONDIR"), str(folder))
+
+    with tempfile.TemporaryDirectory() as sockets:  # `folder` can be too long for a socket address.
+        command = [sys.executable, "-c", EXECUTE, last_cell, str(executed), f"{sockets}/kernel"]
+        subprocess.run(
+            command, input=notebook.encode(), cwd=NOTEBOOK.parent, env=env, check=True, timeout=280
+        )
 
     outputs = [output for cell in read_code_cells(executed) for output in cell["outputs"]]
     *replays, results = [output["data"] for output in outputs if output["output_type"] == "execute_result"]
-    assert [data["text/html"][0].split()[0] for data in replays] == ["<iframe", "<iframe"]
-    assert ast.literal_eval("".join(results["text/plain"])) == {
+    tags = [data["text/html"][0].split()[0] for data in replays]
+    return tags, ast.literal_eval("".join(results["text/plain"]))
+
+
+def assert_finds_and_fixes_the_race(notebook: str, folder: Path) -> None:
+    tags, results = execute(notebook, RESULTS, folder)
+    assert tags == ["<iframe", "<iframe"]
+    assert results == {
         "first run": (True, [True, True, False]),
         "counterexample": (False, 3),
         "fixed run": True,
         "fixed search": (100, None, []),
     }
+
+
+def test_notebook_finds_and_fixes_the_race(tmp_path: Path) -> None:
+    assert_finds_and_fixes_the_race(NOTEBOOK.read_text(), tmp_path)
+
+
+def test_released_notebooks_find_and_fix_the_race(tmp_path: Path) -> None:
+    for notebook in read_variants(NOTEBOOK_PATH, list_releases_since(WITH_PROCESS_TYPES)):
+        assert_finds_and_fixes_the_race(notebook, tmp_path)
+
+
+def test_first_released_notebook_finds_both_violations(tmp_path: Path) -> None:
+    (notebook,) = read_variants("analysis/notebooks/simulator.ipynb", [BEFORE_1_0])
+    tags, verdicts = execute(notebook, "outcome.verdict.holds, own.verdict.holds", tmp_path)
+    assert tags == ["<iframe", "<iframe"]
+    assert verdicts == (False, False)
