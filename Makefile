@@ -131,7 +131,7 @@ copy-compiled:
 
 test-compiled: $(VENV)/.installed-dev
 	cd build/compiled && export PYTHONPATH="$$PWD" PATH="$(abspath $(BIN)):$$PATH" \
-		&& python -m loadbalancer --version | grep compiled \
+		&& python -m loadbalancer --version | grep -F '(compiled)' \
 		&& python -m pytest -n $(TEST_PROCESSES) --dist loadscope $(DATA_PATH_TESTS) $(ARGS)
 
 wheels: $(VENV)/.installed-dev ## build compiled wheels in dist/ for each installed CPython from 3.11 to 3.14
