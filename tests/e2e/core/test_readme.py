@@ -130,6 +130,7 @@ def read_first_event(command: str, port: int) -> str:
     return event
 
 
+@pytest.mark.long  # `tests/docker/test_compose.py` runs the same commands with containers.
 @pytest.mark.exclusive
 @pytest.mark.timeout(300)
 def test_benchmark_loses_no_request(tmp_path: Path) -> None:
