@@ -1,7 +1,7 @@
 """The whole system with containers, as `docker compose up` starts it.
 
 Its replicas have the names that users get. The tests share one project: each finds three replicas and leaves
-three, except for the last one.
+three.
 """
 
 import json
@@ -158,3 +158,5 @@ def test_scaling_up_keeps_running_replicas(project: ComposeProject) -> None:
     before = project.wait_until_up(*NAMES)
     project.run("up", "--detach", LB_REPLICAS="4")
     assert project.wait_until_up(*NAMES, "Server-4").items() >= before.items()
+
+    assert project.call("DELETE", "/rm", {"n": 1, "hostnames": ["Server-4"]}).status == 200

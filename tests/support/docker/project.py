@@ -3,6 +3,7 @@
 import os
 import subprocess
 import uuid
+from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
@@ -16,19 +17,28 @@ class ComposeProject:
 
     Args:
         service: A service of `server/` with a file `fleet.env`; empty: the sample replica.
+        checkout: The directory with the Compose file and `server/`.
         variables: Options of the load balancer, as environment variables.
     """
 
-    def __init__(self, service: str = "", **variables: str) -> None:
+    def __init__(self, service: str = "", checkout: Path = ROOT, /, **variables: str) -> None:
         self.name = f"lbtest{uuid.uuid4().hex[:8]}"
         self.fleet = f"{self.name}-{service}" if service else self.name
         self.port = free_port()
-        self._file = ("--env-file", str(ROOT / "server" / service / "fleet.env")) if service else ()
+        self._file = ("--env-file", str(checkout / "server" / service / "fleet.env")) if service else ()
+        self._checkout = checkout
         self._variables = variables
 
     def run(self, *args: str, **variables: str) -> None:
         """Run a command of Compose, with further variables."""
-        command = ["docker", "compose", "--project-directory", str(ROOT), "--project-name", self.name]
+        command = [
+            "docker",
+            "compose",
+            "--project-directory",
+            str(self._checkout),
+            "--project-name",
+            self.name,
+        ]
         environment = {**os.environ, "LB_PUBLISH": f"127.0.0.1:{self.port}", **self._variables, **variables}
         done = subprocess.run(
             [*command, *self._file, *args], capture_output=True, text=True, timeout=120, env=environment
