@@ -22,7 +22,7 @@ from loadbalancer.proxy.core.session import (
     ClientDisconnectedError,
     DownstreamSession,
 )
-from loadbalancer.proxy.core.uploads import buffers_for, wants_rest_of_body
+from loadbalancer.proxy.core.uploads import is_buffering_enabled, wants_rest_of_body
 from loadbalancer.proxy.dispatch.retry import can_retry
 from loadbalancer.proxy.dispatch.retry_state import RetryState
 from loadbalancer.proxy.dispatch.skew import (
@@ -70,7 +70,7 @@ def try_upstream(
         if channel is None:
             ensure_timeline(service, retry_state, stats, upstream, started_at)
             channel = yield from acquire_channel(session, pool, stats, upstream)
-            if buffers_for(session, upstream):
+            if is_buffering_enabled(session, upstream):
                 channel.limit_reads(RESPONSE_READ_BYTES)  # The first read of a response may go to a spool.
         _send_request(session, channel, upstream, stats)
         chunk: ResponseChunk = yield

@@ -33,8 +33,8 @@ from loadbalancer.proxy.core.session import (
 from loadbalancer.proxy.core.static_handler import serve_not_found, serve_static, wait_for_static_files
 from loadbalancer.proxy.core.uploads import (
     collect_body,
-    collects_for,
-    collects_for_rotation,
+    should_collect_before_dispatch,
+    should_collect_body,
     wait_for_short_body,
 )
 from loadbalancer.proxy.dispatch.retry_state import RetryState
@@ -105,7 +105,7 @@ def handle_request(session: DownstreamSession, request: ProxyRequest) -> Handler
         # The body comes before the upstream, so that a slow client does not occupy a replica.
         streamed_body: RequestBody | None = None
         if request.body is not None and (request.body.trailers is None or request.chunked):
-            if collects_for_rotation(session):
+            if should_collect_before_dispatch(session):
                 yield from collect_body(session, request, request.body)
             else:
                 streamed_body = request.body
@@ -139,7 +139,7 @@ def handle_request(session: DownstreamSession, request: ProxyRequest) -> Handler
                     upstream = None  # It may have left the rotation while the new middleware ran.
                 service = checked
                 route_table = context.route_table
-            elif streamed_body is not None and collects_for(session, upstream):
+            elif streamed_body is not None and should_collect_body(session, upstream):
                 # This replica was starting or busy when the request arrived, or runs another version.
                 retry_state.reset_waits()
                 yield from collect_body(session, request, streamed_body)

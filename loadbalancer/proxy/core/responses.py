@@ -20,7 +20,7 @@ from loadbalancer.proxy.core.session import (
     DownstreamSession,
 )
 from loadbalancer.proxy.core.tunnel import run_tunnel
-from loadbalancer.proxy.core.uploads import buffers_for, finish_upload, wants_rest_of_body
+from loadbalancer.proxy.core.uploads import finish_upload, is_buffering_enabled, wants_rest_of_body
 from loadbalancer.proxy.dispatch.skew import (
     MAX_HELD_BYTES,
 )
@@ -132,7 +132,7 @@ def _relay_body(
 
 def _should_read_ahead(session: DownstreamSession, head: ResponseHead) -> bool:
     upstream = session.upstream
-    return upstream is not None and buffers_for(session, upstream) and not is_live_response(head)
+    return upstream is not None and is_buffering_enabled(session, upstream) and not is_live_response(head)
 
 
 def _end_after_upload(

@@ -33,7 +33,7 @@ _BUFFERED_KINDS: Final = {
 log = structlog.get_logger(__name__)
 
 
-def buffers_for(session: DownstreamSession, upstream: Upstream) -> bool:
+def is_buffering_enabled(session: DownstreamSession, upstream: Upstream) -> bool:
     """Return whether the bodies of the session's request are buffered if it goes to `upstream`."""
     return (
         upstream.server_kind in _BUFFERED_KINDS[session.limits.buffering]
@@ -41,9 +41,9 @@ def buffers_for(session: DownstreamSession, upstream: Upstream) -> bool:
     )
 
 
-def collects_for(session: DownstreamSession, upstream: Upstream) -> bool:
+def should_collect_body(session: DownstreamSession, upstream: Upstream) -> bool:
     """Return whether the request body is stored in full before it goes to `upstream`."""
-    if not buffers_for(session, upstream):
+    if not is_buffering_enabled(session, upstream):
         return False
 
     # A resumable upload streams, so that the application keeps the received part after an interruption. Any
@@ -53,14 +53,14 @@ def collects_for(session: DownstreamSession, upstream: Upstream) -> bool:
     return request.chunked or session.limits.buffering == "on" or not is_resumable_upload(request)
 
 
-def collects_for_rotation(session: DownstreamSession) -> bool:
+def should_collect_before_dispatch(session: DownstreamSession) -> bool:
     """Return whether the request body is collected before a replica is chosen. The first replica stands for
     all, because they differ only during a deployment. The request handler checks the chosen one again.
     """
     snapshot = session.dispatcher.source.snapshot
     upstreams = snapshot.upstreams
     # Without a replica, or during maintenance, the request may be about to be rejected.
-    return len(upstreams) > 0 and collects_for(session, upstreams[0]) and not snapshot.maintenance
+    return len(upstreams) > 0 and should_collect_body(session, upstreams[0]) and not snapshot.maintenance
 
 
 def collect_body(session: DownstreamSession, request: ProxyRequest, body: RequestBody) -> HandlerSteps[None]:

@@ -254,12 +254,13 @@ class Spool:
     @property
     def max_append_bytes(self) -> int:
         """The most that the producer should read at once."""
-        if self._moves_several_blocks:
+        if self._uses_large_batches:
             return MAX_READ_BYTES
         return RESPONSE_READ_BYTES if self._is_response else REQUEST_READ_BYTES
 
     @property
-    def _moves_several_blocks(self) -> bool:
+    def _uses_large_batches(self) -> bool:
+        """Whether each read and each `take` may cover several blocks instead of one."""
         is_bursting = (
             self._burst_bytes > BURST_BYTES and self._loop.time() - self._taken_at <= BURST_GAP_SECONDS
         )
@@ -278,7 +279,7 @@ class Spool:
         if now - self._taken_at > BURST_GAP_SECONDS:
             self._burst_bytes = 0
         self._taken_at = now
-        blocks = LARGE_TAKE_BLOCKS if self._moves_several_blocks else 1
+        blocks = LARGE_TAKE_BLOCKS if self._uses_large_batches else 1
         data = self._head
         if data or self._is_reading:
             self._head = b""

@@ -103,22 +103,23 @@ class UpstreamConnector(ABC, Generic[ConnectionT, ChannelT]):
     def on_closed_before_response(self, connection: ConnectionT) -> None:
         """Called when the replica has closed a connection instead of responding to a request."""
 
-    def should_reset_discarded(self) -> bool:
-        """Count a connection that the proxy ends, and return whether to reset it instead of closing it.
+    def try_reserve_graceful_close(self) -> bool:
+        """Count a connection that the proxy ends. Return True if it may be closed, and False if it should be
+        reset.
 
         The side that closes first blocks a port for a minute, except on loopback, so a few hundred closes per
         second would use up all ports. A reset blocks none, but servers such as Python's `http.server` log a
         traceback for it. Only the closes beyond a harmless rate therefore become resets.
         """
         if not self.is_remote:
-            return False
+            return True
 
         now: float = asyncio.get_running_loop().time()
         if now - self._closes_counted_since >= 1.0:
             self._closes_counted_since = now
             self._closes = 0
         self._closes += 1
-        return self._closes > MAX_CLOSES_PER_SECOND
+        return self._closes <= MAX_CLOSES_PER_SECOND
 
     @abstractmethod
     def release(self, connection: ConnectionT) -> None:

@@ -286,10 +286,10 @@ class Http1UpstreamConnection(UpstreamChannel, BatchReceiver):
         """End a connection that the replica would have kept open."""
         self.parser.state = CLOSED
         # A reset is harmless only if both messages have arrived.
-        if not self._is_response_early and self.pool.should_reset_discarded():
-            self.transport.abort()
-        else:
+        if self._is_response_early or self.pool.try_reserve_graceful_close():
             self.transport.close()
+        else:
+            self.transport.abort()
 
     def abort(self) -> None:
         """Give up on the response. A request or tunnel direction that is complete is still delivered."""

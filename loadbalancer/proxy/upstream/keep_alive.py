@@ -11,8 +11,8 @@ from loadbalancer.routing.server_kind import ServerKind, classify_server
 from loadbalancer.routing.upstream import Upstream
 
 MAX_CONSECUTIVE_CLOSES: Final = 3
-"""A keep-alive server loses that standing when it has closed this many connections in a row after their first
-response. Any server closes one now and then.
+"""A keep-alive server is demoted to `CLOSING` when it has closed this many connections in a row after their
+first response. Any server closes one now and then.
 """
 
 # Enum member lookups are slow, so the hot path uses these constants.
@@ -28,7 +28,8 @@ class KeepAliveTracker:
         self._upstream = upstream
         self._has_checked_name = False
         self._consecutive_closes = 0
-        self._has_lost_standing = False
+        self._was_demoted = False
+        """Whether the server counted as keep-alive until it closed too many connections."""
 
     @property
     def is_reuse_safe(self) -> bool:
@@ -51,23 +52,23 @@ class KeepAliveTracker:
         """Record that the server has ended a connection with its first response."""
         self._consecutive_closes += 1
         if self._consecutive_closes >= MAX_CONSECUTIVE_CLOSES and self._upstream.server_kind is _KEEP_ALIVE:
-            self._has_lost_standing = True
+            self._was_demoted = True
             self._upstream.record_server_kind(_CLOSING)
 
     def record_reuse(self) -> None:
         """Record that the server has responded to a further request on a connection."""
         self._consecutive_closes = 0
-        self._has_lost_standing = False
+        self._was_demoted = False
         if not self.is_reuse_safe:
             self._upstream.record_server_kind(_KEEP_ALIVE)
 
     def record_kept_open(self) -> None:
         """Record that the server has left a used connection open until the proxy no longer wanted it.
 
-        This proves no keep-alive, but it gives a lost standing back. A server that closed a few connections
+        This proves no keep-alive, but it reverses a demotion. A server that closed a few connections
         while it restarted a worker could otherwise never recover if it gets only POST requests, because those
         would no longer reuse a connection.
         """
         self._consecutive_closes = 0
-        if self._has_lost_standing:
+        if self._was_demoted:
             self.record_reuse()

@@ -254,12 +254,12 @@ async def test_replica_that_stops_with_many_streams_logs_one_line() -> None:
 async def test_only_frequent_closes_of_remote_connections_become_resets() -> None:
     async with proxy_rig() as proxy:
         (pool,) = proxy.server.pools.values()
-        assert not any(pool.should_reset_discarded() for _ in range(2 * MAX_CLOSES_PER_SECOND))
+        assert all(pool.try_reserve_graceful_close() for _ in range(2 * MAX_CLOSES_PER_SECOND))
 
         pool.is_remote = True
         for _ in range(2):
-            resets = [pool.should_reset_discarded() for _ in range(MAX_CLOSES_PER_SECOND + 1)]
-            assert resets == [False] * MAX_CLOSES_PER_SECOND + [True]
+            reserved = [pool.try_reserve_graceful_close() for _ in range(MAX_CLOSES_PER_SECOND + 1)]
+            assert reserved == [True] * MAX_CLOSES_PER_SECOND + [False]
             await advance_time(1.1)
 
 
