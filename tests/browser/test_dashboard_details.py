@@ -5,6 +5,7 @@ import os
 import re
 import signal
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from playwright.async_api import Page, expect
@@ -12,8 +13,12 @@ from playwright.async_api import Page, expect
 from analysis.harness.chromium import TOLERANT_HEARTBEATS
 from loadbalancer.log_codes import LogCode
 from tests.support.browser.dashboard import action_button, open_dashboard, replica_row
-from tests.support.browser.pages import find_accessibility_violations, in_order
-from tests.support.harness import PYTHON, LoadBalancer, eventually, replica_command
+from tests.support.browser.pages import (
+    check_layout_and_accessibility,
+    find_accessibility_violations,
+    in_order,
+)
+from tests.support.harness import PYTHON, LoadBalancer, eventually, quote_path, replica_command
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
@@ -93,17 +98,29 @@ async def test_long_names_and_reasons_fit_the_row(page: Page, lb: LoadBalancer) 
         assert (whole, high < 80) == (True, True), hostname
 
 
-async def test_ten_replicas_have_distinct_colors(page: Page, lb: LoadBalancer) -> None:
-    await open_dashboard(page, lb)
-    colours = await page.evaluate(
-        """async () => {
-          const { chip } = await import("/lb/page/format.js");
-          const chips = Array.from({ length: 10 }, (_, index) => chip(index + 1));
-          document.querySelector("main").append(...chips);
-          return chips.map((each) => getComputedStyle(each).backgroundColor);
-        }"""
+async def test_ten_replicas_are_distinct_and_a_crash_is_accessible(page: Page, tmp_path: Path) -> None:
+    # While this file exists, no replacement starts, so the page keeps showing the crash.
+    blocker = tmp_path / "blocker"
+    command = (
+        f"sh -c 'while [ -e {quote_path(blocker)} ]; do sleep 0.1; done; exec {replica_command('plain')}'"
     )
-    assert len(set(colours)) == 10
+
+    with LoadBalancer(
+        "--command", command, "--start-timeout", "300", *TOLERANT_HEARTBEATS, replicas=10
+    ) as lb:
+        await open_dashboard(page, lb)
+        chips = page.locator("#rows .chip")
+        await expect(chips).to_have_count(10)
+        colors = await chips.evaluate_all("all => all.map((one) => getComputedStyle(one).backgroundColor)")
+        assert len(set(colors)) == 10
+        await check_layout_and_accessibility(page)
+
+        blocker.touch()
+        os.kill(await asyncio.to_thread(lb.pid, "Server-2"), signal.SIGKILL)
+        await expect(page.locator("#verdict")).to_have_attribute("data-level", "warn")
+        await expect(page.locator("#ring-changes")).to_contain_text("Server-2")
+        await check_layout_and_accessibility(page)
+        await page.goto("about:blank")
 
 
 async def test_rollback_is_not_shown_as_success(page: Page, lb: LoadBalancer) -> None:

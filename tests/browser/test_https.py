@@ -60,5 +60,9 @@ async def test_websocket(visit: Page) -> None:
     assert await visit.evaluate("talk()") == ["hello", 4000]
 
 
+async def test_websocket_ends_with_a_long_message_and_the_servers_code(visit: Page) -> None:
+    assert await visit.evaluate("listen(300_000)") == [300_000, 4001]
+
+
 async def test_upload_with_progress(visit: Page) -> None:
     assert await visit.evaluate(f"upload({UPLOAD_BYTES})") == [UPLOAD_BYTES, str(UPLOAD_BYTES)]

@@ -36,6 +36,13 @@ function talk() {
     socket.onerror = () => fail("the WebSocket is broken");
   });
 }
+function listen(size) {
+  return new Promise((done) => {
+    const socket = new WebSocket(`${location.origin.replace("http", "ws")}/farewell/${size}`), got = [];
+    socket.onmessage = (event) => got.push(event.data.length);
+    socket.onclose = (event) => done([...got, event.code]);
+  });
+}
 function upload(size) {
   return new Promise((done, fail) => {
     const asked = new XMLHttpRequest(); let last = 0;
@@ -95,6 +102,13 @@ async def upload() -> str:
 async def echo() -> None:
     while True:
         await websocket.send(await websocket.receive())
+
+
+@app.websocket("/farewell/<int:size>")
+async def farewell(size: int) -> None:
+    # Random text stays long although Hypercorn compresses it.
+    await websocket.send(os.urandom(size // 2).hex())
+    await websocket.close(4001)
 
 
 if __name__ == "__main__":

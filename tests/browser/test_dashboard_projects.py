@@ -1,0 +1,43 @@
+"""The dashboard's overview of a server with several projects."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+from playwright.async_api import Page, expect
+
+from tests.support.browser.pages import check_layout_and_accessibility
+from tests.support.deployments import assert_succeeds
+from tests.support.folders import write_files
+from tests.support.harness import LoadBalancer
+from tests.support.shop_project import run_in
+
+pytestmark = pytest.mark.asyncio(loop_scope="session")
+
+
+def write_project(parent: Path, name: str, services: list[str]) -> Path:
+    """Write a project of static sites, which need no replicas."""
+    config = f'[project]\nname = "{name}"\n'
+    for service in services:
+        config += f'[service.{service}]\nhost = "{service}.test"\nstatic = "public"\n'
+    return write_files(parent / name, {"lb.toml": config, "public/index.html": "hello"})
+
+
+async def test_services_are_grouped_by_project(page: Page, tmp_path: Path) -> None:
+    # Neither the order of deployment nor that of the services' names would give these groups.
+    projects = {"shop": ["assets", "store"], "blog": ["posts"]}
+
+    with LoadBalancer("--backend", "process", "--empty", replicas=None) as lb:
+        for name, services in projects.items():
+            project = write_project(tmp_path, name, services)
+            assert_succeeds(await asyncio.to_thread(run_in, project, lb, "up"))
+
+        await page.goto(f"http://127.0.0.1:{lb.port}/lb/")
+        await expect(page.locator("#services th[scope=rowgroup]")).to_have_text(["blog", "shop"])
+        for name, services in projects.items():
+            await expect(page.locator(f"tbody[data-project={name}] th[scope=row]")).to_have_text(services)
+        await check_layout_and_accessibility(page)
+
+        await page.get_by_role("link", name="store", exact=True).click()
+        await expect(page.locator("#place b")).to_have_text("store")
+        await page.goto("about:blank")
