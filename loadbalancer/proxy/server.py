@@ -16,6 +16,7 @@ from types import TracebackType
 from typing import Any, Self
 
 from loadbalancer.config.settings import Settings
+from loadbalancer.errors import UpstreamStoppedError
 from loadbalancer.net.listeners import LISTEN_BACKLOG
 from loadbalancer.proxy.core.context import ProxyContext
 from loadbalancer.proxy.downstream.admission import AdmissionControl, PendingConnection
@@ -85,6 +86,8 @@ class ProxyServer(ProxyContext):
         self._unsubscribe()
         for connection in (*self._connections, *self.rejected):
             connection.abort()
+        for upload in list(self.abandoned_uploads):
+            upload.fail(UpstreamStoppedError("the load balancer had to stop (--drain-timeout)"))
         tasks = list(self._tasks)
         for task in tasks:
             self.cancel(task)
@@ -182,6 +185,8 @@ class ProxyServer(ProxyContext):
                         await asyncio.wait(self._admission.opening)
                     if self._connections:
                         await self._no_connections.wait()
+                    if self.abandoned_uploads:
+                        await asyncio.wait(self.abandoned_uploads.values())
         finally:
             second_round.cancel()
         for upstream in (*self.pools, *self._http2_pools):

@@ -9,6 +9,7 @@ The modules, in reading order:
 - `abandoned_upload`: delivers a buffered request body after its client has left.
 - `attempt`: sends the request to one upstream, and decides whether another attempt follows.
 - `responses`: sends an upstream's response, a local response or an error to the client.
+- `slow_client`: detects a download that should be read ahead after all.
 - `session`: the handler's interface to a client's HTTP/1.1 connection or HTTP/2 or HTTP/3 stream.
 - `static_handler`: responds with a static file.
 - `navigation_vary`: sets `Vary` on the URLs of a single-page application.

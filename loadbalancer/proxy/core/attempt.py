@@ -109,7 +109,7 @@ def try_upstream(
     except ClientDisconnectedError:
         ensure_timeline(service, retry_state, stats, upstream, started_at)
         session.mark_abandoned()
-        finish_abandoned_upload(session)
+        finish_abandoned_upload(session, upstream)
         raise
     finally:
         _end_attempt(session, upstream)

@@ -172,6 +172,10 @@ class ProxyContext(CoarseClock):
         self._tasks: set[asyncio.Task[None]] = set()
         self._no_connections = asyncio.Event()
         """An event that is set when the last admitted client connection has closed."""
+        self.abandoned_uploads: dict[HandlerRunner, asyncio.Future[None]] = {}
+        """The complete uploads that are still being delivered although their clients have left. Each has a
+        future that is done when the delivery has ended.
+        """
 
     # Downstream connections
 
@@ -363,16 +367,19 @@ class ProxyContext(CoarseClock):
 
     def log_large_body(self, error: BodyTooLargeError, method: bytes, target: bytes) -> None:
         """Log a body that exceeds a limit. Unlike a client's other mistakes, the cause may be a setting."""
-        # The query string of an upload often holds a token or a signature.
-        path = target.partition(b"?")[0]
         self._large_body_log.log(
-            reason=str(error), method=method.decode("latin-1"), target=path.decode("latin-1")
+            reason=str(error), method=method.decode("latin-1"), target=format_target_for_log(target)
         )
 
     @staticmethod
     def log_internal_error(error: BaseException) -> None:
         """Log an unexpected exception, which is a bug in the load balancer rather than in a replica."""
         log.error("internal error", code=LogCode.INTERNAL_ERROR, reason=repr(error), exc_info=error)
+
+
+def format_target_for_log(target: bytes) -> str:
+    """Return a request target without its query string, which often holds a token or a signature."""
+    return target.partition(b"?")[0].decode("latin-1")
 
 
 def _local_address(transport: Any) -> bytes:

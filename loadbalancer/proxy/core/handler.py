@@ -33,6 +33,8 @@ from loadbalancer.proxy.core.session import (
 from loadbalancer.proxy.core.static_handler import serve_not_found, serve_static, wait_for_static_files
 from loadbalancer.proxy.core.uploads import (
     collect_body,
+    collect_until_pause,
+    is_short_upload,
     should_collect_before_dispatch,
     should_collect_body,
     wait_for_short_body,
@@ -109,7 +111,9 @@ def handle_request(session: DownstreamSession, request: ProxyRequest) -> Handler
                 yield from collect_body(session, request, request.body)
             else:
                 streamed_body = request.body
-                yield from wait_for_short_body(session, request, request.body)
+                yield from wait_for_short_body(session, request, streamed_body)
+                if not session.is_request_complete and is_short_upload(session):
+                    yield from collect_until_pause(session, request, streamed_body)
 
         # Each round takes one step. Any step may wait, so the next round looks at the request afresh.
         upstream = service.dispatcher.pick_first(retry_state)

@@ -15,10 +15,12 @@ from loadbalancer.errors import (
 )
 from loadbalancer.local_response import LocalResponse, response_for_error
 from loadbalancer.log_codes import LogCode
+from loadbalancer.proxy.core.context import format_target_for_log
 from loadbalancer.proxy.core.session import (
     RESPONDING,
     DownstreamSession,
 )
+from loadbalancer.proxy.core.slow_client import SlowClientDetector, watch_download
 from loadbalancer.proxy.core.tunnel import run_tunnel
 from loadbalancer.proxy.core.uploads import finish_upload, is_buffering_enabled, wants_rest_of_body
 from loadbalancer.proxy.dispatch.skew import (
@@ -98,31 +100,43 @@ def _relay_body(
     stats: RequestStats,
 ) -> HandlerSteps[None]:
     upstream = session.upstream
+    slow_client: SlowClientDetector | None = None
     is_buffering = 0 < head.length <= MAX_BUFFERED_RESPONSE_BYTES
     if is_buffering:
         session.start_buffering()
     elif not chunk.is_complete and _should_read_ahead(session, head):
         yield from _read_ahead(session, channel, head, chunk, stats)
         return
-    while chunk.trailers is None:
-        if not is_buffering:
-            send_chunk(session, channel, chunk, stats)
-            chunk = ResponseChunk()
-            session.set_deadline()
-        next_chunk: ResponseChunk | None = yield
-        if next_chunk is None:
-            is_buffering = False  # The brief wait is over.
-            continue
-        # The outcome of a gRPC call is known only from its trailers.
-        if next_chunk.health_status and upstream is not None:
-            upstream.record_answer(next_chunk.health_status)
-        if next_chunk.error is not None:
-            # A response that has started cannot be retried, so the client gets all that has arrived.
-            if next_chunk.body and not is_buffering:
-                send_chunk(session, channel, ResponseChunk(body=next_chunk.body), stats)
-            raise next_chunk.error
-        chunk.body += next_chunk.body
-        chunk.trailers = next_chunk.trailers
+    elif not chunk.is_complete:
+        slow_client = watch_download(session, head, stats)
+
+    try:
+        while chunk.trailers is None:
+            if not is_buffering:
+                send_chunk(session, channel, chunk, stats)
+                chunk = ResponseChunk()
+                session.set_deadline()
+            next_chunk: ResponseChunk | None = yield
+            if slow_client is not None and slow_client.is_slow:
+                yield from _read_ahead(session, channel, head, chunk, stats)
+                return
+            if next_chunk is None:
+                is_buffering = False  # The brief wait is over.
+                continue
+            # The outcome of a gRPC call is known only from its trailers.
+            if next_chunk.health_status and upstream is not None:
+                upstream.record_answer(next_chunk.health_status)
+            if next_chunk.error is not None:
+                # A response that has started cannot be retried, so the client gets all that has arrived.
+                if next_chunk.body and not is_buffering:
+                    send_chunk(session, channel, ResponseChunk(body=next_chunk.body), stats)
+                raise next_chunk.error
+            chunk.body += next_chunk.body
+            chunk.trailers = next_chunk.trailers
+    finally:
+        if slow_client is not None:
+            slow_client.stop()
+
     session.stop_buffering()
     if wants_rest_of_body(session, channel, head):
         yield from _end_after_upload(session, channel, chunk, stats)
@@ -165,8 +179,10 @@ def _read_ahead(
     """
     spool = session.spool_response()
     _move_to_spool(chunk, spool)
-    send_chunk(session, None, ResponseChunk(head, spool.take()), stats)
-    session.set_deadline()
+    if not session.is_responding:
+        send_chunk(session, None, ResponseChunk(head, spool.take()), stats)
+        session.set_deadline()
+
     while not chunk.is_complete:
         _send_from_spool(session, spool, stats)
         channel.set_read_paused(spool.is_full)
@@ -304,7 +320,7 @@ def handle_error(session: DownstreamSession, stats: RequestStats, error: Excepti
             code=LogCode.REQUEST_FAILED,
             reason=str(error),
             method=request.method.decode(),
-            target=request.target.decode("latin-1"),
+            target=format_target_for_log(request.target),
             request_id=request.request_id,
         )
     if not session.is_responding and not stats.is_complete:

@@ -43,6 +43,11 @@ DUPLEX_GRACE_SECONDS: Final = 5.0
 may be waiting for that end before it ends the upload.
 """
 
+UPLOAD_PAUSE_SECONDS: Final = 2.0
+"""How long the client of a short upload may be silent before the proxy stops collecting the body and streams
+it. The client may be waiting for the start of the response.
+"""
+
 T = TypeVar("T")
 
 log = structlog.get_logger(__name__)
@@ -78,6 +83,10 @@ class ClientDisconnectedError(Exception):
 
 class UploadStalledError(Exception):
     """The rest of a request body made no progress after the replica had sent its whole response."""
+
+
+class UploadPausedError(Exception):
+    """The client has been silent for `UPLOAD_PAUSE_SECONDS` while a short upload was being collected."""
 
 
 class RequestStage(Enum):
@@ -142,6 +151,7 @@ class DownstreamSession(HandlerRunner):
         "skew_retry",
         "spooled_trailers",
         "stage",
+        "streams_after_pause",
         "upstream",
     )
 
@@ -176,6 +186,8 @@ class DownstreamSession(HandlerRunner):
         """The trailers that follow `response_spool`, or None until the replica's response is complete."""
         self.is_finishing_upload = False
         """Whether the replica has sent its whole response, and the request body is still being forwarded."""
+        self.streams_after_pause = False
+        """Whether the request body is being collected only until the client pauses."""
         self.channel: UpstreamChannel | None = None
         """The upstream connection or stream on which the request was sent."""
         self.upstream: Upstream | None = None
@@ -509,6 +521,8 @@ class DownstreamSession(HandlerRunner):
             return CONTINUE_TIMEOUT_SECONDS
         if self.is_upload_blocked or self.is_request_complete:
             return math.inf  # The dispatcher and the pool have their own timeouts.
+        if self.streams_after_pause:
+            return min(UPLOAD_PAUSE_SECONDS, limits.idle_timeout)
         if self.is_finishing_upload and self.request.chunked and not self.can_receive_after_response:
             return min(DUPLEX_GRACE_SECONDS, limits.idle_timeout)
         return limits.idle_timeout
@@ -536,12 +550,14 @@ class DownstreamSession(HandlerRunner):
     def handle_request_timeout(self) -> None:
         """Handle a timeout of the current request.
 
-        If the upstream is late, fail the attempt. If the client is waiting for `100 Continue`, send it.
-        Otherwise the client is too slow, so abort the request.
+        If the upstream is late, fail the attempt. If the client is waiting for `100 Continue`, send it. If
+        it has paused a short upload, stream that. Otherwise the client is too slow, so abort the request.
         """
         channel = self.channel
         if self.is_finishing_upload:
             self.fail(UploadStalledError())
+        elif self.streams_after_pause and not self.is_write_paused:
+            self.fail(UploadPausedError())
         elif (
             channel is not None
             and self.is_waiting_on_upstream

@@ -12,6 +12,7 @@ from loadbalancer.proxy.core.session import (
     COLLECTING,
     CONNECTING,
     DownstreamSession,
+    UploadPausedError,
     UploadStalledError,
 )
 from loadbalancer.proxy.message.grpc import GrpcCall
@@ -23,6 +24,11 @@ from loadbalancer.proxy.message.response import ResponseChunk, ResponseHead
 from loadbalancer.proxy.upstream.channel import HandlerSteps, UpstreamChannel
 from loadbalancer.routing.server_kind import ServerKind, is_buffered
 from loadbalancer.routing.upstream import Upstream
+
+MAX_SHORT_UPLOAD_BYTES: Final = 1 << 20
+"""The longest body that is collected for a server that needs no buffering. A default nginx accepts no longer
+one. Collecting more would cost disk I/O, and delay a replica that processes or rejects an upload early.
+"""
 
 _BUFFERED_KINDS: Final = {
     buffering: {kind for kind in ServerKind if is_buffered(buffering, kind)}
@@ -93,6 +99,42 @@ def collect_body(session: DownstreamSession, request: ProxyRequest, body: Reques
     session.stage = CONNECTING
     if request.chunked:
         request.set_content_length(body.received_bytes)
+
+
+def is_short_upload(session: DownstreamSession) -> bool:
+    """Return whether a request is worth collecting even for a server that needs no buffering, so that the
+    application does not see it if the client aborts it.
+    """
+    if session.limits.buffering != "auto" or session.dispatcher.source.snapshot.maintenance:
+        return False
+
+    # A body without a length may be an endless stream.
+    request = session.request
+    if request.chunked or request.length > MAX_SHORT_UPLOAD_BYTES:
+        return False
+
+    # A client that sends `Expect` wants to hear from the application before it sends the body.
+    if request.info.expects_continue:
+        return False
+
+    return GrpcCall.from_request(request) is None and not is_resumable_upload(request)
+
+
+def collect_until_pause(
+    session: DownstreamSession, request: ProxyRequest, body: RequestBody
+) -> HandlerSteps[None]:
+    """Like `collect_body`, but return early if the client pauses. The rest of the body then streams.
+
+    A duplex client sends a part, and waits for the response to it. That looks the same as a client whose
+    network has failed. Waiting any longer would hide more aborted uploads, but block duplex ones forever.
+    """
+    session.streams_after_pause = True
+    try:
+        yield from collect_body(session, request, body)
+    except UploadPausedError:
+        session.stage = CONNECTING
+    finally:
+        session.streams_after_pause = False
 
 
 def wait_for_short_body(

@@ -1,7 +1,7 @@
 """Common application servers work with their default options, at least as well as behind a default nginx.
 
 Each case sends the same traffic through both proxies to one replica, and names the outcome. The load balancer
-must reach the best one, with a single exception (`STREAMING_SERVERS`). `-s` prints both outcomes.
+must reach the best one. `-s` prints both outcomes.
 """
 
 import shutil
@@ -57,15 +57,12 @@ COMMANDS = {
 REGULAR_SERVERS = {"gunicorn", "uwsgi-http-socket", "django", "uvicorn"}
 """One server of each kind. Only `make long` runs the others."""
 
-STREAMING_SERVERS = {"uvicorn", "hypercorn", "node"}
-"""These pass an upload to the application as it arrives, and the load balancer does not buffer for them. The
-application of an aborted upload therefore gets a part and then an error, whereas nginx shows it nothing.
-"""
-
 BODY = bytes(500_000)
 DOWNLOAD_BYTES = 16_000_000
 PAUSE_SECONDS = 6
 """Longer than the 4 s for which uWSGI waits on a socket."""
+STALL_SECONDS = 14
+"""Longer than the 10 s for which Puma waits on a socket."""
 
 
 @dataclass
@@ -74,6 +71,7 @@ class Site:
 
     port: int
     journal: Path
+    stall_seconds: float
 
     def connect(self) -> closing[Client]:
         return closing(open_client(self.port, "1.1"))
@@ -184,7 +182,7 @@ def slow_download(site: Site) -> str:
     with site.connect() as client:
         client.start("/download")
         assert client.read_status() == 200
-        time.sleep(PAUSE_SECONDS)
+        time.sleep(site.stall_seconds)
         return describe_size(len(read_rest(client)), DOWNLOAD_BYTES)
 
 
@@ -233,7 +231,8 @@ def sites(server: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[lis
     with LoadBalancer(*options, replicas=1, env={"JOURNAL": str(journal)}) as lb:
         address = lb.state()["Server-1"]["address"]
         with run_nginx(tmp_path_factory.mktemp("nginx"), NGINX_CONFIG, address=address) as nginx_port:
-            yield [Site(lb.port, journal), Site(nginx_port, journal)]
+            stall_seconds = PAUSE_SECONDS if server in REGULAR_SERVERS else STALL_SECONDS
+            yield [Site(port, journal, stall_seconds) for port in (lb.port, nginx_port)]
 
 
 @pytest.mark.parametrize("case", EXPECTED)
@@ -248,7 +247,4 @@ def test_default_options(server: str, sites: list[Site], case: Case) -> None:
         ours, nginx = clients.map(run, sites)
     print(f"\n{server}, {case.__name__}: {ours}; nginx: {nginx}")
 
-    if case is aborted_upload and server in STREAMING_SERVERS:
-        assert ours in ("error", "unseen"), "the application must not take the part for the whole"
-    else:
-        assert ours == EXPECTED[case]
+    assert ours == EXPECTED[case]

@@ -46,7 +46,7 @@ async def test_pipelining_pauses_reading_on_fast_path() -> None:
 
 
 async def test_slow_replica_pauses_upload() -> None:
-    async with proxy_rig() as proxy:
+    async with proxy_rig(buffering="off") as proxy:
         client = proxy.connect_client()
         client.send(UPLOAD)
         assert client.paused, "there is no connection yet"
@@ -121,7 +121,7 @@ async def test_tunnel_applies_backpressure_both_ways() -> None:
 
 
 async def test_http2_window_pauses_upload() -> None:
-    async with proxy_rig(upstream_protocol="h2c") as proxy:
+    async with proxy_rig(upstream_protocol="h2c", buffering="off") as proxy:
         proxy.use_fake_http2_transports()
         client = proxy.connect_client()
         client.send(UPLOAD.replace(b"100000", b"900000"))

@@ -109,7 +109,7 @@ async def test_skips_replica_that_goes_silent_during_connect() -> None:
 @scenario
 async def test_buffers_short_body_while_draining() -> None:
     post = EXPECTS.replace(b"Expect: 100-continue\r\n", b"")
-    async with proxy_rig() as proxy:
+    async with proxy_rig(buffering="off") as proxy:
         replica, client = proxy.add_idle_connection(), proxy.connect_client()
         client.send(post)
         await advance_time(0.2)

@@ -52,7 +52,7 @@ async def test_buffered_response_survives_write_pause() -> None:
 @scenario
 async def test_forwards_408_for_non_retryable_request() -> None:
     """RFC 9110, section 15.5.9: the replica timed out in this request, not while its connection was idle."""
-    async with proxy_rig() as proxy:
+    async with proxy_rig(buffering="off") as proxy:
         replica, client = proxy.add_idle_connection(), proxy.connect_client()
         client.send(GET)
         replica.send(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
@@ -116,7 +116,7 @@ async def test_trailing_bytes_do_not_reset_last_response() -> None:
 @scenario
 async def test_lingers_after_early_response() -> None:
     """The client may read the response only when it has sent its whole request."""
-    async with proxy_rig() as proxy:
+    async with proxy_rig(buffering="off") as proxy:
         proxy.add_idle_connection()
         client, connection = connect_non_reading_client(proxy)
         client.send(b"POST /x HTTP/1.1\r\nHost: x\r\nContent-Length: 99999\r\n\r\n")
@@ -150,7 +150,7 @@ async def test_drain_serves_first_request_of_new_connection() -> None:
 
 @scenario
 async def test_drain_finishes_when_request_body_ends() -> None:
-    async with proxy_rig() as proxy:
+    async with proxy_rig(buffering="off") as proxy:
         proxy.add_idle_connection()
         client = proxy.connect_client()
         client.send(b"POST /x HTTP/1.1\r\nHost: x\r\nContent-Length: 4\r\n\r\nha")

@@ -93,7 +93,7 @@ def test_idle_timeout_closes_http1(kind: str, request_bytes: bytes, expected: li
         await assert_fires(lambda: has_ended(client), began)
         assert parse_statuses(client.written) == expected
 
-    run_in_rig(test, kind, idle_timeout=TIMEOUT)
+    run_in_rig(test, kind, idle_timeout=TIMEOUT, buffering="off")
 
 
 @pytest.mark.parametrize("last_event", ["settings", "response", "refusal", "cancellation"])

@@ -1,5 +1,6 @@
 """When a request body is collected, what happens at the limits, and which exchanges end their connection."""
 
+import asyncio
 from pathlib import Path
 from typing import Any
 
@@ -7,7 +8,10 @@ import pytest
 from structlog.testing import capture_logs
 
 from loadbalancer.log_codes import LogCode
+from loadbalancer.proxy.core.session import UPLOAD_PAUSE_SECONDS
+from loadbalancer.proxy.core.uploads import MAX_SHORT_UPLOAD_BYTES
 from loadbalancer.proxy.http1.chunked import encode_chunk
+from loadbalancer.proxy.message.request_body import MAX_REPLAY_BYTES
 from loadbalancer.proxy.transport.spool import LARGE_TAIL_BYTES
 from loadbalancer.proxy.upstream.connector import MAX_CLOSES_PER_SECOND
 from loadbalancer.routing.server_kind import ServerKind
@@ -168,6 +172,139 @@ def test_resumable_upload_streams(buffering: str, headers: bytes, is_streamed: b
     run(main())
 
 
+@pytest.mark.parametrize(
+    ("buffering", "headers", "is_hidden"),
+    [
+        ("auto", b"Content-Length: %d\r\n\r\n" % MAX_SHORT_UPLOAD_BYTES, True),
+        ("auto", b"Content-Length: 99\r\n\r\n", True),
+        ("auto", b"Content-Length: %d\r\n\r\n" % (MAX_SHORT_UPLOAD_BYTES + 1), False),
+        ("auto", CHUNKED + b"63\r\n", False),
+        ("auto", TUS + b"Content-Length: 99\r\n\r\n", False),
+        ("auto", b"Content-Type: application/grpc\r\nContent-Length: 99\r\n\r\n", False),
+        ("auto", b"Expect: 100-continue\r\nContent-Length: 99\r\n\r\n", False),
+        ("off", b"Content-Length: 99\r\n\r\n", False),
+    ],
+)
+def test_aborted_upload_to_keep_alive_server(buffering: str, headers: bytes, is_hidden: bool) -> None:
+    async def main() -> None:
+        async with proxy_rig(buffering=buffering) as proxy:
+            client = proxy.connect_client()
+            client.send(POST + headers)
+            for _ in range(10):
+                await advance_time(UPLOAD_PAUSE_SECONDS / 2)
+                client.send(b"part")
+
+            client.disconnect(ConnectionResetError())
+            await advance_time(10)
+            assert any(replica.written for replica in proxy.upstream_transports) is not is_hidden
+
+    run(main())
+
+
+@scenario
+async def test_short_upload_that_never_continues_times_out() -> None:
+    async with proxy_rig(idle_timeout=5) as proxy:
+        client = proxy.connect_client()
+        client.send(POST + b"Content-Length: 4\r\n\r\nha")
+        await advance_time(UPLOAD_PAUSE_SECONDS + 7)
+        assert client.closed
+
+
+@pytest.mark.parametrize("size", [3, 2 * MAX_REPLAY_BYTES], ids=["without a spool", "with a spool"])
+def test_duplex_upload_with_a_length_streams_after_one_pause(size: int) -> None:
+    async def main() -> None:
+        async with proxy_rig() as proxy:
+            client = proxy.connect_client()
+            client.send(POST + b"Content-Length: %d\r\n\r\n" % (size + 6) + b"x" * size)
+            await advance_time(UPLOAD_PAUSE_SECONDS + 1.5)
+            (replica,) = proxy.upstream_transports
+            assert replica.written.partition(b"\r\n\r\n")[2] == b"x" * size
+
+            replica.send(b"HTTP/1.1 200 OK\r\n" + CHUNKED)
+            for part in (b"one", b"two"):
+                client.send(part)
+                assert replica.written.endswith(part)
+                replica.send(encode_chunk(part, None))
+                assert client.written.endswith(encode_chunk(part, None))
+
+    run(main())
+
+
+@pytest.mark.parametrize(
+    ("buffering", "header", "is_read_ahead"),
+    [
+        ("auto", b"Content-Length: 200000", True),
+        ("auto", b"Content-Length: 200000\r\nX-Accel-Buffering: no", False),
+        ("auto", b"Connection: close", False),
+        ("off", b"Content-Length: 200000", False),
+    ],
+)
+def test_stalled_download_from_keep_alive_server(buffering: str, header: bytes, is_read_ahead: bool) -> None:
+    async def main() -> None:
+        async with proxy_rig(buffering=buffering) as proxy:
+            replica = proxy.add_idle_connection()
+            client = proxy.connect_client()
+            client.send(GET)
+            replica.send(b"HTTP/1.1 200 OK\r\n%b\r\n\r\n" % header + b"a" * 100_000)
+            client.protocol.pause_writing()
+            assert replica.paused
+
+            await advance_time(7)
+            assert replica.paused is not is_read_ahead
+            if is_read_ahead:
+                replica.send(b"b" * 100_000)
+                assert proxy.upstreams[0].in_flight == 0
+
+                client.protocol.resume_writing()
+                await proxy.settle()
+                assert client.written.partition(b"\r\n\r\n")[2] == b"a" * 100_000 + b"b" * 100_000
+
+    run(main())
+
+
+@pytest.mark.parametrize("does_replica_read", [True, False])
+def test_drain_waits_for_a_complete_upload_without_a_client(does_replica_read: bool) -> None:
+    body = b"x" * (LARGE_TAIL_BYTES - 1)
+
+    async def main() -> None:
+        async with proxy_rig(buffering="on", response_timeout=60) as proxy:
+            replica = proxy.add_idle_connection()
+            replica.protocol.pause_writing()
+            client = proxy.connect_client()
+            client.send(POST + b"Content-Length: %d\r\n\r\n" % len(body) + body[:-1])
+            client.send(body[-1:])
+            await proxy.settle()
+            client.disconnect(ConnectionResetError())
+
+            drain = asyncio.create_task(proxy.server.drain(30))
+            await advance_time(10)
+            if does_replica_read:
+                replica.protocol.resume_writing()
+                await advance_time(10)
+                assert replica.written.endswith(body)
+            assert (drain.done(), proxy.upstreams[0].busy) == (False, True)
+
+            if does_replica_read:
+                replica.send(EMPTY % 200)
+                await advance_time(1)
+                assert (drain.done(), proxy.upstreams[0].busy) == (True, False)
+            await drain
+
+        assert (replica.closed, proxy.upstreams[0].busy) == (True, False)
+
+    run(main())
+
+
+async def test_failed_request_is_logged_without_its_query() -> None:
+    async with proxy_rig() as proxy:
+        replica = proxy.add_idle_connection()
+        proxy.connect_client().send(POST.replace(b"/x", b"/x?token=secret") + b"Content-Length: 0\r\n\r\n")
+        with capture_logs() as records:
+            replica.send(b"not HTTP\r\n\r\n")
+
+        assert [(record["code"], record["target"]) for record in records] == [(LogCode.REQUEST_FAILED, "/x")]
+
+
 @pytest.mark.parametrize("departure", ["close", "reset"])
 @pytest.mark.parametrize("does_replica_read", [True, False])
 def test_complete_upload_outlives_its_client(departure: str, does_replica_read: bool) -> None:
@@ -193,7 +330,7 @@ def test_complete_upload_outlives_its_client(departure: str, does_replica_read: 
             with capture_logs() as records:
                 if does_replica_read:
                     replica.protocol.resume_writing()
-                await advance_time(30)
+                await advance_time(31)
             assert replica.closed
             assert replica.written.endswith(body) is does_replica_read
             assert [record["code"] for record in records] == [LogCode.UPLOAD_ABORTED] * (
@@ -280,7 +417,7 @@ async def test_duplex_upload_streams() -> None:
 
 @scenario
 async def test_stalled_upload_after_an_early_response_is_logged() -> None:
-    async with proxy_rig(response_timeout=5) as proxy:
+    async with proxy_rig(response_timeout=5, buffering="off") as proxy:
         replica = proxy.add_idle_connection()
         client = proxy.connect_client()
         client.send(POST + b"Content-Length: 999999\r\n\r\nha")

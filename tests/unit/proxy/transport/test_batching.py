@@ -376,7 +376,7 @@ async def test_error_in_error_handler_is_isolated() -> None:
 async def test_early_response_precedes_client_eof(
     half_close: bool,
 ) -> None:
-    async with proxy_rig(half_close=half_close) as proxy:
+    async with proxy_rig(half_close=half_close, buffering="off") as proxy:
         replica, client = await serve_first_request(proxy)
         client.send(b"PUT /a HTTP/1.1\r\nHost: x\r\nContent-Length: 999999\r\n\r\n")
         await proxy.settle()
