@@ -9,6 +9,7 @@ The modules, in reading order:
 - `defaults`: the defaults and names that the client commands share with the server.
 - `option_types`: validated types for option values.
 - `option_traits`: the traits with which a declaration says how its option is treated.
+- `key_kinds`: sorts the options by what a rollback does to them.
 - `access_rules`: the traits of access controls, which say how two values combine.
 - `access_controls`: extracts, combines and compares the access controls of a service.
 - `services`: the complete configuration: global options, services and their routes.

@@ -7,6 +7,7 @@ from pydantic import AfterValidator, BaseModel, BeforeValidator, Field
 
 from loadbalancer.config.option_traits import (
     NEEDS_CONTAINERS,
+    Data,
     FileOnly,
     HoldsPath,
     NeedsBackend,
@@ -37,9 +38,10 @@ class DataOptions(BaseModel):
         NeedsBackend(("process",), "applies only to processes; for containers, use volume"),
         NeedsReplicas(),
         FileOnly(),
+        Data(),
     ] = Field((), description="process: file or directory of the folder that is kept across versions")
     shared_volume: Annotated[
-        tuple[str, ...], BeforeValidator(split_lines), NEEDS_CONTAINERS, NeedsReplicas(), FileOnly()
+        tuple[str, ...], BeforeValidator(split_lines), NEEDS_CONTAINERS, NeedsReplicas(), FileOnly(), Data()
     ] = Field(
         (),
         description="docker: source of a volume to share with another service or project",

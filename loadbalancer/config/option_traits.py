@@ -5,6 +5,9 @@ type such as `CommandLine` passes its traits on to every option that has this ty
 options alike asks `collect_traits` for them, and keeps no list of its own. `access_rules` has the traits of
 access controls.
 
+Every option of a service has a *kind*, which says what a rollback does to it. `Versioned` and
+`RequestSetting` make it part of a version. The other two kinds are `Operation` and `Data`.
+
 One trait follows from where an option is declared: a change to a field of `GlobalOptions` needs a restart.
 """
 
@@ -20,7 +23,7 @@ Trait = TypeVar("Trait")
 
 @dataclass(frozen=True)
 class Versioned:
-    """The option is part of a version, so a rollback restores its value.
+    """The option is part of a version's `ServiceSpec`, which says how to run its replicas.
 
     Args:
         field: The `ServiceSpec` field that stores the value, if its name is not the option's.
@@ -40,6 +43,26 @@ class Versioned:
     needs_deployment: bool = True
     restarts_replicas: bool = True
     belongs_to: str = ""
+
+
+@dataclass(frozen=True)
+class RequestSetting:
+    """The option is part of a version, and says how the proxy treats that version's requests. An edit of it
+    restarts no replica.
+    """
+
+
+@dataclass(frozen=True)
+class Operation:
+    """The option says how a service is operated, whichever version serves. A rollback keeps its newest value.
+
+    This kind takes precedence over `Versioned`, which then only says where the value is stored.
+    """
+
+
+@dataclass(frozen=True)
+class Data:
+    """The option says where a service's data is. Data outlives every version, so no rollback changes it."""
 
 
 @dataclass(frozen=True)

@@ -5,7 +5,7 @@ from typing import Annotated, Any
 from pydantic import BaseModel, BeforeValidator, Field
 
 from loadbalancer.config.defaults import DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
-from loadbalancer.config.option_traits import FileOnly
+from loadbalancer.config.option_traits import FileOnly, Operation
 from loadbalancer.config.option_types import SecondsOrZero, UrlPath
 
 MAX_CHECK_PATHS = 20
@@ -24,22 +24,22 @@ CheckPaths = Annotated[tuple[UrlPath, ...], Field(max_length=MAX_CHECK_PATHS), B
 class RolloutOptions(BaseModel):
     """These options are not part of a version, so a change to them deploys nothing."""
 
-    check_paths: CheckPaths | None = Field(
+    check_paths: Annotated[CheckPaths | None, Operation()] = Field(
         None,
         description="paths to request from a new version before it gets traffic, as a list or separated by "
         "spaces; off or an empty list disables the check; default: the service's root",
     )
-    canary: Annotated[int, FileOnly()] = Field(
+    canary: Annotated[int, FileOnly(), Operation()] = Field(
         DEFAULT_CANARY_PERCENT,
         ge=1,
         le=100,
         description="percentage of the replicas that get a new version first; at least one replica",
     )
-    bake: Annotated[SecondsOrZero | None, FileOnly()] = Field(
+    bake: Annotated[SecondsOrZero | None, FileOnly(), Operation()] = Field(
         None,
         description="seconds that the canaries serve before the other replicas follow; "
         "default: 10, or 1 without requests and workers",
     )
-    batch: Annotated[int, FileOnly()] = Field(
+    batch: Annotated[int, FileOnly(), Operation()] = Field(
         DEFAULT_BATCH_SIZE, ge=1, le=1000, description="number of replicas that are replaced at a time"
     )
