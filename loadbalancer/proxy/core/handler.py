@@ -6,8 +6,10 @@ in `DownstreamSession.run_in_task` when it has to await something. The request b
 `DownstreamSession.on_request_body` forwards it directly to the upstream.
 """
 
+import os
 from functools import partial
 
+from loadbalancer.config.container_template import COMPOSE_VARIABLE
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import (
     MaintenanceError,
@@ -175,13 +177,21 @@ def handle_request(session: DownstreamSession, request: ProxyRequest) -> Handler
         accounting.finish_request(request, stats)
 
 
-def _explain_missing_route(session: DownstreamSession, request: ProxyRequest) -> NoRouteError:
+def _explain_missing_route(
+    session: DownstreamSession, request: ProxyRequest
+) -> NoRouteError | NoReplicaError:
     """Count a request that no service matches, and return its error.
 
     Raises:
         AmbiguousPathError: The request has no service because its path is ambiguous.
     """
     context = session.context
+
+    # In the place of a Compose service, the load balancer gets the site's visitors before `up` has sent the
+    # service. A 404 would tell caches and crawlers that the pages are gone.
+    if not context.route_table.services and os.environ.get(COMPOSE_VARIABLE) == "1":
+        return NoReplicaError("the service is starting; try again in a moment")
+
     context.route_table.check_path(request.info.host, request.target)
     unmatched = context.counters.record_unmatched(parse_host_header(request.info.host), request.target)
     return NoRouteError(f"no service has a route for '{unmatched.host}{unmatched.path}'")
