@@ -12,12 +12,13 @@ from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet.health.probe import HeartbeatConfig, HeartbeatProber
 from loadbalancer.fleet.model.instance import Instance, InstancePhase, ReplicaIdentity
 from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.output_tail import read_instance_tail
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.reconcile.instance_runner import InstanceRunner
 from tests.support.fleet.fakes import FakeEventRecorder, make_snapshot
-from tests.support.harness import PYTHON, LoadBalancer, free_port, has_ipv6_loopback, wait_until
+from tests.support.harness import PYTHON, WAIT_TIMEOUT, LoadBalancer, free_port, has_ipv6_loopback, wait_until
 
 IDENTITY = ReplicaIdentity("Server-1", 1)
 START_TIMEOUT = 3600.0
@@ -32,6 +33,7 @@ class ReplicaStarter:
     def __init__(self, backend: ProcessBackend, prober: HeartbeatProber) -> None:
         self.backend, self.prober = backend, prober
         self.instance: Instance
+        self.output = ""
 
     async def __call__(self, program: str, time_out_when: Callable[[], bool] | None = None) -> Reason:
         """Return the address of the instance, or why it is not ready.
@@ -56,6 +58,7 @@ class ReplicaStarter:
             return timeout
 
         async def is_due() -> bool:
+            self.output = await read_instance_tail(self.instance, WAIT_TIMEOUT) or ""
             return bool(self.instance.problem and time_out_when and time_out_when())
 
         async def tried() -> bool:
@@ -100,6 +103,18 @@ async def test_slow_start_reason_names_option(start: ReplicaStarter) -> None:
     reason = await start("import time; time.sleep(600)", time_out_when=lambda: True)
     assert reason.code is ReasonCode.NOT_LISTENING
     assert "--start-timeout" in reason
+
+
+async def test_failing_handler_reason_has_its_output(start: ReplicaStarter) -> None:
+    program = (
+        "calls = iter(range(10**6)); fail = lambda self: {}[min(next(calls), 1)]; "
+        "handler = type('Handler', (http.server.BaseHTTPRequestHandler,), {'do_GET': fail}); "
+        "http.server.test(handler, port=int(os.environ['PORT']), bind='127.0.0.1')"
+    )
+    # The second error shows that the runner has seen the first heartbeat break.
+    reason = await start(program, time_out_when=lambda: "KeyError: 1" in start.output)
+    assert "KeyError" in reason.output
+    assert "--start-timeout" not in reason
 
 
 async def test_port_in_use_reason_names_variable(start: ReplicaStarter) -> None:
