@@ -109,6 +109,11 @@ def _guess_procfile(directory: Path) -> Guess | None:
 
     if not guess.build:
         guess.steps.append("set `build-command` in lb.toml if the program has dependencies to install")
+    if queue := re.search(r"\b(celery|rq|dramatiq|sidekiq)\b", text):
+        guess.steps.append(
+            f"run a broker for {queue[1]}, such as Redis, and put its address into the variables"
+        )
+
     # gunicorn reads $PORT by itself.
     reads_port = (
         "PORT" in web or re.search(r"\bgunicorn\b(?!.* (-b|--bind))", web) or _reads_port_in_go(directory)

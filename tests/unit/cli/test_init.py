@@ -129,9 +129,13 @@ def test_committed_database_is_not_persistent() -> None:
 
 
 def test_names_what_the_user_must_supply() -> None:
-    files = {"Procfile": "web: serve", "manage.py": "", "a/settings.py": "os.environ['DATABASE_URL']"}
+    files = {
+        "Procfile": "web: serve\nworker: celery",
+        "manage.py": "",
+        "a/settings.py": "os.environ['DATABASE_URL']",
+    }
     result = init({**files, "a/models.py": "photo = models.ImageField()"})
-    assert_mentions(result.stdout, "$PORT", "DATABASE_URL", "ALLOWED_HOSTS", "MEDIA_ROOT")
+    assert_mentions(result.stdout, "$PORT", "DATABASE_URL", "ALLOWED_HOSTS", "MEDIA_ROOT", "broker")
     assert_mentions(result.stderr, "absent.sock")
 
 
