@@ -22,7 +22,7 @@ class CronOptions(BaseModel):
     timezone: Annotated[str, AfterValidator(check_timezone)] = Field(
         default="UTC", description="IANA time zone of the schedule, in upper or lower case"
     )
-    command: StrictCommandLine = Field(description="command to run, without a shell")
+    command: StrictCommandLine = Field(description="command to run")
     timeout: float = Field(
         default=0.0,
         ge=0,

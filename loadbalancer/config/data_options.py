@@ -10,6 +10,7 @@ from loadbalancer.config.option_traits import (
     Data,
     FileOnly,
     HoldsPath,
+    Inheritance,
     NeedsBackend,
     NeedsReplicas,
 )
@@ -41,7 +42,13 @@ class DataOptions(BaseModel):
         Data(),
     ] = Field((), description="process: file or directory of the folder that is kept across versions")
     shared_volume: Annotated[
-        tuple[str, ...], BeforeValidator(split_lines), NEEDS_CONTAINERS, NeedsReplicas(), FileOnly(), Data()
+        tuple[str, ...],
+        BeforeValidator(split_lines),
+        NEEDS_CONTAINERS,
+        NeedsReplicas(),
+        FileOnly(),
+        Data(),
+        Inheritance.NEVER,
     ] = Field(
         (),
         description="docker: source of a volume to share with another service or project",

@@ -13,6 +13,7 @@ One trait follows from where an option is declared: a change to a field of `Glob
 
 from collections.abc import Callable, Iterator
 from dataclasses import KW_ONLY, dataclass
+from enum import Enum, auto
 from typing import Any, Literal, TypeVar, get_args
 
 from pydantic import BaseModel, SecretStr
@@ -63,6 +64,23 @@ class Operation:
 @dataclass(frozen=True)
 class Data:
     """The option says where a service's data is. Data outlives every version, so no rollback changes it."""
+
+
+class Inheritance(Enum):
+    """How a key passes from `lb.toml` to a destination, such as staging. Declare it for every key that holds
+    a secret, data or a name of production.
+    """
+
+    ALWAYS = auto()
+    """The destination gets production's value. This is the default."""
+    NEVER = auto()
+    """The key is a permission, which only the destination's own file can give."""
+    IF_REPEATED = auto()
+    """The destination's file must set the key too. The same value there says that the two share it."""
+    ON_OTHER_SERVER = auto()
+    """Like `IF_REPEATED`, for the name of something on the server, which another server does not share."""
+    BY_VARIABLE = auto()
+    """Like `IF_REPEATED`, for each variable that looks like a secret or an address."""
 
 
 @dataclass(frozen=True)
@@ -127,7 +145,9 @@ class MayHoldSecret:
 
 @dataclass(frozen=True)
 class HoldsCommand:
-    """The value is a command line, which is split into words and run without a shell."""
+    """The value is a command line, which is split into words and run without a shell. If it needs one, `up`
+    wraps it first.
+    """
 
 
 @dataclass(frozen=True)

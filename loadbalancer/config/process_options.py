@@ -10,6 +10,7 @@ from loadbalancer.config.container_template import TemplateOption
 from loadbalancer.config.option_traits import (
     NEEDS_CONTAINERS,
     NEEDS_SWARM,
+    Inheritance,
     NeedsOption,
 )
 from loadbalancer.config.option_types import Entrypoint, Seconds, SecondsOrZero, StopSignal, StrictCommandLine
@@ -67,7 +68,7 @@ class ProcessOptions(BaseModel):
     placement: Annotated[Placements | None, NEEDS_SWARM] = Field(
         default=None, description="swarm: list of placement constraints and preferences; [] allows all nodes"
     )
-    container_template: TemplateOption = Field(
+    container_template: Annotated[TemplateOption, Inheritance.IF_REPEATED] = Field(
         default=None, description="docker: template of the workers, with their own image"
     )
 

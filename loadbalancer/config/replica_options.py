@@ -17,6 +17,7 @@ from loadbalancer.config.option_traits import (
     NEEDS_SWARM,
     FileOnly,
     HoldsPath,
+    Inheritance,
     NamesSecrets,
     NeedsBackend,
     SecretMarker,
@@ -58,6 +59,7 @@ def _make_volumes_absolute(volumes: tuple[str, ...]) -> tuple[str, ...]:
 EnvVariables = Annotated[
     tuple[Annotated[str, SecretMarker(), AfterValidator(validators.check_variable)], ...],
     BeforeValidator(_normalize_pairs),
+    Inheritance.BY_VARIABLE,
 ]
 Labels = Annotated[
     tuple[Annotated[str, AfterValidator(validators.check_label)], ...], BeforeValidator(_normalize_pairs)
@@ -66,7 +68,11 @@ LogOptions = Annotated[
     tuple[Annotated[str, AfterValidator(validators.check_log_option)], ...], BeforeValidator(_normalize_pairs)
 ]
 EnvFiles = Annotated[
-    tuple[str, ...], BeforeValidator(split_lines), HoldsPath("file", read_into="env"), NamesSecrets()
+    tuple[str, ...],
+    BeforeValidator(split_lines),
+    HoldsPath("file", read_into="env"),
+    NamesSecrets(),
+    Inheritance.IF_REPEATED,
 ]
 Volumes = Annotated[
     tuple[Annotated[str, AfterValidator(validators.check_volume)], ...], BeforeValidator(split_lines)
@@ -116,6 +122,7 @@ class ReplicaOptions(BaseModel):
         Versioned("volumes", _make_volumes_absolute),
         HoldsPath("directory", base="docker-host"),
         NEEDS_CONTAINERS,
+        Inheritance.ON_OTHER_SERVER,
     ] = Field((), description="docker: volume or bind mount, as SOURCE:TARGET[:ro]")
     tmpfs: Annotated[Tmpfs, Versioned(), NEEDS_CONTAINERS] = Field(
         (), description="docker: tmpfs mount, as PATH[:OPTIONS]"
@@ -140,7 +147,9 @@ class ReplicaOptions(BaseModel):
         "default: max-size=10m and max-file=3, unless "
         "the engine sets its own",
     )
-    network: Annotated[NetworkNames, Versioned("networks"), IGNORED_WITHOUT_CONTAINERS] = Field(
+    network: Annotated[
+        NetworkNames, Versioned("networks"), IGNORED_WITHOUT_CONTAINERS, Inheritance.ON_OTHER_SERVER
+    ] = Field(
         (),
         description="docker: network for replicas to join; requests use the first; "
         "default: the load balancer's "
@@ -151,13 +160,13 @@ class ReplicaOptions(BaseModel):
         description="swarm: placement constraint or preference, such as node.role==worker or "
         "spread=node.labels.zone",
     )
-    swarm_secret: Annotated[SwarmReferences, Versioned("secrets"), NEEDS_SWARM] = Field(
-        (), description="swarm: secret to mount in replicas, as NAME[:FILE]"
-    )
-    swarm_config: Annotated[SwarmReferences, Versioned("configs"), NEEDS_SWARM] = Field(
-        (), description="swarm: config to mount in replicas, as NAME[:FILE]"
-    )
-    container_template: Annotated[TemplateOption, Versioned(), FileOnly()] = Field(
+    swarm_secret: Annotated[
+        SwarmReferences, Versioned("secrets"), NEEDS_SWARM, Inheritance.ON_OTHER_SERVER
+    ] = Field((), description="swarm: secret to mount in replicas, as NAME[:FILE]")
+    swarm_config: Annotated[
+        SwarmReferences, Versioned("configs"), NEEDS_SWARM, Inheritance.ON_OTHER_SERVER
+    ] = Field((), description="swarm: config to mount in replicas, as NAME[:FILE]")
+    container_template: Annotated[TemplateOption, Versioned(), FileOnly(), Inheritance.IF_REPEATED] = Field(
         None, description="docker: `docker inspect` data of the container that replicas are cloned from"
     )
 

@@ -9,6 +9,7 @@ from yarl import URL
 
 from loadbalancer.config.option_traits import (
     HoldsPath,
+    Inheritance,
     MayHoldSecret,
     NeedsOption,
     Versioned,
@@ -67,10 +68,12 @@ UpstreamUrls = Annotated[
 class UpstreamOptions(BaseModel):
     """Options that say how to reach servers that the load balancer does not start."""
 
-    upstream: Annotated[UpstreamUrls, Versioned(), MayHoldSecret()] = Field(
+    upstream: Annotated[UpstreamUrls, Versioned(), MayHoldSecret(), Inheritance.IF_REPEATED] = Field(
         (), description="URL of a server that runs elsewhere, to use instead of starting replicas"
     )
-    upstream_host: Annotated[str, AfterValidator(_check_host), Versioned(), NeedsOption("upstream")] = Field(
+    upstream_host: Annotated[
+        str, AfterValidator(_check_host), Versioned(), NeedsOption("upstream"), Inheritance.IF_REPEATED
+    ] = Field(
         "",
         description="Host header and TLS name for --upstream, or preserve for the client's Host; "
         "default: the client's over HTTP, the URL's over HTTPS",

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 from click.core import ParameterSource
@@ -30,6 +30,9 @@ from loadbalancer.cli.output.hints import name_keys
 from loadbalancer.cli.output.plan_notes import confirm_notes, print_notes
 from loadbalancer.cli.project.lookup import Project
 from loadbalancer.util.printable import make_printable
+
+if TYPE_CHECKING:
+    from loadbalancer.cli.project.scope import ProjectScope
 
 _COMPOSE_PARAMETERS = ("files", "env_files", "profiles", "workers", "lb_image", "pull", "remove_orphans")
 _SERVER_PARAMETERS = ("file", "destination", "url", "token")
@@ -169,6 +172,8 @@ def up(
     with explain_project_errors():
         scope = fetch_scope(project, client)
     scope.check_repository()
+    if project.destination:
+        _check_inheritance(scope, [service.name for service in services])
     for service in services:
         service.extras |= scope.describe_origin()
     for warning in (warning for service in services for warning in service.warnings):
@@ -179,6 +184,18 @@ def up(
     if not dry_run:
         confirm_notes(notes, yes=yes)
         deployment.run()
+
+
+def _check_inheritance(scope: ProjectScope, names: list[str]) -> None:
+    from loadbalancer.cli.project.destination import check_destination, list_plain_variables
+
+    for warning in check_destination(scope.project, {name: scope.is_deployed(name) for name in names}):
+        print(f"warning: {warning}", file=sys.stderr)
+
+    # Only the user knows whether a variable such as DB_NAME matters, so the first `up` lists them.
+    for name in names:
+        if not scope.is_deployed(name) and (variables := list_plain_variables(scope.project, name)):
+            print(f"note: {name}: inherits from production's env: {', '.join(variables)}", file=sys.stderr)
 
 
 @click.command(short_help="Remove a project's services.")

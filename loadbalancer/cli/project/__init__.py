@@ -9,6 +9,7 @@ The modules, in reading order:
 - `detection`: the rules of `init`, with `guess`, `python_rules` and `node_rules`.
 - `ignore_file`: the `.dockerignore` that `init` writes.
 - `file`: reads a project's file, and resolves its paths on the client.
+- `destination`: keeps a destination from inheriting the secrets, data and names of production.
 - `dates`: rejects the TOML values that JSON lacks, for `apply` too.
 - `code`: the folder or image of a project's service.
 - `deployment`: the steps of `up`.

@@ -19,6 +19,7 @@ from pydantic import BaseModel, ValidationError
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.project import code as project_code
 from loadbalancer.cli.project.dates import reject_dates
+from loadbalancer.cli.project.destination import drop_uninherited
 from loadbalancer.cli.project.detection import find_exposed_port
 from loadbalancer.cli.project.lookup import TOP_LEVEL_KEYS, Project, locate_destination
 from loadbalancer.config.command_line import find_shell_operator, is_assignment
@@ -117,6 +118,8 @@ def read_tables(project: Project) -> dict[str, ServiceTable]:
             if name in services:
                 raise ValueError(f"{file} defines the service {name} twice")
             options = normalize_keys(table, f"[service.{key}] of {file}")
+            if project.destination:
+                drop_uninherited(project, name, options)
             if "backend" in project.table:  # The server checks that it is its own.
                 options.setdefault("backend", project.table["backend"])
             services[name] = ServiceTable(name, file, options, destination=project.destination)

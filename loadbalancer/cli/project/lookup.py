@@ -7,7 +7,7 @@ import os
 import re
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -40,6 +40,8 @@ class Project:
     Args:
         table: The contents of the file, with those of the destination's file laid over them.
         is_named: Whether the user has chosen the name. Otherwise it comes from the directory.
+        production: The contents of the file alone.
+        overlay: The contents of the destination's file.
     """
 
     file: Path
@@ -48,6 +50,13 @@ class Project:
     is_named: bool = False
     server: str = ""
     destination: str = ""
+    production: Mapping[str, Any] = field(default_factory=dict)
+    overlay: Mapping[str, Any] = field(default_factory=dict)
+
+    @property
+    def has_own_server(self) -> bool:
+        """Whether this is a destination whose file names another server than production's."""
+        return bool(self.server != self.production.get("project", {}).get("server", ""))
 
     @property
     def services(self) -> dict[str, Mapping[str, Any]]:
@@ -109,11 +118,12 @@ def read_project(file: Path, destination: str = "", name: str | None = None) -> 
     table = _read_file(file, "to write one for the application in this directory, run: loadbalancer init")
     chosen = name or table.get("project", {}).get("name")
     full_name = choose_project_name(file, chosen)
+    production = table
+    overlay = {}
     if destination:
         overlay = _read_file(
             locate_destination(file, destination), f"create it with the keys that differ from {file.name}"
         )
-        _remove_shared_volumes(table)
         table = merge_tables(table, overlay)
         own_name = overlay.get("project", {}).get("name", full_name)
         if name or own_name == full_name:
@@ -122,7 +132,7 @@ def read_project(file: Path, destination: str = "", name: str | None = None) -> 
             chosen = own_name
             full_name = own_name
     server = table.get("project", {}).get("server", "")
-    return Project(file, table, full_name, bool(chosen), server, destination)
+    return Project(file, table, full_name, bool(chosen), server, destination, production, overlay)
 
 
 def locate_destination(file: Path, destination: str) -> Path:
@@ -163,15 +173,6 @@ def find_project_key_error(key: str, value: object) -> str:
     if isinstance(value, str) and re.fullmatch(pattern, value, re.ASCII) and SERVICES_PREFIX not in value:
         return ""
     return f"must be {description}"
-
-
-def _remove_shared_volumes(table: dict[str, Any]) -> None:
-    """Keep a destination from inheriting `shared-volume`, which would let it write to production's data."""
-    services = table.get("service")
-    for service in services.values() if isinstance(services, dict) else ():
-        if isinstance(service, dict):
-            service.pop("shared-volume", None)
-            service.pop("shared_volume", None)
 
 
 def _read_file(file: Path, remedy: str) -> dict[str, Any]:

@@ -102,6 +102,10 @@ class ProjectScope:
         # Release 1.1.0 recorded no origins, so what it has deployed may come from anywhere.
         return service in self._origins and not self._is_from_this_repository(service)
 
+    def is_deployed(self, service: str) -> bool:
+        """Return whether the project has deployed a service, even if `down` has removed it since."""
+        return self._projects.get(service) == self.project.name
+
     def owns(self, service: str) -> bool:
         """Return whether a service is the project's, and does not come from another file beside its own."""
         origin = self._origins.get(service)

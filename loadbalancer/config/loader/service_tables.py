@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Annotated, Any
 
 from pydantic.fields import FieldInfo
 from yarl import URL
@@ -17,6 +17,7 @@ from loadbalancer.config.loader.option_origins import (
     normalize_keys,
     suggest_name,
 )
+from loadbalancer.config.option_traits import Inheritance
 from loadbalancer.config.option_types import split_lines
 from loadbalancer.config.service_options import ServiceOptions
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
@@ -41,7 +42,9 @@ PATH_PATTERN = re.compile(r"/|(/[A-Za-z0-9._~!$&'()*+,=:@-]+)+/?")
 
 ROUTE_FIELDS = {
     "host": FieldInfo(
-        default=(), description="host to serve, such as example.org or *.example.org; default: every host"
+        annotation=Annotated[tuple[str, ...], Inheritance.IF_REPEATED],  # type: ignore[arg-type]
+        default=(),
+        description="host to serve, such as example.org or *.example.org; default: every host",
     ),
     "path": FieldInfo(default=(), description="path prefix to serve, such as /api; default: every path"),
     "strip_path": FieldInfo(

@@ -16,6 +16,7 @@ from tests.support.deployments import assert_succeeds, url_of
 from tests.support.fake_engine import FakeEngine
 from tests.support.folders import write_files
 from tests.support.harness import CommandResult, LoadBalancer, loadbalancer
+from tests.support.middleware_rig import ANN_ENTRY
 from tests.support.shop_project import describe, get
 
 SITE = '[service.web]\nhost = "shop.test"\nstatic = "public"\n'
@@ -100,6 +101,9 @@ def test_destination_shares_a_volume_only_if_its_own_file_says_so(tmp_path: Path
     table = f'[service.web]\nhost = "shop.test"\nimage = "a:1"\nreplicas = 1\nvolume = "data:/db"\n{sharing}'
     with FakeEngine(tmp_path) as engine, engine.load_balancer("--empty", replicas=None) as lb:
         write_files(shop, {"lb.toml": f"{table}\nreplica-port = {engine.replica_port}"})
+        assert run(lb, "up -d staging").error_code is ErrorCode.VOLUME_IN_USE, (
+            "although it would be the first"
+        )
         assert_succeeds(run(lb, "up"))
         containers = {*engine.containers}
         refused = run(lb, "up -d staging")
@@ -109,6 +113,22 @@ def test_destination_shares_a_volume_only_if_its_own_file_says_so(tmp_path: Path
         for line in (sharing, 'volume = "trial:/db"'):
             write_files(shop, {"lb.staging.toml": STAGING + line})
             assert_succeeds(run(lb, "up --dry-run -d staging"))
+
+
+def test_only_a_deployed_destination_may_inherit_secrets(lb: LoadBalancer, shop: Path) -> None:
+    protected = f'{SITE}basic-auth = "{ANN_ENTRY}"\n'
+    write_files(shop, {"lb.toml": protected})
+    refused = run(lb, "up -d staging")
+    assert refused.error_code is ErrorCode.MISSING_OPTION
+    assert_mentions(refused.stderr, "basic-auth", "lb.staging.toml")
+    assert get(lb, "/", "staging.test").status == 404
+
+    write_files(shop, {"lb.toml": SITE})
+    assert_succeeds(run(lb, "up -d staging"))
+    write_files(shop, {"lb.toml": protected})
+    warned = run(lb, "up -d staging")
+    assert_succeeds(warned)
+    assert_mentions(warned.stderr, "warning", "basic-auth", "lb.staging.toml")
 
 
 def test_deploy_asks_on_a_terminal_before_it_ships_the_old_code(lb: LoadBalancer, shop: Path) -> None:
