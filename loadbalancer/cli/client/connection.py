@@ -7,6 +7,8 @@ take longer than everything else that it does.
 from __future__ import annotations
 
 import copy
+import errno
+import getpass
 import os
 import re
 import ssl
@@ -14,6 +16,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Self
+from urllib.parse import urlsplit
 
 import click
 
@@ -149,7 +152,7 @@ class AdminConnection:
         """
         import aiohttp
 
-        from loadbalancer.cli.client.relay_connector import ExecError, NotListeningError
+        from loadbalancer.cli.client.relay_connector import ExecError
 
         url = self._url
         if self._service:
@@ -167,9 +170,7 @@ class AdminConnection:
                 code=ErrorCode.INVALID_URL,
             ) from None
         except ExecError as error:
-            raise (NotRunningError if isinstance(error, NotListeningError) else AdminUnavailableError)(
-                _describe_relay_error(make_printable(str(error)), url)
-            ) from None
+            raise _convert_relay_error(error, url) from None
         except (aiohttp.ClientError, OSError) as error:
             error_class = _classify_connection_error(error)
             raise error_class(_describe_connection_error(error, redact_url(url))) from None
@@ -243,11 +244,35 @@ def _classify_connection_error(error: Exception) -> type[AdminUnavailableError]:
     return ConnectionLostError if is_lost else AdminUnavailableError
 
 
+def _convert_relay_error(error: Exception, url: str) -> CommandError:
+    """Return the error of a command for an `ExecError`. Commands retry only an `AdminUnavailableError`."""
+    from loadbalancer.cli.client.relay_connector import ForbiddenError, LoginRejectedError, NotListeningError
+
+    reason = make_printable(str(error))
+    if isinstance(error, LoginRejectedError):
+        return CommandError(
+            f"the connection to {url} was lost, and a new login has failed ({reason}); run the command again",
+            code=ErrorCode.ADMIN_API_UNAVAILABLE,
+        )
+    if isinstance(error, ForbiddenError) and url.startswith(SSH_SCHEME):
+        hint = _advise_on_access(urlsplit(url).username or "USER")
+        return CommandError(
+            f"cannot connect to {url} ({reason}); {hint}", code=ErrorCode.ADMIN_API_UNAVAILABLE
+        )
+
+    error_class = NotRunningError if isinstance(error, NotListeningError) else AdminUnavailableError
+    return error_class(_describe_relay_error(reason, url))
+
+
+def _advise_on_access(user: str) -> str:
+    return f"an administrator can run this on the server: sudo usermod --append --groups loadbalancer {user}"
+
+
 def _describe_relay_error(reason: str, url: str) -> str:
     if url.startswith(SSH_SCHEME):
         return (
             f"cannot connect to {url} ({reason}); `loadbalancer setup {url.removeprefix(SSH_SCHEME)}` "
-            "installs and starts the load balancer, and gives this user access"
+            "installs or repairs the load balancer"
         )
     container = url.removeprefix(CONTAINER_SCHEME)
     return (
@@ -280,6 +305,8 @@ def _describe_connection_error(error: Exception, url: str) -> str:
             reason = "host not found"
         case TimeoutError():
             reason = f"no connection within {CONNECT_TIMEOUT_SECONDS:g} s"
+        case aiohttp.ClientConnectorError(errno=errno.EACCES) if url == f"unix:{address.SERVER_SOCKET}":
+            return f"cannot connect to {url} (permission denied); {_advise_on_access(getpass.getuser())}"
         case aiohttp.ClientConnectorError():
             reason = os.strerror(error.errno).lower() if error.errno else "no connection"
         case aiohttp.ClientResponseError():

@@ -3,9 +3,12 @@
 `relay_connector` passes this file to the Python of a container or a server, and imports `forward` for its own
 end. The file therefore uses only the standard library, and the two ends always have the same version.
 
-The client sends `CONNECT`, and the other end returns `CONNECTED` or `REFUSED`. After `CONNECTED`, each end
-sends frames, which consist of a length and that many bytes. An empty frame closes the connection. When both
-ends have sent one, the pipes are free for the next `CONNECT`.
+The other end first sends `READY`. What comes before that is not from the relay, but from a start-up file of
+the user's shell, for example.
+
+The client sends `CONNECT`, and the other end returns `CONNECTED`, `REFUSED` or `FORBIDDEN`. After
+`CONNECTED`, each end sends frames, which consist of a length and that many bytes. An empty frame closes the
+connection. When both ends have sent one, the pipes are free for the next `CONNECT`.
 """
 
 import os
@@ -16,7 +19,8 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 
-CONNECT, CONNECTED, REFUSED = b"?", b"+", b"-"
+READY = b"\0relay ready\0"
+CONNECT, CONNECTED, REFUSED, FORBIDDEN = b"?", b"+", b"-", b"!"
 
 _LENGTH = struct.Struct("!I")
 _MAX_FRAME_BYTES = 256 * 1024
@@ -76,6 +80,7 @@ def _write_all(fd: int, data: bytes) -> None:
 
 
 def _serve(path: str) -> None:
+    os.write(1, READY)
     while os.read(0, 1) == CONNECT:
         with socket.socket(socket.AF_UNIX) as connection:
             try:
@@ -83,7 +88,7 @@ def _serve(path: str) -> None:
             except (FileNotFoundError, ConnectionRefusedError):
                 os.write(1, REFUSED)
             except PermissionError:
-                sys.exit(f"this user may not open {path}")
+                os.write(1, FORBIDDEN)
             else:
                 os.write(1, CONNECTED)
                 forward(connection, 0, 1)

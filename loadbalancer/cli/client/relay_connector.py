@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import atexit
+import base64
 import os
 import socket
 import subprocess
 import sys
 import tempfile
 import threading
+import zlib
 from concurrent.futures import Future
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -23,13 +25,16 @@ import aiohttp
 from aiohttp.client_proto import ResponseHandler
 
 from loadbalancer.cli.client import relay
-from loadbalancer.cli.client.ssh import SshDestination, prepare_command
+from loadbalancer.cli.client.ssh import SshDestination, is_login_rejected, prepare_command
 
 CONNECT_TIMEOUT_SECONDS = 60.0
 """This includes an SSH login and the start of a process on a busy server."""
 
 REUSE_TIMEOUT_SECONDS = 2.0
 """How long a new connection waits for a relay to finish closing the previous one."""
+
+MAX_OUTPUT_BYTES = 8192
+"""How much of the output that precedes the relay's own is kept for an error message."""
 
 CONTAINER_USER = "65532"
 """The user that `docker-entrypoint.sh` switches to, who owns the socket."""
@@ -44,6 +49,14 @@ class ExecError(Exception):
 
 class NotListeningError(ExecError):
     """The relay runs, but nothing listens on the socket."""
+
+
+class ForbiddenError(ExecError):
+    """The relay runs, but its user may not open the socket."""
+
+
+class LoginRejectedError(ExecError):
+    """The server has rejected a new SSH login. Further attempts could get this machine banned."""
 
 
 class RelayConnector(aiohttp.BaseConnector):
@@ -90,7 +103,10 @@ def build_command(container: str, path: str) -> tuple[str, ...]:
 
 
 def _build_program(python: str, path: str) -> tuple[str, ...]:
-    return (python, "-IS", "-c", Path(relay.__file__).read_text("utf-8"), path)
+    # The source is encoded, so that it passes any login shell (see `prepare_command`).
+    encoded = base64.b64encode(zlib.compress(Path(relay.__file__).read_bytes())).decode()
+    program = f'import base64, zlib; exec(zlib.decompress(base64.b64decode("{encoded}")))'
+    return (python, "-IS", "-c", program, path)
 
 
 class _RelayProcess:
@@ -99,6 +115,7 @@ class _RelayProcess:
     def __init__(self, command: tuple[str, ...]) -> None:
         self.command = command
         self.lock = threading.Lock()
+        self._is_ready = False
         self._resources = ExitStack()
         self._errors = self._resources.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
         # Ctrl-C must not end the process, because `run` passes the first one on through it.
@@ -122,19 +139,40 @@ class _RelayProcess:
         """Return whether the socket accepted a connection.
 
         Raises:
-            ExecError: The process has ended.
+            ExecError: The process has ended, or may not open the socket.
         """
+        self._wait_until_ready()
+
         with suppress(OSError):  # The process has ended, and its output says why.
             os.write(self._output_fd, relay.CONNECT)
         answer = os.read(self._input_fd, 1)
         if answer in (relay.CONNECTED, relay.REFUSED):
             return answer == relay.CONNECTED
-        if answer:  # Docker writes some errors to standard output.
-            answer += os.read(self._input_fd, 4096)
+
+        if answer == relay.FORBIDDEN:
+            self.close()
+            raise ForbiddenError("this user may not open the admin socket")
+        raise self._close_with_error(answer)
+
+    def _wait_until_ready(self) -> None:
+        output = b""
+        while not self._is_ready:
+            data = os.read(self._input_fd, 4096)
+            if not data:
+                raise self._close_with_error(output)  # Docker writes some errors to standard output.
+            output = (output + data)[-MAX_OUTPUT_BYTES:]
+            self._is_ready = relay.READY in output
+
+    def _close_with_error(self, output: bytes) -> ExecError:
+        """Close a process that has ended, and return the error that its output describes."""
         self._errors.seek(0)
-        reason = " ".join((answer + self._errors.read()).decode(errors="replace").split())
+        reason = " ".join((output + self._errors.read()).decode(errors="replace").split())
         self.close()
-        raise ExecError(reason or f"{self.command[0]} ended without a message")
+
+        if self.command[0] == "ssh" and is_login_rejected(reason):
+            _rejections[self.command] = reason
+            return LoginRejectedError(reason)
+        return ExecError(reason or f"{self.command[0]} ended without a message")
 
     def forward(self, connection: socket.socket) -> None:
         try:
@@ -163,6 +201,9 @@ class _RelayProcess:
 _idle: list[_RelayProcess] = []
 """The relays whose connection is closed or closing."""
 
+_rejections: dict[tuple[str, ...], str] = {}
+"""The commands whose login the server has rejected, with the reason. They are not run again."""
+
 
 def _carry(command: tuple[str, ...], connection: socket.socket, connected: Future[None]) -> None:
     """Connect through a relay, report the result to `connected`, and forward until the connection ends."""
@@ -183,6 +224,8 @@ def _connect(command: tuple[str, ...]) -> _RelayProcess:
             is_connected = process.connect()
             break
     else:
+        if command in _rejections:
+            raise LoginRejectedError(_rejections[command])
         process = _RelayProcess(command)
         process.lock.acquire()
         is_connected = process.connect()

@@ -27,6 +27,14 @@ _DESTINATION = re.compile(
     r"(?:(?P<user>\w[\w.-]*)@)?(?P<host>\w[\w.-]*|\[[0-9a-fA-F:.]+\])(?::(?P<port>\d{1,5}))?", re.ASCII
 )
 
+_BARE_IPV6_DESTINATION = re.compile(r"(?P<user>[^@]*@)?(?P<host>[0-9a-fA-F]*:[0-9a-fA-F]*:[0-9a-fA-F:.]*)")
+
+# `ssh` exits with 255 whether the network or the login has failed, so only its text tells them apart.
+# OpenSSH does not translate that text.
+_REJECTED_LOGIN = re.compile(
+    r"Permission denied \(|Too many authentication failures|Host key verification failed"
+)
+
 _OPTIONS = ("-T", "-oConnectTimeout=30", "-oServerAliveInterval=15", "-oRemoteCommand=none")
 
 IDLE_SECONDS = 60
@@ -44,6 +52,10 @@ class SshDestination:
     @classmethod
     def parse(cls, text: str) -> Self:
         """Parse `[ssh://][USER@]HOST[:PORT]`, or raise `CommandError`."""
+        # As with `ssh`, an IPv6 address needs brackets only in a URL or before a port.
+        if bare := _BARE_IPV6_DESTINATION.fullmatch(text):
+            text = bare.expand(r"\g<user>[\g<host>]")
+
         match = _DESTINATION.fullmatch(text.removeprefix(SSH_SCHEME).rstrip("/"))
         if match is None or not 0 < int(match["port"] or 22) < 65536:
             raise CommandError(  # The text is not quoted, because it may contain a password.
@@ -68,10 +80,18 @@ class SshDestination:
 def prepare_command(destination: SshDestination, program: Sequence[str]) -> tuple[str, ...]:
     """Log in unless that has happened, and return the local command that runs `program` on the server.
 
+    The user's login shell parses the arguments. They must contain no newline, backslash or exclamation mark,
+    because tcsh and fish do not take those literally between quotes.
+
     Raises:
         AdminUnavailableError: The login has failed.
     """
     return (*_log_in(destination), shlex.join(program))
+
+
+def is_login_rejected(output: str) -> bool:
+    """Return whether the error output of `ssh` says that another login would fail too."""
+    return _REJECTED_LOGIN.search(output) is not None
 
 
 @cache
