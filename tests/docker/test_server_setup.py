@@ -3,21 +3,26 @@
 The tests share one server, and each leaves it serving. `TEST_SERVER_COMPILE=1` installs the compiled build.
 """
 
-import tarfile
 from collections.abc import Iterator
-from io import BytesIO
 from pathlib import Path
 
 import pytest
 
 from loadbalancer.cli.server.plan import CONFIG_FILE
-from loadbalancer.cli.server.release import pack_release
-from tests.support.docker.systemd_server import ACME_OPTIONS, LOGIN, SITE, SystemdServer, run_server
+from tests.support.docker.systemd_server import (
+    ACME_OPTIONS,
+    LOGIN,
+    SITE,
+    SystemdServer,
+    make_release,
+    run_server,
+)
 from tests.support.harness import eventually
 from tests.support.load import background_load
 
 HOME = "/var/lib/loadbalancer"
 POSTGRES = "/usr/lib/postgresql/17/bin"
+MAIN_PID = "systemctl show -p MainPID --value loadbalancer"
 URL = ("--url", f"ssh://{LOGIN}")
 
 WORKER = f"""
@@ -92,7 +97,9 @@ def assert_clean_stop(server: SystemdServer) -> None:
 
 def test_admin_api_is_private(server: SystemdServer) -> None:
     assert [server.get(path)[0] for path in ("/", "/lb/", "/lb/status", "/rep")] == [200, 404, 404, 404]
-    assert "admin.sock" in server.client("services", "--url", "ssh://guest@server.test", status=1)
+    assert "--groups loadbalancer guest" in server.client(
+        "services", "--url", "ssh://guest@server.test", status=1
+    )
     assert "Host key" in server.client("services", "--url", "ssh://admin@unknown.test", status=1)
 
 
@@ -135,10 +142,9 @@ def test_restart_waits_for_a_long_task(server: SystemdServer) -> None:
 
 def test_applications_survive_a_crash(server: SystemdServer) -> None:
     before = list_applications(server)
-    main_pid = "systemctl show -p MainPID --value loadbalancer"
-    killed = server.shell(main_pid)
+    killed = server.shell(MAIN_PID)
     server.shell(f"kill -9 {killed}")
-    eventually(lambda: server.shell(main_pid) not in ("0", killed), "systemd restarts the load balancer")
+    eventually(lambda: server.shell(MAIN_PID) not in ("0", killed), "systemd restarts the load balancer")
     wait_until_serving(server)
     assert list_applications(server) == before
 
@@ -165,13 +171,76 @@ def test_token_rotation_fails_no_request(server: SystemdServer) -> None:
     assert {*statuses} == {200}
 
 
-def make_release(folder: Path, added_line: str) -> Path:
-    """Write a copy of the sources in which `serve` runs one more line."""
-    with tarfile.open(fileobj=BytesIO(pack_release(is_compiled=False).archive)) as archive:
-        archive.extractall(folder, filter="data")
-    with (folder / "loadbalancer/app.py").open("a") as file:
-        file.write(f"{added_line}\n")
-    return folder
+def test_setup_restores_system_files_without_a_restart(server: SystemdServer) -> None:
+    unit = "/etc/systemd/system/loadbalancer.service"
+    state = f"{MAIN_PID}; cat {unit} {CONFIG_FILE}; systemctl is-enabled loadbalancer"
+    before = server.shell(state)
+    server.shell(f"systemctl disable loadbalancer; echo damaged > {unit}; systemctl daemon-reload")
+    server.shell(f"rm {CONFIG_FILE} /usr/local/bin/loadbalancer")
+
+    server.client("setup", LOGIN, "--yes")
+
+    assert server.shell(state) == before
+    assert "shop" in server.shell("loadbalancer services")
+    server.client("setup", LOGIN)  # Without --yes, this succeeds only if nothing is left to do.
+
+
+@pytest.mark.long
+def test_setup_shows_the_journal_of_a_crash_loop(server: SystemdServer) -> None:
+    # systemd calls this program active, as it does a load balancer that fails after its imports.
+    server.shell(
+        "systemctl edit --runtime --stdin loadbalancer; systemctl restart loadbalancer",
+        "[Service]\nExecStart=\nExecStart=/bin/sh -c 'sleep 8; echo the cause of the crash; exit 1'\n",
+    )
+    try:
+        assert "the cause of the crash" in server.client("setup", LOGIN, "--yes", status=1)
+    finally:
+        server.shell("rm -r /run/systemd/system/loadbalancer.service.d; systemctl daemon-reload")
+    wait_until_serving(server)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("action", ["", "systemctl stop loadbalancer"], ids=["running", "stopped"])
+def test_setup_reinstalls_a_deleted_environment(server: SystemdServer, action: str) -> None:
+    applications = list_applications(server)
+    server.shell(f"{action}\nrm -r /opt/loadbalancer/releases")
+
+    server.client("setup", LOGIN, "--yes")
+
+    wait_until_serving(server)
+    assert (list_applications(server) == applications) == (not action)
+    server.client("setup", LOGIN)
+
+
+@pytest.mark.long
+def test_library_update_fails_no_request(server: SystemdServer) -> None:
+    server.apt("update")
+    server.apt("install needrestart")
+    server.shell("echo '$nrconf{restart} = q(a);' > /etc/needrestart/conf.d/automatic.conf")
+    applications = list_applications(server)
+    old = server.shell("pgrep --newest -u loadbalancer -f 'loadbalancer serve'")
+
+    with background_load(lambda: server.get()[0], clients=1) as statuses:
+        assert "restart.d/loadbalancer.service" in server.apt("install --reinstall libssl3t64")
+        servers = "pgrep -u loadbalancer -f 'loadbalancer serve'"
+        eventually(lambda: old not in server.shell(servers).split(), "a new process serves")
+    server.apt("remove needrestart")
+
+    print(f"{len(statuses)} requests")
+    assert set(statuses) == {200}
+    assert list_applications(server) == applications
+
+
+@pytest.mark.long
+def test_any_login_shell_works(server: SystemdServer) -> None:
+    server.apt("update")
+    server.apt("install tcsh")
+    server.shell("printf 'echo -n Welcome' > /home/admin/.tcshrc; chsh -s /usr/bin/tcsh admin")
+    try:
+        assert "shop" in server.client("services", *URL)
+        server.client("setup", LOGIN)
+    finally:
+        server.shell("chsh -s /bin/bash admin")
 
 
 @pytest.mark.long

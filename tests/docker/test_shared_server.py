@@ -124,3 +124,14 @@ def test_down_frees_only_its_own_host(server: SystemdServer) -> None:
     write_compose_file(server.folder / "blog", {"host": "blog.example.com"})
     server.client("up", project="blog")
     wait_until_serving(server)
+
+
+def test_setup_names_the_fault_of_docker_and_starts_it(server: SystemdServer) -> None:
+    server.shell("systemctl stop docker.socket docker; echo 'no JSON' > /etc/docker/daemon.json")
+    try:
+        assert "daemon.json" in server.client("setup", LOGIN, "--yes", status=1)
+    finally:
+        server.shell("rm /etc/docker/daemon.json")
+
+    server.client("setup", LOGIN, "--yes")
+    eventually(lambda: server.get()[0] == 200, "the site serves again", 300)

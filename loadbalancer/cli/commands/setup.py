@@ -2,6 +2,7 @@
 
 import os
 import sys
+from collections.abc import Sequence
 
 import click
 
@@ -24,7 +25,8 @@ from loadbalancer.cli.errors import CommandError
 def setup(server: str | None, dry_run: bool, yes: bool, **options: str | None) -> None:
     """Install this release on a Debian or Ubuntu server over SSH, or on this machine if you name none.
 
-    Run it again to upgrade the server without downtime. Options that you leave out keep their values.
+    Run it again to upgrade the server without downtime, or to repair it. Options that you leave out keep
+    their values.
     """
     from loadbalancer.cli.client.ssh import SshDestination
     from loadbalancer.cli.server.plan import NEW_SERVER, check_options, make_plan
@@ -40,20 +42,31 @@ def setup(server: str | None, dry_run: bool, yes: bool, **options: str | None) -
         return
 
     shell = ServerShell.open(destination)
-    facts = shell.inspect()
+    facts = shell.check()
     plan = make_plan(facts, release, given)
     if not plan.steps:
         print(f"Release {release.name} is already serving on {shell.name}. Nothing was changed.")
+        _print_notes(plan.notes)
         return
+
     print(f"On {shell.name}, setup will:", *(f"  {step}" for step in plan.steps), sep="\n", flush=True)
+    _print_notes(plan.notes)
     if not yes:
         _confirm()
+
     shell.install(plan)
     print(f"Release {release.name} is serving on {shell.name}.")
     if not facts.release:
         address = f"{SSH_SCHEME}{destination}" if destination else f"unix:{SERVER_SOCKET}"
         first = "" if destination or facts.has_access else "log in again, and "
-        print(f"To deploy a project, {first}run in its directory: loadbalancer init --server {address}")
+        has_https = "acme-email" in given or "acme-email" in facts.options
+        command = f"loadbalancer init --server {address}{' --host DOMAIN' if has_https else ''}"
+        print(f"To deploy a project, {first}run in its directory: {command}")
+
+
+def _print_notes(notes: Sequence[str]) -> None:
+    for note in notes:
+        print(f"note: {note}", flush=True)
 
 
 def _confirm() -> None:

@@ -7,6 +7,7 @@ echo "system_version=$VERSION_ID"
 [ -d /run/systemd/system ] || exit 0
 echo systemd
 command -v dockerd >/dev/null && echo docker
+[ -e /snap/bin/docker ] && echo snap_docker
 is_member() { [ "${SUDO_USER:-root}" = root ] || id -nG "$SUDO_USER" | tr ' ' '\n' | grep -qx "$1"; }
 is_member loadbalancer && echo access
 is_member docker && echo docker_access
@@ -14,16 +15,27 @@ is_member docker && echo docker_access
 # The state 0A is LISTEN, and the ports are hexadecimal.
 cat /proc/net/tcp /proc/net/tcp6 2>/dev/null | awk '$4 == "0A" { sub(/.*:/, "", $2); print "port=" $2 }'
 
+# Any part of an installation may be missing, so each of these parts shows that `setup` has been here.
 unit=$(systemctl show --property FragmentPath --value loadbalancer.service)
-[ -n "$unit" ] && ! grep -q "^ExecStart=$PREFIX/current/" "$unit" && echo "conflict=$unit"
-[ -e "$PREFIX" ] && [ ! -d "$PREFIX/releases" ] && echo "conflict=$PREFIX"
+is_own_unit() { grep -qs "^ExecStart=$PREFIX/current/" "$unit"; }
+is_own_installation() { [ -d "$PREFIX/releases" ] || [ -L "$PREFIX/last-good" ] || is_own_unit; }
+
+# A unit that starts no load balancer at all is damaged, and `setup` may replace it.
+if [ -n "$unit" ] && ! is_own_unit; then
+  is_own_installation && ! grep -qs '^ExecStart=.*loadbalancer serve' "$unit" || echo "conflict=$unit"
+fi
+[ -e "$PREFIX" ] && ! is_own_installation && echo "conflict=$PREFIX"
 [ -e "$LAUNCHER" ] && [ "$(readlink "$LAUNCHER")" != "$PREFIX/current/bin/loadbalancer" ] && echo "conflict=$LAUNCHER"
 home=$(getent passwd loadbalancer | cut -d: -f6)
 [ -n "$home" ] && [ "$home" != "$STATE" ] && echo "conflict=the user loadbalancer"
-[ -z "$home" ] && [ -e "$STATE" ] && echo "conflict=$STATE"
+[ -z "$home" ] && [ -e "$STATE" ] && ! is_own_installation && echo "conflict=$STATE"
 
-[ -e "$PREFIX/last-good" ] && echo "release=$(basename "$(readlink "$PREFIX/last-good")")"
+[ -L "$PREFIX/last-good" ] && echo "release=$(basename "$(readlink "$PREFIX/last-good")")"
 systemctl is-active --quiet loadbalancer && echo running
 [ -e "$CONFIG.before-setup" ] && echo interrupted
-[ -r "$CONFIG" ] && sed 's/^/config=/' "$CONFIG"
+if [ ! -s "$CONFIG" ] && [ -s "$CONFIG_COPY" ]; then
+  echo lost_config
+  CONFIG=$CONFIG_COPY
+fi
+[ -r "$CONFIG" ] && awk '{ print "config=" $0 }' "$CONFIG"
 exit 0

@@ -27,7 +27,8 @@ class Release:
     """What a server installs.
 
     Args:
-        name: The version with a digest, which changes with the sources and with `is_compiled`.
+        name: The version with a digest, which changes with the sources.
+        is_compiled: Whether a server should compile it, if it can.
         archive: The source tree, as a compressed tar archive.
     """
 
@@ -52,7 +53,7 @@ def pack_release(*, is_compiled: bool) -> Release:
             member.size = len(content)
             archive.addfile(member, io.BytesIO(content))
     sources = buffer.getvalue()
-    digest = hashlib.sha256(sources + bytes([is_compiled])).hexdigest()[:12]
+    digest = hashlib.sha256(sources).hexdigest()[:12]
     version = loadbalancer.__version__.partition("+")[0]
     return Release(f"{version}-{digest}", is_compiled, gzip.compress(sources, compresslevel=3))
 

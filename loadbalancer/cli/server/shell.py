@@ -1,5 +1,6 @@
 """Runs the scripts of `setup` as root, over SSH or on this machine."""
 
+import base64
 import json
 import shlex
 import subprocess
@@ -17,16 +18,22 @@ from loadbalancer.cli.client.ssh import SshDestination, prepare_command
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.server.plan import CONFIG_FILE, ServerFacts, SetupPlan
 from loadbalancer.util.printable import make_printable
+from loadbalancer.util.urls import ANY_HOST
 
 _PATHS = {
     "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
     "PREFIX": SERVER_FOLDER,
     "CONFIG": CONFIG_FILE,
+    "CONFIG_COPY": f"{SERVER_FOLDER}/last-good.toml",
+    "CHECKSUMS": f"{SERVER_FOLDER}/system-files.sha256",
     "SOCKET": SERVER_SOCKET,
     "STATE": "/var/lib/loadbalancer",
     "UNIT": "/etc/systemd/system/loadbalancer.service",
     "LAUNCHER": "/usr/local/bin/loadbalancer",
 }
+
+_FACTS_MARKER = "=== facts ==="
+"""The line before the facts. A start-up file of the user's shell may print anything before it."""
 
 
 class ServerShell:
@@ -49,20 +56,29 @@ class ServerShell:
 
     def inspect(self) -> ServerFacts:
         """Return the state of the server, without changing it."""
-        result = self._run(("sh", "-c", _render_script("inspect.sh")))
-        if result.returncode:
-            raise CommandError(f"cannot inspect {self.name}: {_describe_failure(result)}")
-        return parse_facts(result.stdout.decode(errors="replace"))
+        return parse_facts(self._read_facts(_render_script("inspect.sh")))
+
+    def check(self) -> ServerFacts:
+        """Like `inspect`, but also find out what works. This needs root, and takes longer."""
+        scripts = (_render_script("inspect.sh"), _render_script("check.sh", functions="common.sh"))
+        return parse_facts("".join(map(self._read_facts, scripts)))
 
     def install(self, plan: SetupPlan) -> None:
         """Carry out a plan, with its progress on standard output. May raise `CommandError`."""
-        command = ("sh", "-c", render_install_script(plan))
+        command = _wrap_script(render_install_script(plan))
         if self._run(command, plan.release.archive, capture=False).returncode:
             raise CommandError(f"setup did not finish on {self.name}; fix the cause above, and run it again")
 
+    def _read_facts(self, script: str) -> str:
+        result = self._run(_wrap_script(f"echo '{_FACTS_MARKER}'\n{script}"))
+        if result.returncode:
+            raise CommandError(f"cannot inspect {self.name}: {_describe_failure(result)}")
+        return result.stdout.decode(errors="replace").partition(_FACTS_MARKER)[2]
+
     def _become_root(self) -> None:
-        if self._run(("id", "-u")).stdout.split()[-1:] == [b"0"]:
+        if self._read_facts("id -u").split() == ["0"]:
             return
+
         self._sudo = ("sudo", "-n")
         result = self._run(("true",))
         if result.returncode == 1 and sys.stdin.isatty():
@@ -86,30 +102,62 @@ class ServerShell:
 
 
 def parse_facts(output: str) -> ServerFacts:
-    """Parse the lines of `inspect.sh`, or raise `CommandError` if the configuration file is invalid."""
+    """Parse the lines of the scripts, or raise `CommandError` if the configuration file is invalid."""
     values: defaultdict[str, list[str]] = defaultdict(list)
     for line in output.splitlines():
         name, _, value = line.partition("=")
         values[name].append(value)
+
     try:
         options = tomllib.loads("\n".join(values["config"]))
     except tomllib.TOMLDecodeError as error:
         raise CommandError(f"{CONFIG_FILE} on the server is invalid: {error}; correct it first") from None
+
+    # The directory of a release is RELEASE_PYTHON_BUILD. Up to 1.2.0, it was only RELEASE.
+    release, _, variant = "".join(values["release"]).partition("_")
+    release_python, _, build = variant.partition("_")
+
     return ServerFacts(
         system="".join(values["system"]) or "an unknown system",
         system_version="".join(values["system_version"]),
         has_systemd="systemd" in values,
         has_docker="docker" in values,
+        has_snap_docker="snap_docker" in values,
         has_access="access" in values,
         has_docker_access="docker_access" in values,
         has_ipv6="ipv6" in values,
         conflicts=tuple(values["conflict"]),
         used_ports=frozenset(int(port, 16) for port in values["port"]),
-        release="".join(values["release"]),
+        release=release,
+        release_python=release_python,
+        is_compiled=build == "compiled",
         is_running="running" in values,
         is_interrupted="interrupted" in values,
+        has_lost_config="lost_config" in values,
         options=options,
+        python="".join(values["python"]),
+        memory_mb=_parse_number("".join(values["memory"])),
+        disk_mb=_parse_number("".join(values["disk"])),
+        is_answering="answers" in values,
+        is_docker_answering="docker_answers" in values,
+        has_damaged_release="damaged_release" in values,
+        has_damaged_files="damaged_files" in values,
+        compose_volumes=dict(volume.split(" ", 1) for volume in values["volume"]),
+        hostless_services=_find_hostless_services("".join(values["status"])),
     )
+
+
+def _parse_number(text: str) -> int | None:
+    return int(text) if text.isdigit() else None
+
+
+def _find_hostless_services(status: str) -> tuple[str, ...]:
+    """Return the services in a response of `/lb/status` that take all requests for any host."""
+    try:
+        rows = json.loads(status)["message"]["services"]
+    except (ValueError, KeyError, TypeError):  # The load balancer is down, or has refused the token.
+        return ()
+    return tuple(row["service"] for row in rows if row["has_web"] and ANY_HOST in row["addresses"])
 
 
 def render_install_script(plan: SetupPlan) -> str:
@@ -119,18 +167,28 @@ def render_install_script(plan: SetupPlan) -> str:
     ]
     return _render_script(
         "install.sh",
+        functions="common.sh",
         RELEASE=plan.release.name,
         COMPILE=str(int(plan.release.is_compiled)),
         DOCKER=str(int(plan.needs_docker)),
         OPTIONS="\n".join(lines),
+        IS_REBUILD="0",
     )
 
 
-def _render_script(name: str, **variables: str) -> str:
-    """Return a script with the assignments of its variables after its introduction."""
+def _render_script(name: str, functions: str = "", **variables: str) -> str:
+    """Return a script with its variables, and the content of the file `functions`, after its introduction."""
     introduction, _, body = Path(__file__).with_name(name).read_text("utf-8").partition("\n\n")
     assignments = "\n".join(f"{key}={shlex.quote(value)}" for key, value in (_PATHS | variables).items())
+    if functions:
+        body = Path(__file__).with_name(functions).read_text("utf-8") + "\n" + body
     return f"{introduction}\n\n{assignments}\n\n{body}"
+
+
+def _wrap_script(script: str) -> tuple[str, ...]:
+    """Return a command that runs a script, and that passes any login shell (see `prepare_command`)."""
+    encoded = base64.b64encode(script.encode()).decode()
+    return ("sh", "-c", f'exec sh -c "$(echo {encoded} | base64 -d)"')
 
 
 def _describe_failure(result: "subprocess.CompletedProcess[bytes]") -> str:

@@ -1,6 +1,7 @@
 # A Debian server with real systemd and sshd, but without Python. `systemd_server.py` boots it.
 # PostgreSQL is an application, and Pebble is the certificate authority. Neither starts by itself.
-FROM postgres:17
+ARG BASE_IMAGE=postgres:17
+FROM $BASE_IMAGE
 # Nothing here needs to survive a power failure.
 RUN echo force-unsafe-io > /etc/dpkg/dpkg.cfg.d/unsafe-io \
     && apt-get update -qq \

@@ -13,13 +13,16 @@ import socket
 import ssl
 import subprocess
 import sys
+import tarfile
 import uuid
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from io import BytesIO
 from pathlib import Path
 
 import trustme
 
+from loadbalancer.cli.server.release import pack_release
 from tests.support.harness import eventually, free_port
 
 IMAGE = "loadbalancer-test-systemd"
@@ -33,7 +36,7 @@ ACME_OPTIONS = (
 )
 
 _NESTED_DOCKER_OPTIONS = (
-    *("--cap-add=NET_ADMIN", "--cap-add=SYS_PTRACE"),
+    "--cap-add=NET_ADMIN",
     *("--security-opt=seccomp=unconfined", "--security-opt=systempaths=unconfined"),
     *("--volume=/var/lib/docker", "--volume=/var/lib/containerd"),  # Overlay file systems cannot be nested.
 )
@@ -53,6 +56,7 @@ class SystemdServer:
         self.folder = folder
         self.project = folder / "shop"
         self.project.mkdir()
+        self.compiles = os.environ.get("TEST_SERVER_COMPILE", "0") != "0"
         self.ports = {port: free_port() for port in (22, 443, 15000)}
         self._ssl_context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 
@@ -63,6 +67,12 @@ class SystemdServer:
     def log_in(self, command: str) -> str:
         """Run a command as `admin` over SSH, and return its output."""
         return _run(str(self.folder / "ssh"), LOGIN, command)
+
+    def apt(self, arguments: str) -> str:
+        """Run `apt-get` without questions, and return its output."""
+        return self.shell(
+            f"DEBIAN_FRONTEND=noninteractive apt-get --yes --no-install-recommends {arguments} 2>&1"
+        )
 
     def load_image(self, image: str) -> None:
         """Copy an image to the Docker Engine that `setup` has installed."""
@@ -75,7 +85,7 @@ class SystemdServer:
         assert arguments[0] != "setup" or "@" in arguments[1]
         env = {name: value for name, value in os.environ.items() if not name.startswith("LB_")}
         env["PATH"] = f"{self.folder}:{env['PATH']}"
-        env["LOADBALANCER_COMPILE"] = os.environ.get("TEST_SERVER_COMPILE", "0")
+        env["LOADBALANCER_COMPILE"] = str(int(self.compiles))
         env["DOCKER_HOST"] = f"ssh://{LOGIN}"
         env["XDG_STATE_HOME"] = str(self.folder / "state")
         env["PYTHONPATH"] = str(sources or Path(__file__).parents[3])
@@ -166,26 +176,41 @@ class SystemdServer:
             self._ssl_context.load_verify_locations(cadata=pebble.getresponse().read().decode())
 
 
+def make_release(folder: Path, added_line: str) -> Path:
+    """Write a copy of the sources in which `serve` runs one more line."""
+    with tarfile.open(fileobj=BytesIO(pack_release(is_compiled=False).archive)) as archive:
+        archive.extractall(folder, filter="data")
+    with (folder / "loadbalancer/app.py").open("a") as file:
+        file.write(f"{added_line}\n")
+    return folder
+
+
 @contextmanager
-def run_server(folder: Path, *, allows_docker: bool = False) -> Iterator[SystemdServer]:
-    """Boot a bare server for the duration of a `with` block."""
-    _run(
-        "docker",
-        "build",
-        "--tag",
-        IMAGE,
-        "-",
-        text=Path(__file__).with_name("systemd.Dockerfile").read_text(),
-    )
+def run_server(
+    folder: Path, *, allows_docker: bool = False, base_image: str = "", memory: str = ""
+) -> Iterator[SystemdServer]:
+    """Boot a bare server for the duration of a `with` block.
+
+    Args:
+        base_image: Another Debian image than the one with PostgreSQL.
+        memory: The limit of the container's memory, such as "512m". It then has no swap.
+    """
+    image = f"{IMAGE}:{base_image.partition(':')[2] or 'latest'}"
+    build_options = [f"--build-arg=BASE_IMAGE={base_image}"] if base_image else []
+    dockerfile = Path(__file__).with_name("systemd.Dockerfile").read_text()
+    _run("docker", "build", "--tag", image, *build_options, "-", text=dockerfile)
+
     server = SystemdServer(folder)
     _run(
         *("docker", "create", "--name", server.name),
         *(f"--add-host={site}:127.0.0.1" for site in (SITE, *OTHER_SITES)),
         *(_NESTED_DOCKER_OPTIONS if allows_docker else ()),
+        *((f"--memory={memory}", f"--memory-swap={memory}") if memory else ()),
         *("--cgroupns", "private", "--cap-add", "SYS_ADMIN", "--tmpfs", "/run"),
+        "--cap-add=SYS_PTRACE",  # Root on a server may inspect every process, as needrestart does.
         *("--sysctl", "net.ipv4.ip_unprivileged_port_start=1024"),  # Docker lets every user bind low ports.
         *(f"--publish=127.0.0.1:{outer}:{inner}" for inner, outer in server.ports.items()),
-        IMAGE,
+        image,
     )
     try:
         server.boot()

@@ -1,5 +1,6 @@
 """The decisions of `setup`, and SSH addresses. Nothing here runs a script or connects."""
 
+import json
 from dataclasses import replace
 from typing import Any
 
@@ -19,7 +20,11 @@ SERVING = ServerFacts(
     has_access=True,
     used_ports=frozenset({22, 80}),
     release=RELEASE.name,
+    release_python="python3.13",
+    python="python3.13",
+    is_compiled=True,
     is_running=True,
+    is_answering=True,
     options=make_plan(NEW_SERVER, RELEASE, {"backend": "process"}).changed_options,
 )
 
@@ -41,9 +46,21 @@ def test_omitted_options_keep_their_values() -> None:
 
 
 @pytest.mark.parametrize(
-    "change", [{"is_interrupted": True}, {"release": "1.1.9-abc"}, {"has_access": False}]
+    "change",
+    [
+        {"is_interrupted": True},
+        {"release": "1.1.9-abc"},
+        {"has_access": False},
+        {"is_answering": False},
+        {"is_compiled": False},
+        {"python": "python3.14"},
+        {"has_damaged_release": True},
+        {"has_damaged_files": True},
+        {"has_lost_config": True},
+    ],
+    ids=str,
 )
-def test_outdated_server_needs_work(change: dict[str, Any]) -> None:
+def test_outdated_or_broken_server_needs_work(change: dict[str, Any]) -> None:
     assert make_plan(replace(SERVING, **change), RELEASE, {}).steps
 
 
@@ -56,6 +73,10 @@ def test_outdated_server_needs_work(change: dict[str, Any]) -> None:
         ("system=debian systemd port=01BB", "443"),
         ("system=debian systemd conflict=/opt/loadbalancer", "/opt/loadbalancer"),
         ("system=debian systemd config=[", "server.toml"),
+        ("system=debian systemd snap_docker", "Snap"),
+        ("system=debian systemd disk=29", "29 MB"),
+        ("system=debian systemd release=1.2.0-abc", "--backend"),
+        ("system=debian systemd config=port=80", "admin-listen"),
     ],
 )
 def test_refuses_an_unsuitable_server(lines: str, culprit: str) -> None:
@@ -73,6 +94,52 @@ def test_refuses_a_port_that_was_taken_while_the_server_was_stopped(is_interrupt
     assert make_plan(replace(stopped, used_ports=frozenset({22})), RELEASE, {}).steps
 
 
+def test_directory_of_a_release_names_its_python_and_its_build() -> None:
+    facts = parse_facts("release=1.2.0-abc_python3.11_compiled")
+    assert (facts.release, facts.release_python, facts.is_compiled) == ("1.2.0-abc", "python3.11", True)
+    assert parse_facts("release=1.2.0-abc").release == "1.2.0-abc"
+
+
+def test_docker_that_does_not_answer_is_started() -> None:
+    options = {**SERVING.options, "backend": "docker"}
+    facts = replace(SERVING, options=options, has_docker=True, has_docker_access=True)
+
+    assert len(make_plan(facts, RELEASE, {}).steps) == 1
+    assert make_plan(replace(facts, is_docker_answering=True), RELEASE, {}).steps == ()
+
+
+@pytest.mark.parametrize("shortage", ["memory=380", "disk=700"])
+def test_small_server_gets_the_pure_build_and_a_note(shortage: str) -> None:
+    plan = make_plan(parse_facts(f"system=debian\nsystemd\n{shortage}"), RELEASE, {})
+
+    assert "COMPILE=0" in render_install_script(plan).splitlines()
+    assert shortage.partition("=")[2] in plan.notes[0]
+
+
+@pytest.mark.parametrize("is_compiled", [False, True])
+def test_busy_server_keeps_the_build_that_it_has(is_compiled: bool) -> None:
+    assert make_plan(replace(SERVING, is_compiled=is_compiled, memory_mb=100), RELEASE, {}).steps == ()
+
+
+def test_https_must_not_take_a_site_without_a_host_down() -> None:
+    rows = [
+        {"service": "shop", "has_web": True, "addresses": ["*"]},
+        {"service": "blog", "has_web": True, "addresses": ["blog.example.com"]},
+        {"service": "db", "has_web": False, "addresses": ["*"]},
+    ]
+    hostless = parse_facts(f"status={json.dumps({'message': {'services': rows}})}").hostless_services
+    assert hostless == ("shop",)
+
+    with pytest.raises(CommandError, match="shop"):
+        make_plan(replace(SERVING, hostless_services=hostless), RELEASE, HTTPS)
+
+
+def test_volumes_of_an_installation_under_compose_are_named() -> None:
+    facts = parse_facts("system=debian\nsystemd\nvolume=loadbalancer_data data")
+    (note,) = make_plan(facts, RELEASE, {}).notes
+    assert "loadbalancer_data" in note
+
+
 def test_refuses_another_backend() -> None:
     with pytest.raises(CommandError, match="--backend process"):
         make_plan(SERVING, RELEASE, {"backend": "docker"})
@@ -86,6 +153,8 @@ def test_refuses_an_invalid_option(email: str) -> None:
 
 def test_ssh_address_becomes_arguments() -> None:
     assert SshDestination.parse("ssh://me@[::1]:2222/").arguments == ("-l", "me", "-p", "2222", "--", "::1")
+    assert str(SshDestination.parse("me@::1")) == "me@[::1]"
+    assert str(SshDestination.parse("2001:db8::7")) == "[2001:db8::7]"
     assert SshDestination.parse("my_alias").arguments == ("--", "my_alias")
 
 
