@@ -13,7 +13,7 @@ from loadbalancer.api.plan import PlanNote
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.error_codes import ErrorCode
-from loadbalancer.errors import LoadBalancerError
+from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.status.traffic_sampler import TrafficSampler
 from loadbalancer.telemetry.event_stream import EventStream
@@ -90,3 +90,19 @@ def get_current_service_name() -> str:
     """Return the name of the service that the current admin request addresses, or "" if there is none."""
     service = find_current_service()
     return "" if service is None else service.service.name
+
+
+def check_saved(change: str) -> None:
+    """Raise `BackendError` if the current service's state could not be saved after a change.
+
+    Scaling and maintenance mode take effect without the disk, because they must work in an emergency.
+
+    Args:
+        change: The subject of the message, such as "the new replica count".
+    """
+    if problem := current_service().fleet.storage_problem:
+        raise BackendError(
+            f"{change} is in effect, but it could not be saved: {problem}. A restart of the load balancer "
+            "would undo it. Free some space or restore access; the load balancer keeps trying to save it",
+            code=ErrorCode.STORAGE_ERROR,
+        )

@@ -7,7 +7,7 @@ from quart_schema import document_request, document_response
 from loadbalancer.admin.common.json_parsing import parse_json_object
 from loadbalancer.admin.common.response_schemas import FailureResponse, MessageResponse
 from loadbalancer.admin.common.responses import success_response
-from loadbalancer.admin.common.service_context import current_service
+from loadbalancer.admin.common.service_context import check_saved, current_service
 from loadbalancer.admin.common.validation import code_for, format_validation_error
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
@@ -80,11 +80,13 @@ def add_pause_routes(app: Quart) -> None:
     @document_response(FailureResponse, 400)
     @document_response(FailureResponse, 403)
     @document_response(FailureResponse, 409)
+    @document_response(FailureResponse, 500)
     async def pause() -> Response:
         """Queue requests instead of forwarding them, for a limited time or until `/lb/resume`."""
         seconds = parse_pause_request(await request.body)
         if seconds is None:
             await current_service().fleet.start_maintenance()
+            check_saved("maintenance mode")
             return success_response("maintenance mode is on: requests get 503 until resume")
         await current_service().fleet.pause(seconds)
         return success_response(f"requests are paused for {seconds:g} s")
@@ -92,7 +94,12 @@ def add_pause_routes(app: Quart) -> None:
     @app.post("/lb/resume")
     @document_response(MessageResponse)
     @document_response(FailureResponse, 403)
+    @document_response(FailureResponse, 500)
     async def resume() -> Response:
         """End a pause or maintenance mode."""
-        was_paused = await current_service().fleet.resume()
+        fleet = current_service().fleet
+        was_in_maintenance = fleet.snapshot.maintenance
+        was_paused = await fleet.resume()
+        if was_in_maintenance:  # A pause is never saved.
+            check_saved("the end of maintenance mode")
         return success_response("requests resumed" if was_paused else "requests were not paused")

@@ -11,7 +11,7 @@ from loadbalancer.admin.common.json_parsing import parse_json_object
 from loadbalancer.admin.common.response_schemas import FailureResponse
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.serializers import serialize_process_type
-from loadbalancer.admin.common.service_context import current_service
+from loadbalancer.admin.common.service_context import check_saved, current_service
 from loadbalancer.admin.common.validation import code_for, format_validation_error
 from loadbalancer.api.replicas import ProcessList
 from loadbalancer.errors import BadRequestError
@@ -72,6 +72,7 @@ def add_process_routes(app: Quart) -> None:
             ) from None
         fleet = current_service().fleet
         await fleet.scale(name, count)
+        check_saved("the new replica count")
         return success_response(_list_processes(fleet))
 
 
