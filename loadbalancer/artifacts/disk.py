@@ -17,6 +17,9 @@ READ_BLOCK_BYTES = 256 * 1024
 MIN_FREE_BYTES = 64_000_000
 """Disk space to leave free, because the running service uses the same disk."""
 
+LOW_SPACE_BYTES = 200_000_000
+"""With less free disk space, `status` warns."""
+
 MAX_FSYNC_FILES = 1000
 """Up to this many files are fsynced one by one. For more, a system-wide sync is faster."""
 
@@ -56,6 +59,15 @@ async def run_disk_io(folder: Path, function: Callable[[], T]) -> T:
         ) from None
     finally:
         await asyncio.wait({future})
+
+
+def read_free_space(folder: Path) -> int | None:
+    """Return the free bytes on the disk of a folder, which need not exist yet. Return None if that fails."""
+    try:
+        existing = next(path for path in (folder, *folder.parents) if path.exists())
+        return shutil.disk_usage(existing).free
+    except OSError:
+        return None
 
 
 def check_free_space(folder: Path, size: int) -> None:

@@ -151,9 +151,16 @@ def get_severity(state: ServiceStatus) -> Severity:
 
 
 def get_effective_status(state: ServiceStatus, certificate: CertificateState | None) -> ServiceStatus:
-    """Return the service's status, downgraded to failing if clients would reject its certificate."""
-    is_untrusted = certificate is not None and _get_certificate_severity(certificate) is Severity.BAD
-    return ServiceStatus.FAILING if is_untrusted and not state.is_outage else state
+    """Return the service's status, downgraded if clients would reject its certificate."""
+    if certificate is None or state.is_outage:
+        return state
+    if _get_certificate_severity(certificate) is Severity.BAD:
+        return ServiceStatus.FAILING
+
+    is_serving = state in (ServiceStatus.SERVING, ServiceStatus.ASLEEP)
+    if is_serving and certificate.state is status.CertificateStatus.ORDERING:
+        return ServiceStatus.STARTING
+    return state
 
 
 def format_routes(service: ServiceSettings) -> list[str]:
@@ -161,12 +168,19 @@ def format_routes(service: ServiceSettings) -> list[str]:
     return [format_route(route) for route in service.routes]
 
 
-def list_urls(service: ServiceSettings, admin_authority: str) -> tuple[str, ...]:
-    """Return the URL of each route of a service.
+def list_urls(
+    service: ServiceSettings,
+    admin_authority: str,
+    services: Sequence[ServiceSettings] = (),
+    certificates: Sequence[CertificateState] = (),
+) -> tuple[str, ...]:
+    """Return the URL of each route of a service. There is none if clients cannot reach it.
 
     Args:
         admin_authority: The `Host` of the admin request. If the admin API shares the visitors' port, it gives
             the server's name and port as they appear from outside, for example from outside a container.
+        services: All services.
+        certificates: All certificates.
     """
     settings = service.settings
     server = ANY_HOST if settings.host in WILDCARD_ADDRESSES else settings.host
@@ -177,7 +191,19 @@ def list_urls(service: ServiceSettings, admin_authority: str) -> tuple[str, ...]
             port = authority.port
             server = authority.hostname or server
     scheme = "https" if settings.uses_https else "http"
-    return tuple(format_url(scheme, host or server, port, path) for host, path in service.routes)
+
+    # The server's own name has no certificate, unless it is among the hosts for which the CA issues one.
+    routes = service.routes
+    if not service.hosts and settings.acme_email and not settings.tls_cert:
+        taken = {route for other in services for route in other.routes}
+        hosts = [
+            host
+            for certificate in certificates
+            if certificate.state not in status.REJECTED_STATUSES or _uses_certificate(service, certificate)
+            for host in certificate.hosts
+        ]
+        routes = [(host, path) for _, path in routes for host in hosts if (host, path) not in taken]
+    return tuple(format_url(scheme, host or server, port, path) for host, path in routes)
 
 
 def find_worst_certificate(
@@ -187,10 +213,22 @@ def find_worst_certificate(
     equals. Return None if the service has no certificate.
     """
     used = [state for state in certificates if _uses_certificate(service, state)]
-    return min(
-        used,
-        key=lambda state: (_severity_rank(_get_certificate_severity(state)), state.ends or ""),
-        default=None,
+    return min(used, key=_rank_certificate, default=None)
+
+
+def _rank_certificate(certificate: CertificateState) -> tuple[bool, bool, int, str]:
+    """Return a key that sorts the worst first. Clients also reject a host whose order is still under way."""
+    severity = _get_certificate_severity(certificate)
+    is_ordering = certificate.state is status.CertificateStatus.ORDERING
+    return severity is not Severity.BAD, not is_ordering, _severity_rank(severity), certificate.ends or ""
+
+
+def describe_missing_host(service: str) -> StatusProblem:
+    """Return the problem of a service that no client can reach, because it has no host for a certificate."""
+    missing = status.describe_missing_host()
+    title = f"{service} has no host"
+    return StatusProblem(
+        Severity.BAD, title, missing.trouble or "", missing.remedy or "", services=(service,)
     )
 
 
@@ -323,6 +361,13 @@ def describe_config_warning(warning: ConfigWarning) -> StatusProblem:
     if warning.is_unprotected:
         return StatusProblem(Severity.BAD, "an access control has no effect", warning.message, hint)
     return StatusProblem(Severity.WARN, "the configuration has a problem", warning.message, hint)
+
+
+def describe_low_disk_space(folder: str, free_bytes: int) -> StatusProblem:
+    """Return a warning that the disk of the state directory is about to fill up."""
+    trouble = f"only {free_bytes // 10**6} MB are free on the disk of {folder}"
+    hint = "free some space; on a full disk, deployments fail and databases stop"
+    return StatusProblem(Severity.WARN, "the disk is almost full", trouble, hint)
 
 
 def describe_recovered_list(reason: str) -> StatusProblem:
@@ -458,7 +503,14 @@ def _describe_web(row: ServiceSummary) -> str:
 
 
 def _uses_certificate(service: ServiceSettings, certificate: CertificateState) -> bool:
-    return not service.hosts or any(covers_host(certificate.hosts, host) for host in service.hosts)
+    if service.hosts:
+        return any(covers_host(certificate.hosts, host) for host in service.hosts)
+    if certificate.source != "acme":
+        return True
+
+    # The other certificates from the CA belong to other services, whose problems are not this one's.
+    own_hosts = (*service.settings.acme_host, *service.settings.redirect_host)
+    return any(covers_host(certificate.hosts, host.strip("[]")) for host in own_hosts)
 
 
 def _get_certificate_severity(certificate: CertificateState) -> Severity:

@@ -3,7 +3,7 @@ metrics and events.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
@@ -13,8 +13,10 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from loadbalancer.log_codes import LogCode
+from loadbalancer.net.hostnames import covers_host
 from loadbalancer.tls.context import CertificateSelector
 from loadbalancer.tls.manual_certificates import ManualCertificates
+from loadbalancer.tls.schedule import split_subject
 from loadbalancer.tls.status import CertificateInfo, CertificateState, CertificateStatus
 from loadbalancer.util.clock_and_random import WallClock, wall_time
 
@@ -26,6 +28,9 @@ POLL_INTERVAL_SECONDS = 1.0
 
 ORDER_WAIT_SECONDS = 20.0
 """Maximum time that `wait_for_orders` waits. Unfinished certificate orders continue in the background."""
+
+OBTAIN_TIMEOUT_SECONDS = 300.0
+"""Maximum time that `obtain` waits. It covers two orders, the second of which uses another challenge."""
 
 _LOG_CODES = {
     CertificateStatus.ENDING: LogCode.CERTIFICATE_EXPIRING,
@@ -44,6 +49,7 @@ class CertificateManager(Collector):
         selector: Selects the certificate for each connection.
         manual: The certificates from `--tls-cert`.
         renewer: Orders and renews the certificates from ACME or the local CA.
+        requested_hosts: The hosts that `obtain` is waiting for. The renewer's subjects must cover them.
     """
 
     def __init__(
@@ -52,11 +58,13 @@ class CertificateManager(Collector):
         manual: ManualCertificates | None = None,
         renewer: "CertificateRenewer | None" = None,
         clock: WallClock = wall_time,
+        requested_hosts: list[str] | None = None,
     ) -> None:
         self.selector = selector
         self._manual = manual
         self.renewer = renewer
         self._clock = clock
+        self._requested_hosts = [] if requested_hosts is None else requested_hosts
         self._listeners: list[Callable[[CertificateState], None]] = []
         self._reported: dict[str, object] = {}
 
@@ -103,6 +111,42 @@ class CertificateManager(Collector):
             with suppress(TimeoutError):
                 async with asyncio.timeout(ORDER_WAIT_SECONDS):
                     await self.renewer.wait_for_orders()
+
+    def is_trusted(self, host: str) -> bool:
+        """Return whether a certificate that clients accept covers a host."""
+        now = self._clock()
+        return any(covers_host(info.hosts, host) and info.is_trusted(now) for info in self._list_info())
+
+    async def obtain(self, hosts: Collection[str]) -> dict[str, str]:
+        """Order the certificates for hosts that no service has yet, and wait for them.
+
+        A failed order is not retried afterwards, unless a service has that host by then.
+
+        Returns:
+            The CA's reason for each subject that has got no certificate.
+        """
+        if self.renewer is None or not hosts:
+            return {}
+
+        self._requested_hosts.extend(hosts)
+        try:
+            subjects = [
+                subject
+                for subject in self.renewer.list_own_subjects()
+                if any(covers_host(split_subject(subject), host) for host in hosts)
+            ]
+            with suppress(TimeoutError):
+                async with asyncio.timeout(OBTAIN_TIMEOUT_SECONDS):
+                    await self.renewer.order_now(subjects)
+
+            return {
+                info.name: info.problem or f"the CA has not answered within {OBTAIN_TIMEOUT_SECONDS:g} s"
+                for info in self.renewer.list_info()
+                if info.name in subjects and not info.is_trusted(self._clock())
+            }
+        finally:
+            for host in hosts:
+                self._requested_hosts.remove(host)
 
     async def run(self) -> None:
         """Renew certificates and report their changes until cancelled."""

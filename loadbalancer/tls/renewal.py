@@ -52,7 +52,7 @@ writable.
 """
 
 PEER_POLL_SECONDS = 0.1
-"""How often `wait_for_orders` looks for a certificate that a peer is expected to provide."""
+"""How often `wait_for_orders` and `order_now` look for a certificate, which a peer may also provide."""
 
 MAX_CONCURRENT_ORDERS = 8
 
@@ -106,6 +106,17 @@ class _SubjectState:
     @property
     def validity(self) -> ValidityPeriod | None:
         return self.current.validity if self.current is not None else None
+
+    @property
+    def problem(self) -> str:
+        """Why there is no new certificate, or an empty string."""
+        # A firewall often closes only the port of the first challenge type, so that failure says nothing yet.
+        if self.current is None and self.attempts.is_first_retry_due:
+            return self.storage_error
+        return self.storage_error or self.attempts.problem
+
+    def is_valid(self, now: float) -> bool:
+        return self.validity is not None and now < self.validity.not_after
 
     def get_due_time(self, now: float) -> float:
         return get_next_order_time(self.validity, self.attempts, now, self.suggested_renewal)
@@ -199,15 +210,40 @@ class CertificateRenewer:
             await self.check()
         await self._tasks.join()
 
+    async def order_now(self, names: Collection[str]) -> None:
+        """Order those of the named subjects that have no valid certificate, whatever their backoff, and wait
+        until each has a certificate or a reason why not.
+        """
+        added = {name: _SubjectState(name, OrderAttempts()) for name in names}
+        self._subjects = added | self._subjects  # A running `check` iterates over the former dictionary.
+        subjects = [self._subjects[name] for name in names]
+        for subject in subjects:
+            if subject.name not in self._in_progress and not subject.is_valid(self._clock()):
+                subject.skips_backoff = True
+
+        await self.check()
+        while any(map(self._is_undecided, subjects)):
+            await asyncio.sleep(PEER_POLL_SECONDS)
+            await self.check()
+
+    def _is_undecided(self, subject: _SubjectState) -> bool:
+        if subject.is_valid(self._clock()) or subject.storage_error:
+            return False
+        return subject.name in self._in_progress or subject.skips_backoff or not subject.problem
+
     def list_info(self) -> Iterator[CertificateInfo]:
         """Yield the validity period, last error and next order time of each certificate that this renewer
         manages.
         """
         now = self._clock()
         for name, subject in self._subjects.items():
-            problem = subject.storage_error or subject.attempts.problem
             yield CertificateInfo(
-                name, split_subject(name), self._source, subject.validity, problem, subject.get_due_time(now)
+                name,
+                split_subject(name),
+                self._source,
+                subject.validity,
+                subject.problem,
+                subject.get_due_time(now),
             )
         # A host that was added after the last check must not look as if it needed no certificate.
         for name in self.list_own_subjects():

@@ -188,6 +188,11 @@ class OrderAttempts(BaseModel):
             f"{reason}; after days of failures, the order is retried only once a day" if is_daily else reason
         )
 
+    @property
+    def is_first_retry_due(self) -> bool:
+        """Whether only one order has failed, and the next one follows at once with another challenge type."""
+        return self.failures == 1 and not self.uncounted and not self.pause
+
     def with_failure(
         self, now: float, rng: random.Random, retry_after: float = 0.0, reason: str = ""
     ) -> Self:

@@ -64,8 +64,9 @@ async def open_certificate_manager(
     certificate_cache, tasks = CertificateCache(get_certificate_storage(settings)), BackgroundTasks()
     selector = SniSelector(manual.pairs, certificate_cache, _get_ip_subject(settings))
     dns_hook = _create_dns_hook(settings, certificate_cache.storage)
+    requested_hosts: list[str] = []
     renewer: CertificateRenewer = CertificateRenewer(
-        create_subject_provider(settings, hosts, selector),
+        create_subject_provider(settings, lambda: dict.fromkeys((*hosts(), *requested_hosts)), selector),
         certificate_cache,
         lambda: _create_issuer(settings, certificate_cache.storage, dns_hook, renewer.peers),
         wall_time,
@@ -75,7 +76,7 @@ async def open_certificate_manager(
         dns_hook=dns_hook,
     )
     try:
-        yield CertificateManager(selector, manual, renewer)
+        yield CertificateManager(selector, manual, renewer, requested_hosts=requested_hosts)
     finally:
         await tasks.cancel()
 

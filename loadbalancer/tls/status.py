@@ -27,7 +27,7 @@ class CertificateStatus(StrEnum):
 
     VALID = "valid"
     ORDERING = "ordering"
-    """There is no certificate yet, and no order has failed."""
+    """There is no certificate yet, and the first order or its immediate retry is under way."""
     FAILING = "failing"
     """The certificate is valid, but renewing or reloading it fails."""
     ENDING = "ending"
@@ -36,6 +36,9 @@ class CertificateStatus(StrEnum):
     MISSING = "missing"
     """There is no certificate, because ordering or loading it has failed."""
 
+
+REJECTED_STATUSES = (CertificateStatus.ORDERING, CertificateStatus.MISSING, CertificateStatus.EXPIRED)
+"""The statuses in which a client's handshake fails."""
 
 _STATUS_MESSAGES = {
     CertificateStatus.FAILING: "the certificate cannot be renewed",
@@ -91,6 +94,10 @@ class CertificateInfo:
             return CertificateStatus.ENDING
         return CertificateStatus.FAILING if self.problem else CertificateStatus.VALID
 
+    def is_trusted(self, now: float) -> bool:
+        """Return whether clients accept the certificate."""
+        return self.get_status(now) not in REJECTED_STATUSES
+
     def describe(self, now: float) -> CertificateState:
         """Return the certificate's state at the Unix time `now` in the form shown to users, with formatted
         dates and a hint for any problem.
@@ -110,6 +117,20 @@ class CertificateInfo:
             problem,
             hint if problem else None,
         )
+
+
+def describe_missing_host() -> CertificateState:
+    """Return the state that stands for the certificate of a service that has no host to order one for."""
+    return CertificateState(
+        name="any host",
+        hosts=[],
+        source="acme",
+        state=CertificateStatus.MISSING,
+        ends=None,
+        renews=None,
+        trouble="the server uses HTTPS, and a service without a host gets no certificate",
+        remedy=Message("set `host` to a domain that points to the server, and run `", Command("up"), "`"),
+    )
 
 
 def format_rfc3339(time: float) -> str:

@@ -10,6 +10,7 @@ The modules, in reading order:
 - `job_output`: prints the output of jobs as it arrives.
 - `deploy_progress`: follows a deployment, and describes how it has ended.
 - `deployment_steps`: turns the states of a deployment into steps.
+- `certificates`: waits for the certificates of a service, and says why one is missing.
 - `outcome`: says which version serves, and at which URLs.
 - `steps`: prints steps with their times, and a spinner on a terminal.
 - `status`: prints the status, once or live.

@@ -49,7 +49,9 @@ def print_deployed(client: AdminClient, version: int) -> None:
     with suppress(CommandError):  # The deployment has succeeded regardless.
         status = client.get_status()
         for row in status["services"]:
-            if (row["service"], row["version"]) == (status["service"], version) and row["level"] != "bad":
+            is_ordering = row["certificate"] is not None and row["certificate"]["state"] == "ordering"
+            is_reachable = row["level"] != "bad" and not is_ordering
+            if (row["service"], row["version"]) == (status["service"], version) and is_reachable:
                 print_serving(row, client.address)
                 return
     print_result(f"{name_version(version, client.service)} is deployed")

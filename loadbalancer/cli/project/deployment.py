@@ -16,6 +16,7 @@ from loadbalancer.cli.client.earlier_servers import explain_newer_keys
 from loadbalancer.cli.client.resumable_transfer import MAX_UPLOAD_ATTEMPTS
 from loadbalancer.cli.errors import AdminUnavailableError, CommandError, EndpointNotFoundError
 from loadbalancer.cli.output import job_output
+from loadbalancer.cli.output.certificates import wait_for_certificates
 from loadbalancer.cli.output.change_progress import (
     describe_change,
     follow_changes,
@@ -207,6 +208,9 @@ class ProjectDeployment:
         """Print how a service serves, or return why it does not. Its change may be done long since."""
         if is_changed:
             self._wait_for_added_replicas(service)
+        if rejection := wait_for_certificates(self._client, service.name):
+            return rejection
+
         for _ in waiting.poll(START_TIMEOUT_SECONDS):
             status = self._client.get_status(retry_if=waiting.is_restarting)
             rows = {row["service"]: row for row in status["services"]}
@@ -265,9 +269,8 @@ def _is_outage(row: ServiceSummary, *, is_changed: bool) -> bool:
     """Return whether a service's row of `/lb/status` says that its clients get no good responses."""
     if row["state"] != "failing":
         return row["state"] in ("down", "starting")
-    is_untrusted = row["certificate"] is not None and row["certificate"]["state"] in ("expired", "missing")
     # The failed requests are those of the last minute, so they may be what the change has just fixed.
-    return is_untrusted or not is_changed
+    return not is_changed
 
 
 def _describe_key(key: str, code: Code | None, *, is_built: bool) -> str:

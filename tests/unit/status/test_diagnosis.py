@@ -160,3 +160,23 @@ def test_slow_first_start_is_no_outage(
 ) -> None:
     problem = ReplicaProblem("shop-1", Reason("any wording", code), is_first_start=is_first_start)
     assert diagnose(replace(HEALTHY, up=up, replica_problems=[problem])).state is expected
+
+
+def test_service_is_starting_until_it_has_every_certificate() -> None:
+    service = replace(SHOP, hosts=("old.example", "new.example"))
+    renewing = CertificateInfo(
+        "old.example", ["old.example"], "acme", ValidityPeriod(0, 90 * DAY_SECONDS), "no"
+    )
+    ordering = CertificateInfo("new.example", ["new.example"], "acme", None)
+
+    worst = find_worst_certificate(service, [renewing.describe(1), ordering.describe(1)])
+
+    assert get_effective_status(ServiceStatus.SERVING, worst) is ServiceStatus.STARTING
+
+
+def test_service_without_a_host_is_not_blamed_for_other_hosts() -> None:
+    missing = CertificateInfo("shop.example", ["shop.example"], "acme", None, "no").describe(1)
+    own_host = Settings.model_construct(acme_host=("shop.example",))
+
+    assert find_worst_certificate(replace(API, hosts=()), [missing]) is None
+    assert find_worst_certificate(ServiceSettings("api", own_host), [missing]) == missing

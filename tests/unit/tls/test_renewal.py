@@ -185,3 +185,43 @@ async def test_reports_unwritable_folder_until_fixed(tmp_path: Path) -> None:
     assert str(lb.folder.path) in ((await lb.advance(0)).trouble or "")
     lb.folder.path.unlink()
     assert (await lb.advance(5)).state == "valid"
+
+
+def make_manager(orders: RenewalRig) -> CertificateManager:
+    """Return a manager whose only subjects are the hosts that it is asked to obtain."""
+    requested: list[str] = []
+    renewer, _ = orders.make_renewal()
+    renewer.list_own_subjects = lambda: requested
+    return CertificateManager(renewer=renewer, clock=orders.clock, requested_hosts=requested)
+
+
+async def test_obtain_tries_both_challenges_and_gives_the_reason(tmp_path: Path) -> None:
+    orders = RenewalRig(tmp_path)
+    manager = make_manager(orders)
+    orders.refusal = IssuanceError("the firewall is closed")
+
+    assert await manager.obtain(["a.example"]) == {"a.example": "the firewall is closed"}
+    assert orders.ordered == [("a.example", 0), ("a.example", 1)]
+    assert not manager.is_trusted("a.example")
+
+    await manager.wait_for_orders()
+    assert manager.list_states() == []
+
+
+async def test_obtain_does_not_wait_for_the_backoff_of_an_earlier_failure(tmp_path: Path) -> None:
+    orders = RenewalRig(tmp_path)
+    manager = make_manager(orders)
+    orders.refusal = IssuanceError("the firewall is closed")
+    await manager.obtain(["a.example"])
+
+    orders.refusal = None
+    for _ in range(2):
+        assert await manager.obtain(["a.example"]) == {}
+    assert len(orders.ordered) == 3
+
+
+async def test_obtain_gives_up_on_an_unreachable_ca(tmp_path: Path) -> None:
+    orders = RenewalRig(tmp_path)
+    orders.refusal = IssuanceError("no route", is_counted=False)
+
+    assert await make_manager(orders).obtain(["a.example"]) == {"a.example": "no route"}

@@ -1,0 +1,79 @@
+"""`up` names an HTTPS address only if it works."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from tests.support.certificates import https_status
+from tests.support.deployments import CommandResult, loadbalancer
+from tests.support.harness import LoadBalancer, free_port
+from tests.support.pebble import INSTALLED, SKIP_REASON, Pebble
+
+pytestmark = pytest.mark.skipif(not INSTALLED, reason=SKIP_REASON)
+
+REFUSED_HOST = "refused.example.org"
+
+FORBIDDEN_BY_PEBBLE = "forbidden by policy"
+
+
+@dataclass
+class Server:
+    lb: LoadBalancer
+    pebble: Pebble
+    admin_url: str
+    folder: Path
+
+    def up(self, name: str, keys: str) -> CommandResult:
+        project = self.folder / name
+        (project / "public").mkdir(parents=True, exist_ok=True)
+        (project / "public/home").write_text(name)
+        table = f'[service.{name}]\nfolder = "."\nstatic = "/=public"\n{keys}\n'
+        (project / "lb.toml").write_text(table)
+        return loadbalancer("up", "--config", str(project / "lb.toml"), "--url", self.admin_url)
+
+    def get(self, host: str) -> int:
+        return https_status(self.lb.port, host, self.pebble.client_ssl_context())
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    """A server whose HTTP port the CA cannot reach, so that each first order fails."""
+    folder = tmp_path_factory.mktemp("server")
+    admin = f"127.0.0.1:{free_port()}"
+    options = ("--backend", "process", "--empty", "--admin-listen", admin, "--http-port", str(free_port()))
+    lb = LoadBalancer(*options, replicas=None)
+    with Pebble(folder, free_port(), lb.port, refused=[REFUSED_HOST]) as pebble:
+        lb.add_options("--acme-folder", str(folder / "certificates"), *pebble.options)
+        with lb:
+            yield Server(lb, pebble, f"http://{admin}", folder)
+
+
+def assert_no_address(result: CommandResult, cause: str) -> None:
+    assert result.returncode == 1
+    assert "https://" not in result.stdout
+    assert cause in result.stderr
+
+
+def test_address_works_when_up_names_it(server: Server) -> None:
+    result = server.up("shop", 'host = "shop.example.com"')
+
+    assert (result.returncode, "https://shop.example.com" in result.stdout) == (0, True), result.stderr
+    assert server.get("shop.example.com") == 200
+
+
+def test_first_version_stays_without_a_certificate(server: Server) -> None:
+    result = server.up("blog", f'host = "blog.{REFUSED_HOST}"')
+
+    assert_no_address(result, FORBIDDEN_BY_PEBBLE)
+    assert "blog" in loadbalancer("services", "--url", server.admin_url).stdout
+    # Another project is not to blame, even if it also takes requests for that host.
+    assert server.up("wiki", 'host = "wiki.example.com"').returncode == 0
+    shared = server.up("files", 'path = "/files"')
+    assert (shared.returncode, REFUSED_HOST in shared.stdout) == (0, False)
+    assert "https://wiki.example.com" in shared.stdout
+
+
+def test_service_without_a_host_has_no_address(server: Server) -> None:
+    assert_no_address(server.up("bare", ""), "`host`")
