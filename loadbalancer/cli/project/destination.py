@@ -16,7 +16,7 @@ from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.project.lookup import Project, locate_destination
 from loadbalancer.config.loader.service_tables import ROUTE_FIELDS
 from loadbalancer.config.mounts import Mount, list_data_mounts
-from loadbalancer.config.option_traits import Inheritance, find_trait
+from loadbalancer.config.option_traits import Inheritance, NamesSecrets, find_trait
 from loadbalancer.config.option_types import split_lines
 from loadbalancer.config.process_options import ProcessOptions
 from loadbalancer.config.service_options import ServiceOptions
@@ -76,7 +76,7 @@ def check_destination(project: Project, services: Mapping[str, bool]) -> list[st
     shared = [key for key in list_shared_keys(project) if key.service in services]
     if refused := [key for key in shared if not services[key.service]]:
         lines = [f"{key.service}: {key.message}" for key in refused]
-        raise CommandError("\n".join(["nothing was deployed", *lines]), code=refused[0].code)
+        raise CommandError("\n".join([*lines, "Nothing was deployed."]), code=refused[0].code)
     return [f"{key.service}: {key.message}" for key in shared]
 
 
@@ -98,8 +98,8 @@ def list_shared_keys(project: Project) -> Iterator[SharedKey]:
             if keys := _list_inherited_keys(project, table, own_table, fields):
                 yield SharedKey(
                     service,
-                    f"inherits {', '.join(keys)} from production; set your own in [{location}] of {file}, or "
-                    "repeat production's there to share",
+                    f"inherits {', '.join(keys)} from production; set another value in [{location}] of {file}, "
+                    "or to share it, repeat production's value there",
                 )
 
     yield from _list_shared_volumes(project, file)
@@ -132,7 +132,9 @@ def _list_inherited_keys(
 
         is_shared_on_server = inheritance is Inheritance.ON_OTHER_SERVER and not project.has_own_server
         if is_shared_on_server or inheritance is Inheritance.IF_REPEATED:
-            keys.append(key)
+            # The path of a secret file helps the user. Any other value may be the secret itself.
+            names_files = find_trait(fields[name], NamesSecrets) is not None
+            keys.append(f"{key} ({', '.join(_to_texts(value))})" if names_files else key)
 
     # `build` is no option of the server, so it has no trait. Its arguments are variables too.
     if isinstance(build := production.get("build"), dict) and own.keys().isdisjoint(("folder", "image")):

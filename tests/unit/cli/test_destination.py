@@ -89,7 +89,7 @@ def test_no_key_with_a_secret_is_simply_inherited() -> None:
 def test_repeating_a_key_shares_it(spelling: str) -> None:
     with expect_error(CommandError, ErrorCode.MISSING_OPTION, "env-file", "[service.app]"):
         check_destination(read('env-file = ".env"'), {"app-staging": False})
-    assert_mentions(warn(read('env-file = ".env"')), "env-file")
+    assert_mentions(warn(read('env-file = ".env"')), "env-file (.env)")
     assert not warn(read('env-file = ".env"', f'{spelling} = ".env"'))
 
 
