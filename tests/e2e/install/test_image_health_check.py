@@ -32,3 +32,13 @@ def test_passes_without_replicas_and_fails_without_load_balancer(tmp_path: Path)
         assert lb.call("POST", "/add", {"n": 1}).status == 200
         assert run_health_check(url_file, **{COMPOSE_VARIABLE: "1"}) == 0
     assert run_health_check(url_file) != 0
+
+
+def test_a_compose_service_is_unavailable_until_up_has_sent_it(tmp_path: Path) -> None:
+    url_file = tmp_path / "url"
+    variables = {COMPOSE_VARIABLE: "1"}
+    with LoadBalancer("--backend", "process", "--empty", replicas=None, env=variables) as lb:
+        url_file.write_text(f"http://127.0.0.1:{lb.port}")
+        assert lb.call("GET", "/").status == 503
+        assert run_health_check(url_file) == 0
+        assert run_health_check(url_file, **variables) != 0
