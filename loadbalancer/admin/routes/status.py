@@ -29,6 +29,8 @@ from loadbalancer.advice import advise_on_drift
 from loadbalancer.api.commands import list_commands
 from loadbalancer.api.replicas import UsageReport
 from loadbalancer.api.status import StatusReport, TrafficStats
+from loadbalancer.artifacts.disk import LOW_SPACE_BYTES, read_free_space
+from loadbalancer.config.defaults import get_state_folder
 from loadbalancer.config.service_spec import WEB
 from loadbalancer.config.services import ConfigWarning, ServiceSettings
 from loadbalancer.fleet.view import FleetView
@@ -40,7 +42,7 @@ from loadbalancer.status.summary import ServedBy, ServiceSummary, Severity, Stat
 from loadbalancer.status.traffic_sampler import TrafficSampler
 from loadbalancer.telemetry.counters import UnmatchedRequest
 from loadbalancer.telemetry.rates import SAMPLES_PER_MINUTE
-from loadbalancer.tls.status import CertificateState
+from loadbalancer.tls.status import CertificateState, describe_missing_host
 from loadbalancer.util.clock_and_random import wall_time
 from loadbalancer.util.tasks import collect_gradually, start_task
 
@@ -106,8 +108,9 @@ def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None
             *(start_task(sampler.monitor.diagnose_with_output()) for _, sampler in inputs.services)
         )
         diagnosed = list(zip(inputs.services, diagnoses, strict=True))
+        all_services = [service for service, _ in inputs.services]
         rows = await collect_gradually(
-            _summarize_service(service, sampler, diagnosis, inputs.certificates)
+            _summarize_service(service, sampler, diagnosis, inputs.certificates, all_services)
             for (service, sampler), diagnosis in diagnosed
         )
         fleets = [sampler.fleet for _, sampler in inputs.services]
@@ -180,6 +183,8 @@ def _select_config_problems(inputs: StatusInputs, service: str) -> StatusInputs:
 def _find_warnings(inputs: StatusInputs, rows: Sequence[ServiceSummary]) -> Iterator[StatusProblem]:
     yield from map(summary.describe_config_warning, inputs.warnings)
     yield from inputs.startup_problems
+    if (free_bytes := read_free_space(get_state_folder())) is not None and free_bytes < LOW_SPACE_BYTES:
+        yield summary.describe_low_disk_space(str(get_state_folder()), free_bytes)
     if inputs.recovery:
         yield summary.describe_recovered_list(inputs.recovery)
     for (service, sampler), row in zip(inputs.services, rows, strict=True):
@@ -189,6 +194,8 @@ def _find_warnings(inputs: StatusInputs, rows: Sequence[ServiceSummary]) -> Iter
             for instance in replica.instances
             if instance.exposed_addresses
         ]
+        if row.certificate == describe_missing_host():
+            yield summary.describe_missing_host(service.name)
         if problem := sampler.fleet.storage_problem:
             hint = (
                 "free some space or restore access; until then, deployments wait and a restart loses changes"
@@ -235,16 +242,24 @@ def _summarize_service(
     sampler: TrafficSampler,
     diagnosis: Diagnosis,
     certificates: Sequence[CertificateState],
+    all_services: Sequence[ServiceSettings],
 ) -> ServiceSummary:
     fleet = sampler.fleet
-    certificate = summary.find_worst_certificate(service, certificates)
-    state = summary.get_effective_status(diagnosis.state, certificate)
     served_by = _classify_web(service, fleet)
+    urls: tuple[str, ...] = ()
+    certificate = None
+    if served_by is not ServedBy.NOTHING:
+        urls = summary.list_urls(service, request.host, all_services, certificates)
+        certificate = summary.find_worst_certificate(service, certificates)
+        if service.routes and not urls:
+            certificate = describe_missing_host()
+
+    state = summary.get_effective_status(diagnosis.state, certificate)
     deployment = fleet.desired.preparing or fleet.desired.running
     return ServiceSummary(
         service=service.name,
         addresses=summary.format_routes(service),
-        urls=() if served_by is ServedBy.NOTHING else summary.list_urls(service, request.host),
+        urls=urls,
         state=state,
         deploying=deployment.target if deployment else None,
         level=summary.get_severity(state),

@@ -26,6 +26,7 @@ from loadbalancer.cli.compose.model import ProjectRefusedError
 from loadbalancer.cli.compose.plan import Plan, WebPlan, to_valid_name
 from loadbalancer.cli.compose.settings import EXTENSION
 from loadbalancer.cli.errors import CommandError, DetachedError
+from loadbalancer.cli.output.certificates import wait_for_certificates
 from loadbalancer.cli.output.change_progress import follow_changes
 from loadbalancer.cli.project.deployment import START_TIMEOUT_SECONDS
 from loadbalancer.cli.server.plan import ServerFacts
@@ -312,17 +313,15 @@ def _wait_until_forwarding(client: AdminClient, name: str) -> ServiceSummary:
 
     Failed requests do not count, because they may be what the project's deployment has just fixed.
     """
+    if rejection := wait_for_certificates(client, name):
+        raise CommandError(rejection, code=ErrorCode.DEPLOYMENT_FAILED)
+
     for _ in waiting.poll(START_TIMEOUT_SECONDS):
         rows = client.get_status(retry_if=waiting.is_restarting)["services"]
         row = next((row for row in rows if row["service"] == name), None)
         if row is None:
             raise CommandError("another command has removed it", code=ErrorCode.DEPLOYMENT_FAILED)
-        certificate = row["certificate"]
-        if certificate and certificate["state"] in ("expired", "missing"):
-            details = filter(None, (certificate["trouble"], certificate["remedy"]))
-            message = "; ".join(["it has no valid certificate", *details])
-            raise CommandError(message, code=ErrorCode.DEPLOYMENT_FAILED)
-        if row["up"] and not (certificate and certificate["state"] == "ordering"):
+        if row["up"]:
             return row
     raise CommandError(
         f"{name} is not ready after {START_TIMEOUT_SECONDS:g} s; for the reason, run: loadbalancer status "
