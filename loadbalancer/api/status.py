@@ -181,6 +181,8 @@ class StatusReport(TypedDict):
     replicas: dict[str, TrafficStats]
     release: str
     """The version of the load balancer's program."""
+    image_build: NotRequired[Literal["compiled", "interpreted"]]
+    """The build in the load balancer's own image. It is omitted outside that image, and up to 1.2.0."""
 
 
 class HotRestartResult(TypedDict):

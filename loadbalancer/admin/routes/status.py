@@ -3,6 +3,7 @@ dashboard.
 """
 
 import asyncio
+import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
@@ -34,6 +35,7 @@ from loadbalancer.config.defaults import get_state_folder
 from loadbalancer.config.service_spec import WEB
 from loadbalancer.config.services import ConfigWarning, ServiceSettings
 from loadbalancer.fleet.view import FleetView
+from loadbalancer.net.speedups import SPEEDUPS
 from loadbalancer.routing.server_kind import is_buffered
 from loadbalancer.status import summary
 from loadbalancer.status.cron_problems import list_cron_problems
@@ -133,19 +135,20 @@ def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None
         if has_service_prefix():
             problems = [problem for problem in problems if not problem.services or name in problem.services]
             level, verdict = summary.summarize_status([row for row in rows if row.service == name], problems)
-        return success_response(
-            StatusReport(
-                level=level.value,
-                verdict=verdict,
-                verdict_commands=list_commands(verdict),
-                problems=[*map(serialize_problem, problems)],
-                services=[*map(serialize_service, rows)],
-                certificates=[*map(serialize_certificate, inputs.certificates)],
-                service=name,
-                replicas=_get_replica_traffic(),
-                release=__version__,
-            )
+        report = StatusReport(
+            level=level.value,
+            verdict=verdict,
+            verdict_commands=list_commands(verdict),
+            problems=[*map(serialize_problem, problems)],
+            services=[*map(serialize_service, rows)],
+            certificates=[*map(serialize_certificate, inputs.certificates)],
+            service=name,
+            replicas=_get_replica_traffic(),
+            release=__version__,
         )
+        if os.environ.get("LOADBALANCER_IN_IMAGE"):
+            report["image_build"] = "interpreted" if SPEEDUPS is None else "compiled"
+        return success_response(report)
 
 
 async def _add_drift(row: ServiceSummary, fleet: FleetView) -> ServiceSummary:

@@ -130,6 +130,8 @@ def render_status(
         buffering = service.get("buffering")
         if buffering and (buffering["is_active"] or buffering["option"] != "auto"):
             lines.append(_describe_buffering(buffering))
+    if build := status.get("image_build"):
+        lines.append(f"the load balancer's image is {'compiled' if build == 'compiled' else 'pure Python'}")
     lines += list_drift(selected)
     cron_jobs = [job for service in selected for job in service.get("cron", ())]
     return Group(
