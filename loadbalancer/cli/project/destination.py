@@ -98,8 +98,8 @@ def list_shared_keys(project: Project) -> Iterator[SharedKey]:
             if keys := _list_inherited_keys(project, table, own_table, fields):
                 yield SharedKey(
                     service,
-                    f"inherits {', '.join(keys)} from production; set another value in [{location}] of {file}, "
-                    "or to share it, repeat production's value there",
+                    f"inherits {', '.join(keys)} from production; set another value in [{location}] of "
+                    f"{file}, or to share it, repeat production's value there",
                 )
 
     yield from _list_shared_volumes(project, file)
