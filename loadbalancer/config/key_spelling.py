@@ -18,13 +18,17 @@ _FLAG_OR_LITERAL = re.compile(
     re.VERBOSE,
 )
 
+_FOLDER_KEYS = ("include", "exclude")
+"""The keys of the table form of `folder`, which are flags of `deploy`."""
+
 
 def spell_as_keys(message: str) -> str:
     """Return `message` with the key of each service option in place of its flag."""
 
     def respell(match: re.Match[str]) -> str:
         field = resolve_field(match["name"] or "")
-        if field in Settings.model_fields and field not in GLOBAL_OPTIONS:
+        is_service_option = field in Settings.model_fields and field not in GLOBAL_OPTIONS
+        if is_service_option or field in _FOLDER_KEYS:
             return f"`{match['name']}`"
         return match[0]
 

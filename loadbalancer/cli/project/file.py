@@ -90,7 +90,7 @@ class ServiceTable:
                 f"{location}: {spell_as_keys(reason)}", code=ErrorCode.INVALID_OPTION
             ) from None
         except (BadRequestError, CommandError) as error:
-            raise CommandError(f"{location}: {error}", code=error.code) from None
+            raise CommandError(f"{location}: {spell_as_keys(str(error))}", code=error.code) from None
         except ValueError as error:
             raise CommandError(f"{location}: {error}", code=ErrorCode.INVALID_OPTION) from None
         except OSError as error:

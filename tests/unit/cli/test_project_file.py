@@ -79,6 +79,11 @@ def test_unexpanded_references_cause_warnings(monkeypatch: pytest.MonkeyPatch) -
     assert (service.warnings, service.options["env"]) == ([], ["KEY=value"])
 
 
+def test_error_names_the_key_of_the_folder_table() -> None:
+    with expect_error(CommandError, ErrorCode.INVALID_PARAMETER, "`include`", "absent"):
+        read({"lb.toml": '[service.a]\nfolder = { include = "absent" }'})
+
+
 def test_exposed_port_is_suggested() -> None:
     table = '[service.a]\nbuild = "."\n'
     assert_mentions(read({"lb.toml": table, "Dockerfile": "EXPOSE 8000"}).port_hint, "replica-port = 8000")
