@@ -6,7 +6,10 @@ The modules, in reading order:
 - `known_servers`: the servers that may get the admin token.
 - `origin`: tells the repositories of two projects apart.
 - `scope`: the services of a server that belong to the project.
-- `detection`: the rules of `init`, with `guess`, `python_rules` and `node_rules`.
+- `detection`: the rules of `init`.
+- `guess`: the result of such a rule.
+- `python_rules`: the rules for Python projects.
+- `node_rules`: the rules for a `package.json`.
 - `ignore_file`: the `.dockerignore` that `init` writes.
 - `file`: reads a project's file, and resolves its paths on the client.
 - `destination`: keeps a destination from inheriting the secrets, data and names of production.

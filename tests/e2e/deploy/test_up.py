@@ -189,7 +189,7 @@ def test_a_mistake_names_its_key_and_machine_and_changes_nothing(tmp_path: Path)
         (shop / "lb.toml").write_text(SHOP + 'build-command = "false"')
         result = run_in(shop, lb, "up")
         assert result.error_code is ErrorCode.DEPLOYMENT_FAILED
-        assert "build-command on the server" in result.stderr
+        assert "`build-command` on the server" in result.stderr
         assert_shop_serves(lb, 1)
         assert "`loadbalancer up`" in describe(lb, "status")["problems"][0]["remedy"]
 
