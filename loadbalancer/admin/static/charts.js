@@ -56,7 +56,7 @@ export class Chart {
         padding: [6, 26, 0, 0],
         scales: { x: { time: true, range: (_, min, max) => [Math.min(min, max - MIN_SECONDS), max] }, y: { range: (_, __, max) => [0, Math.max(max * 1.1, 1)] } },
         axes: [
-          { ...axis, space: 62, size: 20, gap: 4, values: [[1, "{HH}:{mm}:{ss}", null, null, null, null, null, null, 1]] },
+          { ...axis, space: 62, size: 22, gap: 7, values: [[1, "{HH}:{mm}:{ss}", null, null, null, null, null, null, 1]] },
           { ...axis, space: 24, size: 52, values: (_, ticks) => ticks.map(this.format) },
         ],
         series: [

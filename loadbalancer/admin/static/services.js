@@ -98,9 +98,15 @@ function problem({ level, title, trouble, output, remedy, logs, deployment }) {
   );
 }
 
-/** Wrap commands and options in code elements, so that lines do not break inside them. */
+/** Wrap commands and options in code elements. */
 function withCode(message) {
-  return message.split(/(`[^`]+`|--[a-z-]+)/).map((text, index) => (index % 2 ? element("code", {}, text.replaceAll("`", "")) : text));
+  return message.split(/(`[^`]+`|--[a-z-]+)/).map((text, index) => (index % 2 ? renderCommand(text.replaceAll("`", "")) : text));
+}
+
+/** A browser may break a line after any hyphen, which would turn `--version` into `--` and `version`. */
+function renderCommand(command) {
+  const parts = command.split(/(--[a-z-]+)/);
+  return element("code", {}, ...parts.map((text, index) => (index % 2 ? element("span", { class: "option", text }) : text)));
 }
 
 /** Name the services that are being deployed in the overview's banner. */
