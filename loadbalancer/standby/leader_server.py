@@ -135,16 +135,13 @@ class LeaderServer:
         sent_at, leaving, changes = -KEEP_ALIVE_SECONDS, False, 0
         while self._is_leader():
             updates = []
+            rotations = [shift_pause_deadline(one, -clock()) for one in lease_manager.get_changed_rotations()]
             if changes != self._change_count:
                 changes = self._change_count
                 current = [registered.service for registered in self._registry.services.values()]
                 services = [ServiceMessage.from_service(service, include_secrets=True) for service in current]
-                updates = [LeaderUpdate(services=services, leaving=self.is_resigning)]
-            rotations = lease_manager.get_changed_rotations()
-            updates += [
-                LeaderUpdate(rotation=shift_pause_deadline(rotation, -clock()), leaving=self.is_resigning)
-                for rotation in rotations
-            ]
+                updates = [LeaderUpdate(services=services, rotations=rotations, leaving=self.is_resigning)]
+            updates += [LeaderUpdate(rotation=rotation, leaving=self.is_resigning) for rotation in rotations]
             if not updates and (leaving != self.is_resigning or clock() - sent_at >= KEEP_ALIVE_SECONDS):
                 updates = [LeaderUpdate(leaving=self.is_resigning)]
             for update in updates:

@@ -53,11 +53,14 @@ class LeaderUpdate(ControlMessage):
             is in seconds from now, because the clocks of two machines differ.
         leaving: Whether the leader is shutting down and wants a standby to take over.
         services: The services that replace the standby's configured ones, or None if they are unchanged.
+        rotations: The replicas that belong to `services`, so that no request meets one without the other.
+            Each also follows in a message of its own, for a standby that runs an earlier release.
     """
 
     services: list[ServiceMessage] | None = None
     rotation: RotationUpdate | None = None
     leaving: bool = False
+    rotations: list[RotationUpdate] = Field(default_factory=list)
 
 
 class StandbyStatus(ControlMessage):

@@ -169,8 +169,8 @@ class RotationClient:
                     ]
                 )
                 static_files.remove_others(self._registry.services)
-            if update.rotation is not None:
-                rotation = static_files.localize(update.rotation)
+            for received in filter(None, (*update.rotations, update.rotation)):
+                rotation = static_files.localize(received)
                 self._publish(followers, shift_pause_deadline(rotation, self._clock()))
             self._check_replicas_known()
 

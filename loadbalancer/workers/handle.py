@@ -167,15 +167,15 @@ class WorkerHandle:
                 self._send(rotation)
 
     def send_services(self) -> None:
-        """Send the proxy process the settings of all services, followed by any changed lists of the replicas
-        that receive requests.
+        """Send the proxy process the settings of all services, together with any changed lists of the
+        replicas that receive requests.
         """
         services = [
             ServiceMessage.from_service(registered.service)
             for registered in self._context.registry.services.values()
         ]
-        self._send(messages.SetServicesCommand(services=services))
-        self.send_rotations()
+        rotations = list(self._lease_manager.get_changed_rotations()) if self._writer is not None else []
+        self._send(messages.SetServicesCommand(services=services, rotations=rotations))
 
     def renew(self, certificate: CertificateSelector) -> None:
         """Send the proxy process the current TLS certificates and their private keys."""

@@ -119,6 +119,11 @@ async def _serve(channel: socket.socket, listeners: Sequence[socket.socket]) -> 
 
             async def serve(command: messages.SetServicesCommand) -> None:
                 await registry.set_services_gradually(build_services(command))
+                for rotation in command.rotations:
+                    followers.follow(rotation)
+
+            for rotation in serve_command.rotations:
+                followers.follow(rotation)
 
             def on_ready() -> None:
                 if settings.http3 and certificate is not None:

@@ -1,4 +1,4 @@
-"""Runs a request through the access controls of its service, and again if they change while it waits."""
+"""Runs a request through the middleware of its service, and again if the settings change while it waits."""
 
 from dataclasses import replace
 
@@ -10,6 +10,7 @@ from loadbalancer.proxy.core.session import (
 )
 from loadbalancer.proxy.dispatch.retry_state import RetryState
 from loadbalancer.proxy.message.grpc import GrpcCall
+from loadbalancer.proxy.message.strip_prefix import restore_prefix
 from loadbalancer.proxy.middleware.base import MiddlewareContext
 from loadbalancer.proxy.middleware.chain import MiddlewareChain
 from loadbalancer.proxy.services.request_recorder import RequestStats
@@ -57,29 +58,66 @@ def recheck_access(
     retry_state: RetryState,
     stats: RequestStats,
 ) -> HandlerSteps[ProxiedService | None]:
-    """Apply the access controls that have been added since the request passed `route_table`. An `apply` may
-    add them while a request waits. At startup, too, those that were set with `apply` arrive late.
+    """Apply the settings that have taken effect since the request passed `route_table`.
+
+    The replicas may have switched to another version while the request waited, and that version must get it
+    as its own settings demand. At startup, too, the settings of `up` and `apply` arrive late.
 
     Returns:
-        The service with the controls that the request has now passed, which are those of the current route
-        table, or None if a middleware has rejected the request.
+        The service whose settings the request has now passed, or None if a middleware has rejected it.
 
     Raises:
-        LoadBalancerError: The path has become private or ambiguous, or has moved to another service.
+        LoadBalancerError: The path has become private or ambiguous, or no longer leads to the service.
     """
+    request = session.request
+
     # Middleware may wait for a password check or an authentication service, so the table may change again.
     while session.context.route_table is not route_table:
         route_table = session.context.route_table
-        if (rejection := route_table.recheck(service, session.request)) is not None:
+        if (rejection := route_table.recheck(service, request)) is not None:
             retry_state.release_reserved()
             raise rejection
-        current = route_table.get(service.name) or service
-        chain = current.middleware or service.middleware
-        # An unchanged chain does not run twice, because its rate limit would count the request twice.
-        if chain is not None and chain is not service.middleware:
-            retry_state.release_reserved()  # Other requests can use the slot while this one is checked.
-            if not (yield from run_request_middleware(session, service, chain, stats)):
-                return None
-        # The request was prepared for the old options, so it takes over nothing but the access controls.
-        service = replace(service, private_paths=current.private_paths, middleware=chain)
+
+        current = route_table.find(request.info.host, request.target)
+        if current is None or current.name != service.name:
+            # The route has moved to a service with equal access controls, and the old one finishes the
+            # request.
+            current = replace(route_table.get(service.name) or service, strip_prefix=service.strip_prefix)
+        if current is service:
+            continue
+
+        retry_state.release_reserved()  # Other requests can use the slot while this one is checked.
+        if not (yield from _prepare_again(session, service, current, retry_state, stats)):
+            return None
+        service = current
     return service
+
+
+def _prepare_again(
+    session: DownstreamSession,
+    old: ProxiedService,
+    new: ProxiedService,
+    retry_state: RetryState,
+    stats: RequestStats,
+) -> HandlerSteps[bool]:
+    """Undo what the `old` settings have done to a request, and apply the `new` ones. Return whether the
+    request may proceed.
+    """
+    request = session.request
+    request.outgoing = restore_prefix(
+        request.outgoing, request.target, request.head, request.info.is_forwarded
+    )
+
+    # An unchanged chain does not run twice, because its rate limit would count the request twice.
+    if new.middleware is not old.middleware:
+        if new.middleware is not None:
+            if not (yield from run_request_middleware(session, new, new.middleware, stats)):
+                return False
+        elif stats.middleware_context is not None:
+            stats.middleware_context.restore_headers()
+            stats.middleware_context = None
+
+    prepared = new.prepare_request(request)
+    retry_state.key = prepared.key
+    retry_state.cookies = prepared.cookies
+    return True

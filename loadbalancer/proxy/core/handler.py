@@ -137,12 +137,13 @@ def handle_request(session: DownstreamSession, request: ProxyRequest) -> Handler
                     ):
                         return
             elif context.route_table is not route_table:
-                # Every attempt must pass the access controls that are in effect when it starts.
+                # Every attempt must pass the settings that are in effect when it starts.
                 checked = yield from recheck_access(session, service, route_table, retry_state, stats)
                 if checked is None:
                     return
-                if checked.middleware is not service.middleware:
-                    upstream = None  # It may have left the rotation while the new middleware ran.
+                if checked is not service:
+                    upstream = None  # It may belong to the version that has just left the rotation.
+                    _prepare_forwarding(session, checked, retry_state, stats)
                 service = checked
                 route_table = context.route_table
             elif streamed_body is not None and should_collect_body(session, upstream):

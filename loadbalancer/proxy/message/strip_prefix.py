@@ -36,3 +36,13 @@ class StripPrefix:
         line, _, rest = (_PREFIX_LINES.remove_from(head) if forwarded else head).partition(b"\r\n")
         method, target, _ = line.split(b" ")
         return b"".join((method, b" ", self.strip(target), self._line, rest))
+
+
+def restore_prefix(head: bytes, target: bytes, original_head: bytes, forwarded: bool) -> bytes:
+    """Undo `StripPrefix.rewrite_head`, given the target and the head that the client has sent."""
+    line, _, rest = _PREFIX_LINES.remove_from(head).partition(b"\r\n")
+
+    # Only a trusted proxy may name a prefix. The lines that `select` returns lead with their line feed.
+    selected = _PREFIX_LINES.select(original_head) if forwarded else b""
+    prefix_lines = selected[1:] + b"\n" if selected else b""
+    return b"".join((line.partition(b" ")[0], b" ", target, b" HTTP/1.1\r\n", prefix_lines, rest))

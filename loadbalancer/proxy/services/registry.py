@@ -191,13 +191,19 @@ class ServiceRegistry:
         prepared = []
         for service in services:
             prepared.append(service)
-            registered = self.get_or_create(service)
-            registered.update_settings(service)
-            for _, path in service.routes if self.services else ():  # `recorder` is unset at startup.
-                registered.get_proxied(path, self.recorder)
+            self.prepare(service)
             if len(prepared) % SERVICES_PER_ITERATION == 0:
                 await asyncio.sleep(0)
         self.set_services(prepared)
+
+    def prepare(self, service: ServiceSettings) -> None:
+        """Build what the next route table needs for a service. Requests still use the present table."""
+        registered = self.get_or_create(service)
+        registered.update_settings(service)
+
+        if self.services:  # `recorder` is unset at startup.
+            for _, path in service.routes:
+                registered.get_proxied(path, self.recorder)
 
     def build_route_table(self, recorder: RequestRecorder | None) -> RouteTable:
         """Build the route table for the current services. `recorder` is None if both the access log and

@@ -16,7 +16,7 @@ from loadbalancer.config.access_controls import ACCESS_CONTROLS, list_requiremen
 from loadbalancer.config.admin_paths import AdminTokenMatcher, is_admin_target
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
 from loadbalancer.config.settings import Settings
-from loadbalancer.errors import LoadBalancerError, NoReplicaError
+from loadbalancer.errors import LoadBalancerError, NoReplicaError, NoRouteError
 from loadbalancer.local_response import LocalResponse, response_for_error
 from loadbalancer.net.hostnames import parse_host_header
 from loadbalancer.net.speedups import SPEEDUPS
@@ -300,8 +300,8 @@ class RouteTable:
         """Check a request that was queued under an earlier route table against this table. Return the error
         to respond with, or None if the request may still go to `service`.
 
-        A request is rejected if its path has become ambiguous or private, or now belongs to a service with
-        different access controls.
+        A request is rejected if its path has become ambiguous or private, is no longer a route of its
+        service, or now belongs to a service with different access controls.
         """
         host, target, current = request.info.host, request.target, self.get(service.name) or service
         try:
@@ -311,6 +311,8 @@ class RouteTable:
         except AmbiguousPathError as error:
             return error
         owner = self.find(host, target)
+        if owner is None and service.name in self._by_name:
+            return NoRouteError("the service has given up this route while the request was queued")
         if owner is not None and owner.access_controls != current.access_controls:
             return NoReplicaError("the path moved to another service while the request was queued; try again")
         private = current.private_paths
